@@ -1,0 +1,1 @@
+"""taskq inside other frameworks. Each package here imports its framework; `import taskq` none."""
