@@ -1,4 +1,7 @@
-"""The documents that `docs/command-line.md` promises, and whether one that was printed is such."""
+"""The documents of `--json` that the pages promise, and whether one that was printed is such.
+
+Any page under `docs/` may have a section "## Documents", written as in `docs/command-line.md`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-PAGE = Path(__file__).parents[3] / "docs" / "command-line.md"
+DOCS = Path(__file__).parents[3] / "docs"
 
 _COMMAND = re.compile(r"`taskq ((?:[a-z]+ ?)+)[^`]*`")
 _SAMPLE = re.compile(r"^(`taskq .*\n(?:.+\n)*)\n```json\n((?:.*\n)*?)```", re.M)
@@ -23,8 +26,11 @@ def _documents(text: str) -> Iterator[Any]:
 
 
 def samples() -> dict[str, list[Any]]:
-    """Command -> the documents on the page."""
-    section = PAGE.read_text().partition("## Documents")[2].partition("\n## ")[0]
+    """Command -> the documents on its page."""
+    pages = (page.read_text("utf-8") for page in sorted(DOCS.rglob("*.md")))
+    section = "\n".join(
+        page.partition("\n## Documents\n")[2].partition("\n## ")[0] for page in pages
+    )
     found: dict[str, list[Any]] = {}
     for about, text in _SAMPLE.findall(section):
         named = about.partition(":")[0]

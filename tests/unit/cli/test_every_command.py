@@ -30,6 +30,7 @@ WITHOUT_CLUSTER = {
     "completion",
     "config",
     "demo",
+    "dev",
     "keys create",
     "keys hash",
     "repair",
