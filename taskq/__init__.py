@@ -13,6 +13,7 @@
 Delivery is at least once: a function may run twice; one completion is accepted.
 """
 
+from taskq import messages as messages  # first: others make tables from the whole registry
 from taskq.app.application import App
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.task import Submission, Task

@@ -92,6 +92,26 @@ HELLO_SECS = 10
 # Default of how long repeats of an ended task's id are recognised at least (cluster time).
 DEDUP_WINDOW_MS_DEFAULT = 600_000
 
+# Terms of a task (`terms.py`). The longest is a URL, or all names of limits.
+TERM_COUNT_MAX = 16
+TERM_SIZE_MAX = 2_000
+UNIQUE_SIZE_MAX = 500
+LANE_SIZE_MAX = 200
+# Each is looked at when a run starts and when it ends.
+LIMITS_PER_TASK_MAX = 8
+CONCURRENCY_MAX = 1_000_000
+RATE_MAX = 1_000_000_000
+WEIGHT_MAX = 1_000
+NOTE_SIZE_MAX = 500
+# Limits, weights and blocks are all in memory, and read at a start: so many of each.
+RULE_COUNT_MAX = 10_000
+# So are lines (`machine/flow/line.py`), of which each lane with tasks has at least one.
+LINE_COUNT_MAX = 100_000
+# A start and an end of a run look at all lines of its lane.
+LINES_PER_LANE_MAX = 200
+# The machine puts a task into this queue for each task with the term `notify` that ends.
+WEBHOOK_QUEUE = "taskq.webhooks"
+
 # Upper bounds in seconds of the buckets of `tq_task_processing_duration_seconds`, in milliseconds.
 DURATION_BUCKETS_MS = (
     5, 10, 25, 50, 100, 250, 500,

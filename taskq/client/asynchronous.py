@@ -17,8 +17,11 @@ from typing import Any, Self
 from uuid import UUID
 
 from taskq.client.batch import batch_answers, submit_all
+from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.channel import Channel
 from taskq.client.current_run import WaitingRun, current_run
+from taskq.client.features.maps import AsyncMaps
+from taskq.client.features.schedules import AsyncSchedules
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, seconds_of, wall_ms
@@ -79,8 +82,6 @@ TIMEOUT_SECONDS = 30.0
 RESULT_WAIT_SECONDS = 20.0
 # How often a wait inside a task's run looks whether it can ever end.
 STUCK_LOOK_SECONDS = 1.0
-# Records asked for at once by listings.
-PAGE_COUNT = 500
 # Bytes of a payload that a task's status shows.
 PAYLOAD_SIZE_MAX = 4 * KIB
 # Failures that are looked at unless the caller says otherwise: some seconds.
@@ -119,6 +120,16 @@ class AsyncClient:
     async def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
         await self.channel.close()
+
+    @property
+    def schedules(self) -> AsyncSchedules:
+        """The schedules of the cluster: tasks that it submits again and again."""
+        return AsyncSchedules(self)
+
+    @property
+    def maps(self) -> AsyncMaps:
+        """The small replicated maps of the cluster."""
+        return AsyncMaps(self)
 
     # --- sending -----------------------------------------------------------------------------
 

@@ -7,13 +7,14 @@ threads, and in a forked child, which makes a connection of its own.
 
 from __future__ import annotations
 
-import functools
-import inspect
 import ssl
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from collections.abc import Callable
+from typing import Any, Self
 
-from taskq.client.asynchronous import PAGE_COUNT, TIMEOUT_SECONDS, AsyncClient
+from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
+from taskq.client.blocking_methods import blocking, converting, iterating
+from taskq.client.features.maps import Maps
+from taskq.client.features.schedules import Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.loop_thread import loop_thread
@@ -22,68 +23,6 @@ from taskq.client.tls import FilePath
 from taskq.client.worker_session import AsyncWorkerSession
 from taskq.commands import CancelRequested
 from taskq.errors import TaskqError
-
-P = ParamSpec("P")
-Reply = TypeVar("Reply")
-Shown = TypeVar("Shown")
-Core = TypeVar("Core")
-
-
-def blocking(
-    method: Callable[Concatenate[Core, P], Coroutine[Any, Any, Reply]],
-) -> Callable[Concatenate[Any, P], Reply]:
-    """A method of a blocking class that runs `method` of its asyncio core and waits."""
-
-    @functools.wraps(method)
-    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Reply:
-        return loop_thread().run(method(self.core, *args, **kwargs))
-
-    return waits
-
-
-def _returning(function: Callable[P, Shown], kind: str) -> Callable[P, Shown]:
-    """Sets the return type that editors and `help` show: that of the blocking method."""
-    function.__annotations__ = {**function.__annotations__, "return": kind}
-    signature = inspect.signature(function)
-    function.__signature__ = signature.replace(return_annotation=kind)  # type: ignore[attr-defined]
-    return function
-
-
-def converting(
-    method: Callable[Concatenate[Core, P], Coroutine[Any, Any, Reply]],
-    convert: Callable[[Any, Reply], Shown],
-) -> Callable[Concatenate[Any, P], Shown]:
-    """Like `blocking`, but the method returns `convert(self, reply)`."""
-
-    @functools.wraps(method)
-    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Shown:
-        return convert(self, loop_thread().run(method(self.core, *args, **kwargs)))
-
-    return _returning(waits, convert.__annotations__["return"])
-
-
-def iterating(
-    method: Callable[Concatenate[Core, P], AsyncIterator[Reply]],
-) -> Callable[Concatenate[Any, P], Iterator[Reply]]:
-    """A generator of the values that `method` yields. They are fetched in pieces."""
-
-    @functools.wraps(method)
-    def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Reply]:
-        source = method(self.core, *args, **kwargs)
-        while piece := loop_thread().run(_piece(source)):
-            yield from piece
-
-    kind = iterates.__annotations__["return"].removeprefix("Async")
-    return _returning(iterates, kind)
-
-
-async def _piece(source: AsyncIterator[Reply]) -> list[Reply]:
-    piece = []
-    async for value in source:
-        piece.append(value)
-        if len(piece) == PAGE_COUNT:
-            break
-    return piece
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
@@ -175,6 +114,16 @@ class Client:
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)
     ping = blocking(AsyncClient.ping)
+
+    @property
+    def schedules(self) -> Schedules:
+        """The schedules of the cluster: tasks that it submits again and again."""
+        return Schedules(self.core.schedules)
+
+    @property
+    def maps(self) -> Maps:
+        """The small replicated maps of the cluster."""
+        return Maps(self.core.maps)
 
     def task(self, task_id: TaskIdLike) -> TaskHandle:
         """The handle of a task that was submitted before, perhaps by another program. Sends no

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from taskq.levels import LEVEL_FIRST
 from taskq.machine import keys
 from taskq.machine.counters import Counters
+from taskq.machine.features import FEATURES
 from taskq.machine.level import load_level
 from taskq.machine.record import format_of, unpack
 from taskq.machine.task import (
@@ -69,6 +70,7 @@ class Account:
         self._claimants: set[bytes] = set()
         self._left = dict.fromkeys(_OWNED, 0)  # what is asked for, less what is there
         self._sizes = [0, 0, 0]  # waiting, finished, dead
+        self._tallies = [(one.families, one.tally()) for one in FEATURES if one.tally is not None]
 
     def take(self, key: bytes, record: bytes) -> None:
         """The next record; keys ascend. Raises ValueError, LookupError, TypeError or AssertionError
@@ -114,6 +116,10 @@ class Account:
             self.format = format_of(record)
             if self.format == keys.FORMAT:
                 self.elapsed_ms, self.wall_ms = unpack(record)[:2]
+        else:
+            for families, tally in self._tallies:
+                if family in families:
+                    tally.take(key, record)
 
     def _take_task(self, task: Task) -> None:
         """Counts it, and asks for the records that belong to it."""
@@ -178,6 +184,8 @@ class Account:
         for family, left in self._left.items():
             if left:
                 yield f"the {_OWNED[family]} are not those of its tasks"
+        for _, tally in self._tallies:
+            yield from tally.mistakes()
 
 
 def _named(states: list[int]) -> dict[str, int]:

@@ -12,6 +12,7 @@ from taskq.limits import ADVANCE_LIMIT
 from taskq.machine import keys
 from taskq.machine.dead_letter import bury
 from taskq.machine.ending import cancel_now, end_waiting, record_attempt, return_to_place
+from taskq.machine.features import FEATURES
 from taskq.machine.lease import Lease
 from taskq.machine.outcome import end_lease
 from taskq.machine.release import release_run
@@ -30,6 +31,9 @@ def advance(state: State, command: Advance) -> Done:
     limit = command.limit
     limit -= _bury_workers(state, limit)
     limit -= _expire_leases(state, limit)
+    for feature in FEATURES:
+        if feature.advance is not None and limit > 0:
+            limit -= feature.advance(state, limit)
     limit -= promote(state, limit)
     _expire_waiting(state, limit)
     return Done()
@@ -43,7 +47,12 @@ def next_due(state: State) -> tuple[int, int]:
         state.indices[keys.DUE_ELAPSED].next(),
         state.indices[keys.TTL].next(),
     )
-    return elapsed, state.indices[keys.DUE_WALL].next()
+    wall = state.indices[keys.DUE_WALL].next()
+    for feature in FEATURES:
+        if feature.next_due is not None:
+            by_elapsed, by_wall = feature.next_due(state)
+            elapsed, wall = min(elapsed, by_elapsed), min(wall, by_wall)
+    return elapsed, wall
 
 
 def _bury_workers(state: State, limit: int) -> int:

@@ -19,6 +19,8 @@ j <generation 8> <number 8>        ids of tasks that changed and are not in thei
 l                                  up to which id older tasks are in those sets
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
 e                                  who votes: written and read by the replication alone
+
+Capital letters belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from taskq import commands
+from taskq.errors import Refusal
 from taskq.levels import LEVEL_MAX
 from taskq.machine import age, keys
 from taskq.machine.activity import Activity, activity_of, oldest_sequence
@@ -21,6 +22,7 @@ from taskq.machine.claim import Granted, claim_task, with_payloads
 from taskq.machine.dead_letter import delete_dead, redrive_dead
 from taskq.machine.entry import decode_entry
 from taskq.machine.failures import list_failures
+from taskq.machine.features import FEATURES
 from taskq.machine.lease import extend_lease, skip_tokens
 from taskq.machine.level import raise_level
 from taskq.machine.outcome import ack, task_result, task_results
@@ -94,6 +96,15 @@ QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
     commands.ListFailures: list_failures,
 }
 
+SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {}
+
+for _feature in FEATURES:
+    HANDLERS.update(_feature.handlers)
+    QUESTIONS.update(_feature.questions)
+    SCOPE_RULES.update(_feature.scope_rules)
+
+_SETTLE = [feature.settle for feature in FEATURES if feature.settle is not None]
+
 
 class Applied(NamedTuple):
     """What an entry did. `results`: a reply (`Granted` for claims) or a `Refusal` per command.
@@ -125,6 +136,8 @@ class Machine:
         state = self._state
         state.begin(elapsed, wall)
         results = [HANDLERS[type(command)](state, command) for command in decoded]
+        for settle in _SETTLE:
+            settle(state)
         state.save()
         return Applied(results, state.readied, state.ended, state.cancels, state.lost)
 
@@ -137,6 +150,15 @@ class Machine:
     def ask(self, question: Any, limit: Limit | None = None) -> Any:
         """Answers a READ message from the applied state; `limit` is that of `queries.py`."""
         return QUESTIONS[type(question)](self._state, question, limit)
+
+    def out_of_scope(self, message: Any, limit: Limit) -> Refusal | None:
+        """Why a limited key may not send a message of `SCOPE_RULES`, or None."""
+        return SCOPE_RULES[type(message)](self._state, message, limit)
+
+    @property
+    def state(self) -> State:
+        """For monitors and metrics of features. To be read only."""
+        return self._state
 
     def has_ready(self, queues: Iterable[str]) -> bool:
         """Whether a claim of these queues would find a task (or one whose TTL just ended)."""

@@ -12,10 +12,13 @@ from taskq.machine import age, keys
 from taskq.machine.counters import Counters
 from taskq.machine.due import DueIndex
 from taskq.machine.finished import Finished
+from taskq.machine.flow.memory import Flow
 from taskq.machine.lease import Lease, Leases
 from taskq.machine.level import load_level
+from taskq.machine.maps.memory import Maps
 from taskq.machine.queue import Queues
 from taskq.machine.record import pack, unpack
+from taskq.machine.schedules.memory import Schedules
 from taskq.machine.settings import load_settings
 from taskq.machine.task import Task
 from taskq.machine.task_index import SINCE_LEVEL, TaskIndex
@@ -70,6 +73,7 @@ class State:
         "wall_moved",
         *("settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "lately", "index"),
+        *("flow", "schedules", "maps"),
         *("readied", "ended", "cancels", "lost"),
     )
 
@@ -92,6 +96,9 @@ class State:
         self.queues = Queues(view)
         self.workers = Workers(view)
         self.leases = Leases(view, self.workers)
+        self.flow = Flow(view)
+        self.schedules = Schedules(view)
+        self.maps = Maps(view)
         self.lately: dict[bytes, Task] = {}
         self.index: TaskIndex | None = None
         self.open_index()

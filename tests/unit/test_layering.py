@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 # Every module that lies directly in taskq/, but for the facade and its command.
 SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py"}
-CORE_FOLDERS = ("taskq/machine/", "taskq/protocol/")
+CORE_FOLDERS = ("taskq/machine/", "taskq/messages/", "taskq/protocol/")
 # What would let the outside in: clocks, chance, the system, other loops.
 IMPURE = {
     *("asyncio", "threading", "time", "random", "uuid", "os", "socket", "logging"),
@@ -73,7 +73,7 @@ ROOMS = {
         "access",
     ),
     "taskq/worker/": ("", "broker", "executors", "functions", "logs"),
-    "taskq/cli/": ("top", "members", "tasks", "node", "local", "", "terminal"),
+    "taskq/cli/": ("top", "members", "flow", "tasks", "node", "local", "", "terminal"),
 }
 
 
@@ -185,6 +185,8 @@ def _arrows(path: str, found: list[Import]) -> Iterator[str]:
             yield f"{one.line}: taskq must not import cluster, but for functions of taskq/cli"
         third_party = one.top not in sys.stdlib_module_names | {"taskq", "cluster", "?"} | BASE
         if one.top == "opentelemetry" and _observes(path):
+            continue
+        if path.startswith("taskq/contrib/"):  # loaded by the framework that it serves
             continue
         if third_party and not (one.lazy or one.types_only or one.optional):
             yield f"{one.line}: {one.top} is not in the base install: import it in a function"

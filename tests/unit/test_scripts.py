@@ -144,7 +144,8 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     every = {(origin, to.value) for origin in MOVES for to in TaskState}
     # A state is a value of the table; `tried` holds members of the enum, which are equal to it.
     assert every - legal - {(origin, int(to)) for origin, to in seen.tried} == set()
-    assert seen.commands == set(HANDLERS)
+    # Features have tests of their own, in the folders of their names.
+    assert seen.commands == {one for one in HANDLERS if one.__module__ == commands.__name__}
 
 
 def _rewrite(names: list[str]) -> None:

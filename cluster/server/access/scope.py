@@ -21,7 +21,7 @@ from typing import Any
 
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.machine import Machine
+from taskq.machine.machine import SCOPE_RULES, Machine
 from taskq.machine.task import shown
 from taskq.registry import MESSAGE_OF, Message
 
@@ -71,6 +71,10 @@ def _by_task(scope: Scope, machine: Machine, command: Any) -> Refusal | None:
 
 def _by_worker(_scope: Scope, _machine: Machine, _command: Any) -> None:
     """Always allowed: `limit` has replaced the worker id by one of this scope."""
+
+
+def _by_feature(scope: Scope, machine: Machine, command: Any) -> Refusal | None:
+    return machine.out_of_scope(command, scope)
 
 
 def _claim(scope: Scope, _machine: Machine, command: commands.ClaimTask) -> Refusal | None:
@@ -126,6 +130,7 @@ RULES: dict[type, Rule] = {
     commands.ResumeQueue: _by_queue,
     commands.PurgeQueue: _by_queue,
     commands.DeleteQueue: _by_queue,
+    **dict.fromkeys(SCOPE_RULES, _by_feature),
 }
 
 # Batches are not refused as a whole: each member is judged by itself.

@@ -30,6 +30,7 @@ from cluster.server.waiting.waiters import Waiting
 from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.features import FEATURES
 from taskq.machine.machine import Applied
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
@@ -40,6 +41,7 @@ log = structlog.get_logger(__name__)
 RETRY_AFTER_MS = 200
 
 _GROWING = (commands.SubmitTask, commands.TaskResult)
+_ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
@@ -53,6 +55,7 @@ _LISTINGS = frozenset(
         commands.ExplainTasks,
         commands.ExplainQueues,
         commands.GetHistory,
+        *(shape for feature in FEATURES for shape in feature.listings),
     }
 )
 # It may count the tasks that are before another.
@@ -174,7 +177,9 @@ class Dispatcher:
                 session.deliver(tag, self._cannot_read(command, error))
                 return
             propose_rest(replica, refusals, session, tag, command)
-        elif refusal is not None and shape in _GROWING and grows(replica.machine, command):
+        elif refusal is not None and (
+            shape in _ALWAYS_GROWING or (shape in _GROWING and grows(replica.machine, command))
+        ):
             session.deliver(tag, refusal)
         else:
             replica.propose(command, session, tag)

@@ -129,6 +129,8 @@ def test_every_message_has_a_rule_or_is_about_the_whole_cluster() -> None:
     not send it."""
     asked = {Sort.COMMAND, Sort.READ, Sort.CLUSTER}
     for row in MESSAGES.values():
+        if row.shape.__module__ != commands.__name__:
+            continue  # features bring their rules, and test them
         if row.sort in asked and not (row.sort is Sort.CLUSTER and row.role is Role.ADMIN):
             assert row.shape in RULES or row.shape in MEMBER_RULES, row.name
     assert not RULES.keys() & MEMBER_RULES.keys()
@@ -138,7 +140,7 @@ def test_every_rule_has_a_case() -> None:
     cases = {type(command) for command, _ in [*DENIED, *BY_TASK, *BY_MEMBER]} | {
         type(command) for command in OPEN
     }
-    assert cases == RULES.keys() | MEMBER_RULES.keys()
+    assert cases == {one for one in RULES | MEMBER_RULES if one.__module__ == commands.__name__}
 
 
 # Says nothing of any queue, or is cut to the key's queues (below), or is about a worker

@@ -1,0 +1,1 @@
+"""Commands that say when tasks run: schedules, limits, lanes, blocks."""

@@ -1,0 +1,1 @@
+"""What `client.limits`, `client.schedules` and their like are made of."""

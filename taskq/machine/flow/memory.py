@@ -1,0 +1,10 @@
+"""What is kept in memory."""
+
+from taskq.machine.view import View
+
+
+class Flow:
+    """Loaded at a start."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view

@@ -1,0 +1,5 @@
+"""What this folder adds to the machine."""
+
+from taskq.machine.feature import Feature
+
+SCHEDULES = Feature({}, {}, {})

@@ -1,0 +1,3 @@
+"""Messages of flow."""
+
+MEANINGS: dict[str, str] = {}

@@ -1,0 +1,3 @@
+"""Messages of maps."""
+
+MEANINGS: dict[str, str] = {}

@@ -1,0 +1,3 @@
+"""Messages of schedules."""
+
+MEANINGS: dict[str, str] = {}
