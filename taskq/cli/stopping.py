@@ -43,6 +43,8 @@ class StopSignals:
         self._heeds_hang_up = heeds_hang_up
         self._number = 0
         self._ignored = False
+        # Whether a later signal has come. A clean-up that waits may look at it, and hurry.
+        self.repeated = False
         self._before: dict[int, Any] = {}
         # Called instead of raising `Interrupted`, while an exception at any line would do harm.
         self._instead: Callable[[], object] | None = None
@@ -64,6 +66,7 @@ class StopSignals:
 
     def _received(self, number: int, _: object) -> None:
         if self._ignored or self._number:
+            self.repeated = True
             return
         if number == _HANG_UP and not self._heeds_hang_up():
             return

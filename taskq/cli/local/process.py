@@ -61,7 +61,8 @@ def require_broker(what: str) -> None:
 
 class Child:
     """A child process. `log`: the file for its output; None: this process's standard error.
-    `environment`: added to that of this process."""
+    `environment`: added to that of this process. `output`: without a log, another place for its
+    standard output."""
 
     def __init__(
         self,
@@ -70,6 +71,7 @@ class Child:
         log: Path | None,
         scratch: Path | None = None,
         environment: Mapping[str, str] | None = None,
+        output: IO[str] | None = None,
     ) -> None:
         self.log = log
         boot = [sys.path, entry, os.getpid(), list(arguments), str(scratch or "")]
@@ -80,7 +82,7 @@ class Child:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-c", _BOOT, json.dumps(boot)],
                 stdin=subprocess.DEVNULL,
-                stdout=stream or sys.stderr,
+                stdout=stream or output or sys.stderr,
                 stderr=stream,
                 env={**os.environ, **(environment or {})},
                 start_new_session=True,

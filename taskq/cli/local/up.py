@@ -144,6 +144,36 @@ def _scratch(ends: contextlib.ExitStack) -> Path:
     return Path(ends.enter_context(folder))
 
 
+def start_broker(
+    stops: StopSignals,
+    ends: contextlib.ExitStack,
+    data: Path | None,
+    port: int | None,
+    log_level: str,
+) -> Broker:
+    """Starts a single broker, on the usual ports if they are free. It stops when `ends` ends.
+    Without `data` its tasks are removed then."""
+    there = None if data is None else nodes_in(data)
+    if there is not None:
+        raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
+    chosen = choose_port(port, ends)
+    monitoring = MONITORING_PORT_DEFAULT if take([MONITORING_PORT_DEFAULT], ends) else 0
+    with stops.held():
+        scratch = _scratch(ends)
+        broker = Broker(
+            data or scratch / "data",
+            scratch,
+            chosen,
+            log_level=log_level,
+            monitoring_port=monitoring,
+            rest_port=REST_PORT_DEFAULT if take([REST_PORT_DEFAULT], ends) else 0,
+            grpc_port=GRPC_PORT_DEFAULT if take([GRPC_PORT_DEFAULT], ends) else 0,
+            remove_scratch=data is None,
+        )
+        ends.callback(broker.stop)
+    return broker
+
+
 def _run_broker(
     events: Events,
     stops: StopSignals,
@@ -153,23 +183,7 @@ def _run_broker(
     log_level: str,
 ) -> None:
     """Runs a broker. Returns if it ends by itself."""
-    there = nodes_in(data)
-    if there is not None:
-        raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
-    chosen = choose_port(port, ends)
-    monitoring = MONITORING_PORT_DEFAULT if take([MONITORING_PORT_DEFAULT], ends) else 0
-    with stops.held():
-        scratch = _scratch(ends)
-        broker = Broker(
-            data,
-            scratch,
-            chosen,
-            log_level=log_level,
-            monitoring_port=monitoring,
-            rest_port=REST_PORT_DEFAULT if take([REST_PORT_DEFAULT], ends) else 0,
-            grpc_port=GRPC_PORT_DEFAULT if take([GRPC_PORT_DEFAULT], ends) else 0,
-        )
-        ends.callback(broker.stop)
+    broker = start_broker(stops, ends, data, port, log_level)
     served = broker.wait_ready()
     metrics = served["monitoring"]
     told = [
