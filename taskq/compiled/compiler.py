@@ -1,0 +1,58 @@
+"""Makes the extension. Needs mypy, setuptools, a C compiler and the headers of Python."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import chdir
+from pathlib import Path
+
+from taskq.compiled.choice import GROUP, MANIFEST, ROOT, hash_of, source_of
+from taskq.compiled.modules import MODULES
+
+# Types are checked elsewhere. Here mypy reads the compiled modules alone; see `modules.py`.
+_MYPY_OPTIONS = (
+    "--config-file=",
+    "--follow-imports=skip",
+    "--ignore-missing-imports",
+    "--no-site-packages",
+    "--explicit-package-bases",
+)
+# Most time is spent in the interpreter's own functions, so higher levels only compile longer.
+_OPTIMISATION = "1"
+
+
+def compile_into(folder: Path) -> None:
+    """Replaces `folder` by a new extension. Raises SystemExit if the sources cannot be compiled,
+    ImportError if a package is missing, and OSError."""
+    # Before the sources are copied: an edit in between makes the extension stale.
+    manifest = "".join(f"{module} {hash_of(module)}\n" for module in MODULES)
+    with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:
+        for source in map(source_of, MODULES):
+            Path(work, source).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(Path(ROOT, source), Path(work, source))
+        with chdir(work):
+            _compile("extension")
+        # The manifest goes first and comes last, so that half an extension is never used.
+        (folder / MANIFEST).unlink(missing_ok=True)
+        shutil.rmtree(folder, ignore_errors=True)
+        shutil.copytree(Path(work, "extension"), folder)
+    unfinished = folder / f"{MANIFEST}.new"
+    unfinished.write_text(manifest, "ascii")
+    unfinished.replace(folder / MANIFEST)
+
+
+def _compile(target: str) -> None:
+    from mypyc.build import mypycify
+    from setuptools import setup
+
+    extensions = mypycify(
+        [*_MYPY_OPTIONS, *map(source_of, MODULES)],
+        opt_level=_OPTIMISATION,
+        debug_level="0",
+        group_name=GROUP,
+    )
+    jobs = f"--parallel={os.cpu_count() or 1}"
+    arguments = ["--quiet", "build_ext", jobs, f"--build-lib={target}"]
+    setup(name=GROUP, packages=[], ext_modules=extensions, script_args=arguments)

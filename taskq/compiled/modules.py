@@ -1,0 +1,18 @@
+"""The modules that are compiled: those that run for every task.
+
+Compiled code checks its annotations at run time, and calls other compiled code directly. So in
+these modules each annotation must be true, and a test cannot replace their functions. To mypyc, the
+names of all other modules have the type `Any`: the extension depends on no other source.
+"""
+
+_PACKAGES = {
+    "taskq.machine": (
+        "claim counters deadline_heap due ending entry finished keys lease outcome queue ready"
+        " record state submit task task_index ttl worker"
+    ),
+    "cluster.replication.state": "overlay",
+}
+
+MODULES = tuple(
+    f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split()
+)
