@@ -44,7 +44,8 @@ services:
       # What clients are told about this node. Those on the host cannot use it: they stay with the
       # ports below, behind which any node passes on what is for the leader.
       TASKQ_BROKER__ADVERTISE: node1:6379
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:8080:8080"]
+    # Clients; REST and the page; gRPC, away from 9090, where a host may have its Prometheus.
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:8080:8080", "127.0.0.1:9190:9090"]
     volumes: ["node1:/var/lib/taskq"]
 
   node2:
@@ -53,7 +54,7 @@ services:
       <<: *settings
       TASKQ_RAFT__NODE_ID: node2
       TASKQ_BROKER__ADVERTISE: node2:6379
-    ports: ["127.0.0.1:6380:6379", "127.0.0.1:8081:8080"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:8081:8080", "127.0.0.1:9191:9090"]
     volumes: ["node2:/var/lib/taskq"]
 
   node3:
@@ -62,7 +63,7 @@ services:
       <<: *settings
       TASKQ_RAFT__NODE_ID: node3
       TASKQ_BROKER__ADVERTISE: node3:6379
-    ports: ["127.0.0.1:6381:6379", "127.0.0.1:8082:8080"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:8082:8080", "127.0.0.1:9192:9090"]
     volumes: ["node3:/var/lib/taskq"]
 
   worker:

@@ -26,6 +26,7 @@ spec:
       ports:
         - port: client
         - port: rest
+        - port: grpc
   egress:
     - to:
         - podSelector:

@@ -17,6 +17,9 @@ spec:
     - name: rest
       port: 8080
       targetPort: rest
+    - name: grpc
+      port: 9090
+      targetPort: grpc
     - name: raft
       port: 6380
       targetPort: raft
@@ -43,3 +46,6 @@ spec:
     - name: rest
       port: 8080
       targetPort: rest
+    - name: grpc
+      port: 9090
+      targetPort: grpc

@@ -78,6 +78,8 @@ spec:
               containerPort: 6379
             - name: rest
               containerPort: 8080
+            - name: grpc
+              containerPort: 9090
             - name: raft
               containerPort: 6380
             - name: monitoring

@@ -153,7 +153,7 @@ def test_a_node_takes_its_settings(objects: Objects, ordinal: int, tmp_path: Any
     (claim,) = [mount.path for mount in plan.mounts if mount.kind == "claim"]
     assert str(config.persistence.data_dir).startswith(f"{claim}/")
     served = {config.broker.port, config.raft.port, config.monitoring.prometheus_port}
-    assert {*served, config.api.rest_port} == set(plan.ports.values())
+    assert {*served, config.api.rest_port, config.api.grpc_port} == set(plan.ports.values())
 
 
 def test_there_is_room_on_the_volume_and_in_memory(objects: Objects, tmp_path: Any) -> None:
