@@ -1,7 +1,7 @@
-"""REST beside the port for clients: `python -m bench.rest [--secs 5] [--runs 5]`.
+"""REST and gRPC beside the port for clients: `python -m bench.rest [--secs 2] [--runs 3]`.
 
-Submits per second by REST, one in a request and 100 in a request, over 32 connections that are
-kept open. And single submits on the port for clients, at a node with an idle gateway and at one
+Submits per second by REST and by gRPC, one in a request and 100 in a request, 32 requests at a
+time. And single submits on the port for clients, at a node with an idle gateway and at one
 without, in turn: the median of the ratios says what an idle gateway costs.
 """
 
@@ -12,23 +12,28 @@ import asyncio
 import json
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+import grpc
 import psutil
 
 from bench.broker import Broker, free_port
 from bench.loads import requests
 from bench.record import circumstances, save
+from cluster.gateway.grpc.messages import class_of
+from cluster.gateway.grpc.schema import PACKAGE, SERVICE
 from taskq import AsyncClient
 
 CONNECTION_COUNT = 32
 BATCH_COUNT = 100
 # Many short pairs: what else runs on the machine changes from second to second.
-PAIR_COUNT = 25
-PAIR_SECS = 1.0
+PAIR_COUNT = 40
+PAIR_SECS = 0.5
 TASK = {"name": "f", "args": ["p" * 90]}
+GRPC_TASK = {"queue": "grpc", "name": "f", "payload": b"p" * 100}
 
 
 def request(body: object) -> bytes:
@@ -65,6 +70,25 @@ async def submits(address: str, body: object, secs: float) -> float:
     return count / (time.perf_counter() - began)
 
 
+async def calls(address: str, name: str, fields: dict[str, Any], secs: float) -> float:
+    """Calls per second by gRPC, over one channel."""
+    sent = class_of(f"{name}Request")(**fields).SerializeToString()
+    async with grpc.aio.insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
+        await channel.channel_ready()
+        call: Any = channel.unary_unary(f"/{PACKAGE}.{SERVICE}/{name}", None, None)
+        began = time.perf_counter()
+
+        async def client() -> int:
+            count = 0
+            while time.perf_counter() < began + secs:
+                await call(sent)
+                count += 1
+            return count
+
+        counts = await asyncio.gather(*(client() for _ in range(CONNECTION_COUNT)))
+        return sum(counts) / (time.perf_counter() - began)
+
+
 async def on_the_port(broker: Broker, secs: float) -> tuple[float, float]:
     """Single submits per second on the port for clients, and the node's processor time for each."""
     before = broker.cpu_secs()
@@ -73,11 +97,11 @@ async def on_the_port(broker: Broker, secs: float) -> tuple[float, float]:
     return found.count / found.secs, (broker.cpu_secs() - before) / found.count
 
 
-async def measure(beside: Broker, alone: Broker, secs: float, runs: int) -> dict[str, Any]:
-    """`beside`: a node with its gateway; `alone`: one without. `..._us`: processor time that the
-    gateway spends on a task."""
+async def idle_cost(beside: Broker, alone: Broker, pairs: int) -> dict[str, Any]:
+    """`beside`: a node with its gateway; `alone`: one without."""
+    assert not psutil.Process(alone.pid).children(), "it must have no gateway"
     ratios, cpu_ratios = [], []
-    for number in range(PAIR_COUNT + 1):
+    for number in range(pairs + 1):
         pair = (beside, alone) if number % 2 else (alone, beside)
         rates = {broker: await on_the_port(broker, PAIR_SECS) for broker in pair}
         if number:  # the first pair warms up
@@ -86,13 +110,25 @@ async def measure(beside: Broker, alone: Broker, secs: float, runs: int) -> dict
             cpu_ratios.append(cpu / cpu_alone)
     found: dict[str, Any] = {"idle_ratio": round(median(ratios), 3), "ratios": ratios}
     found["idle_cpu_ratio"] = round(median(cpu_ratios), 3)
-    many = {"tasks": [TASK] * BATCH_COUNT}
+    return found
+
+
+async def door_rates(beside: Broker, grpc_address: str, secs: float, runs: int) -> dict[str, Any]:
+    """Tasks per second. `..._us`: processor time that the gateway spends on a task."""
+    found: dict[str, Any] = {}
     (gateway,) = psutil.Process(beside.pid).children()
-    for name, body, each in (("single", TASK, 1), ("batch", many, BATCH_COUNT)):
+    many, grpc_many = ({"tasks": [task] * BATCH_COUNT} for task in (TASK, GRPC_TASK))
+    loads = (
+        ("single", partial(submits, beside.rest, TASK), 1),
+        ("batch", partial(submits, beside.rest, many), BATCH_COUNT),
+        ("grpc_single", partial(calls, grpc_address, "SubmitTask", GRPC_TASK), 1),
+        ("grpc_batch", partial(calls, grpc_address, "SubmitTasks", grpc_many), BATCH_COUNT),
+    )
+    for name, load, each in loads:
         measured, spent = [], []
         for _ in range(runs + 1):
             before, began = _cpu_secs(gateway), time.perf_counter()
-            rate = await submits(beside.rest, body, secs) * each
+            rate = await load(secs) * each
             measured.append(rate)
             count = rate * (time.perf_counter() - began)
             spent.append((_cpu_secs(gateway) - before) / count * 1e6)
@@ -108,21 +144,25 @@ def _cpu_secs(process: psutil.Process) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--secs", type=float, default=5)
-    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--secs", type=float, default=2)
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--pairs", type=int, default=PAIR_COUNT)
     parser.add_argument("--no-keep", action="store_true", help="do not add it to the results")
     given = parser.parse_args()
     room = {"broker.queue_depth_threshold": 100_000_000, "broker.queue_bytes_threshold": "100GiB"}
     with tempfile.TemporaryDirectory() as directory:
         rest = {"api.enable_rest": "true", "api.rest_port": free_port()}
-        beside = Broker(Path(directory) / "beside", {**room, **rest})
-        alone = Broker(Path(directory) / "alone", room)
+        port = free_port()
+        doors = {**rest, "api.enable_grpc": "true", "api.grpc_port": port}
+        beside = Broker(Path(directory) / "beside", {**room, **doors})
+        alone = Broker(Path(directory) / "alone", {**room, "api.enable_grpc": "false"})
         try:
             beside.wait()
             alone.wait()
             # Its gateway has started when it answers.
             asyncio.run(submits(beside.rest, TASK, 0.1))
-            found = asyncio.run(measure(beside, alone, given.secs, given.runs))
+            found = asyncio.run(idle_cost(beside, alone, given.pairs))
+            found |= asyncio.run(door_rates(beside, f"127.0.0.1:{port}", given.secs, given.runs))
         finally:
             beside.stop()
             alone.stop()
