@@ -2,7 +2,8 @@
 
 What a page may hold, and what is done with it, in order:
 
-- a `python` block becomes the file that the paragraph before it names last (`shop.py`);
+- a `python` block becomes the file that the paragraph before it names last (`shop.py`), or
+  its end if that paragraph begins with "Append";
 - a `console` block is typed into the terminal that the paragraph before it names ("first", "second"
   ... "terminal"; else the one in use). `$ ` begins a command, `^C` is Ctrl-C, and what follows is
   the output: all of it for a command that ends, a part for one that stays in front;
@@ -25,8 +26,13 @@ from tests.integration.docs.terminal import Terminal
 
 ORDINALS = ("first", "second", "third", "fourth")
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+# Samples of `--json`; tests/unit/cli/documented.py compares them.
+DOCUMENTS = re.compile(r"^## Documents\n.*?(?=^## |\Z)", re.DOTALL | re.MULTILINE)
 # Programs that stay in front until Ctrl-C.
-STAYS = re.compile(r"^taskq (up|worker|top(?! .*--(once|json)))\b")
+STAYS = re.compile(
+    r"^(taskq (up|dev|worker|top(?! .*--(once|json)))|python manage.py taskq_worker"
+    r"|flask .* run|uvicorn|celery .* (worker|beat))\b"
+)
 # What is learnt: the page's word stands for what was seen.
 LEARNT = {
     "id": r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}",
@@ -87,7 +93,7 @@ class Reader:
 
     def follow(self, page: str) -> None:
         """Does what the page says; fails the test where something else happens."""
-        for block in blocks_of(page):
+        for block in blocks_of(DOCUMENTS.sub("", page)):
             if block.kind == "python":
                 self._write(block)
             elif block.kind == "console":
@@ -98,9 +104,12 @@ class Reader:
                 assert block.kind == "text", f"a block of kind {block.kind!r} is not tried"
 
     def _write(self, block: Block) -> None:
-        named = re.findall(r"`(\w+\.py)`", block.paragraph)
+        named = re.findall(r"`(\w[\w/]*\.py)`", block.paragraph)
         assert named, f"no file is named before\n{block.body}"
-        (self.folder / named[-1]).write_text(block.body)
+        with (self.folder / named[-1]).open(
+            "a" if block.paragraph.startswith("Append") else "w"
+        ) as file:
+            file.write(block.body)
 
     @property
     def terminal(self) -> Terminal:
