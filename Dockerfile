@@ -66,8 +66,8 @@ USER 10001:10001
 # A node keeps its tasks in ./data, unless persistence.data_dir says otherwise.
 WORKDIR /var/lib/taskq
 VOLUME /var/lib/taskq
-# Clients, other nodes, REST, metrics and probes.
-EXPOSE 6379 6380 8080 9091
+# Clients, other nodes, REST, gRPC, metrics and probes.
+EXPOSE 6379 6380 8080 9090 9091
 # No HEALTHCHECK: workers and commands have no port to ask. docker-compose.yaml has one for nodes.
 ENTRYPOINT ["tini", "--"]
 CMD ["tq-broker"]

@@ -42,6 +42,7 @@ class Broker:
             "monitoring.prometheus_port": free_port(),
             "monitoring.log_level": "warning",
             "api.enable_rest": "false",
+            "api.enable_grpc": "false",
             "persistence.data_dir": self.folder,
             **settings,
         }

@@ -15,7 +15,7 @@ CLAIMS_GOAL = 0.75
 RESTART_GOAL_SECS = 5
 LISTING_GOAL_MS = 50
 # The rate of the port for clients with an idle gateway, as part of that without one.
-IDLE_GOAL = 0.95
+IDLE_GOAL = 0.97
 
 
 def page(found: Mapping[str, str]) -> str:
@@ -134,13 +134,22 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
             "`python -m bench.rest`",
             f"{rest['single_rate']:,} submits/s one by one, {rest['single_us']:.0f} us of the"
             f" gateway each; in hundreds {rest['batch_rate']:,}, {rest['batch_us']:.0f} us each."
-            " With an idle gateway the port for clients has"
+            f"{_by_grpc(rest)} With an idle gateway the port for clients has"
             f" {rest['idle_ratio']:.2f} x its rate without, for {rest['idle_cpu_ratio']:.2f} x the"
             " processor time",
             goal(f"{IDLE_GOAL} x", rest["idle_ratio"] >= IDLE_GOAL),
             rest["commit"],
         ),
     ]
+
+
+def _by_grpc(row: Row) -> str:
+    if "grpc_single_rate" not in row:
+        return ""
+    return (
+        f" By gRPC {row['grpc_single_rate']:,}, {row['grpc_single_us']:.0f} us each; in hundreds"
+        f" {row['grpc_batch_rate']:,}, {row['grpc_batch_us']:.0f} us each."
+    )
 
 
 def _shares(rows: Iterable[Row]) -> list[str]:

@@ -280,6 +280,11 @@ class Replica:
         core = self._core
         return core is not None and not core.driver.stopped and core.raft.is_leader
 
+    def clocks_jumped(self) -> bool:
+        """Whether the members' clocks are far ahead, and wall time has yet to follow them."""
+        core = self._core
+        return core is not None and core.driver.clock.jump is not None
+
     def propose(self, command: Any, sink: Sink, tag: Any) -> None:
         """Puts the command into the next entry. `sink.deliver(tag, value)` is called once, on the
         loop, in the order of the log. The value is a reply or a `Refusal`. If the refusal is

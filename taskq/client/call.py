@@ -18,7 +18,6 @@ from typing import Any, cast
 from taskq.client.batch import doubt_batch
 from taskq.client.belief import doubted
 from taskq.client.growth import doubled
-from taskq.commands import ClaimTask, QueryStatus
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -97,7 +96,7 @@ class Call:
         # Called with a reply that comes after the caller has given up.
         self.late = late
         # The node may hold its answer back for long. Such calls never take up a whole connection.
-        self.parks = type(command) in (ClaimTask, QueryStatus) and command.wait_ms > 0
+        self.parks: bool = getattr(command, "wait_ms", 0) > 0
         # The connection on which it is in flight, which sets and clears this.
         self.connection: Any = None
         self.cluster_id = ""  # the cluster to which it was sent

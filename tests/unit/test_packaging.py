@@ -28,7 +28,7 @@ def test_the_foundations_are_pinned_exactly() -> None:
 
 def test_the_base_install_needs_nothing_of_a_node() -> None:
     base = {Requirement(line).name for line in PROJECT["dependencies"]}
-    assert base == {"click", "msgpack", "rich"}
+    assert base == {"click", "cronsim", "msgpack", "rich", "tzdata"}
 
 
 def test_python_has_no_upper_bound() -> None:
