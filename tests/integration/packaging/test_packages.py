@@ -78,8 +78,9 @@ def test_the_wheel_says_what_it_needs(metadata: Message) -> None:
     assert metadata["License-Expression"] == "MIT"
     lines = metadata.get_all("Requires-Dist") or []
     base = {one.name for one in map(Requirement, lines) if one.marker is None}
-    assert base == {"click", "cronsim", "msgpack", "rich", "tzdata"}
-    assert set(metadata.get_all("Provides-Extra") or []) == {"broker", "dev", "examples"}
+    assert base == {"click", "cronsim", "msgpack", "rich"}
+    extras = {"broker", "celery", "dev", "django", "examples", "otel"}
+    assert set(metadata.get_all("Provides-Extra") or []) == extras
     assert "Typing :: Typed" in (metadata.get_all("Classifier") or [])
 
 
