@@ -31,6 +31,8 @@ ROOT = Path(__file__).parents[2]
 REQUEST_SIZE_MAX = 1 << 20
 # Of prctl: whether orphans below this process become its children.
 SET_CHILD_SUBREAPER = 36
+# Another library in front of libc, or another version of the sources, needs a new interpreter.
+_READ_AT_START = {name: os.environ.get(name) for name in ("LD_PRELOAD", "PYTHONPATH")}
 
 
 def start(
@@ -44,8 +46,8 @@ def start(
     """As `subprocess.Popen` for `python -m MODULE`, in a session of its own."""
     assert start_new_session
     python, option, *arguments = command
-    # A library in front of libc needs a process that begins anew.
-    if (python, option) != (sys.executable, "-m") or "LD_PRELOAD" in env:
+    anew = any(env.get(name) != value for name, value in _READ_AT_START.items())
+    if anew or (python, option) != (sys.executable, "-m"):
         return subprocess.Popen(
             command, stdout=stdout, stderr=stderr, env=env, start_new_session=True
         )
