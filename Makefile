@@ -8,6 +8,9 @@ WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo 
 
 .DEFAULT_GOAL := help
 
+# Some containers set it. Then every process that starts compiles its sources again.
+unexport PYTHONDONTWRITEBYTECODE
+
 # An environment that was copied or moved with its folder points to the old place: make it again.
 # The same when an interpreter is named: the set-up knows whether it is the one in use.
 ifneq ($(shell cat $(READY) 2>/dev/null),$(CURDIR))
@@ -27,6 +30,10 @@ help: ## Show this list
 
 .PHONY: setup
 setup: $(READY) ## Build .venv, if it is missing or out of date
+
+.PHONY: compile
+compile: $(READY) ## Compile the hot modules again after an edit
+	@$(BIN)/python -m taskq.compiled
 
 .PHONY: run
 run: $(READY) ## Start three nodes and a worker and run a demo, until Ctrl-C (ONCE=1: end after the totals)
@@ -131,5 +138,5 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 
 .PHONY: clean
 clean: ## Remove what was built: .venv, caches, packages (never data)
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist taskq/compiled/extension
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

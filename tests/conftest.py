@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -36,8 +38,24 @@ os.environ["TASKQ_API__ENABLE_REST"] = os.environ["TASKQ_API__ENABLE_GRPC"] = "f
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Compiled code calls its functions directly, so tests could not replace them. Programs that tests
+# start use the extension.
+with mock.patch.dict(os.environ, TASKQ_BUILD=os.environ.get("TASKQ_BUILD") or "pure"):
+    import taskq  # noqa: F401
+
 # In the background of a shell SIGINT is ignored, which programs under test would inherit.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests live to the end. Each search for garbage among them would stall a test."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _refuse(what: str) -> Callable[..., Any]:
