@@ -48,7 +48,8 @@ class Broker:
         }
         self._command = [sys.executable, "-m", "cluster.node", "--ready-file", str(self._ready)]
         for key, value in given.items():
-            self._command += ["--set", f"{key}={value}"]
+            if value is not None:  # None: for versions that lack the setting
+                self._command += ["--set", f"{key}={value}"]
         self._memory = memory
         if memory is not None:
             self._command = memory.command(self._command)
