@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 import json
 import signal
 import subprocess
@@ -20,12 +19,6 @@ from chaos.live.nemeses import Aim
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
 
 COMMAND = [sys.executable, "-m", "chaos.live", "--no-keep", "--json"]
-
-
-@pytest.fixture(autouse=True)
-def _patient() -> None:
-    # Longer than the time after which every stack is printed; `timeout` still does it.
-    faulthandler.cancel_dump_traceback_later()
 
 
 def test_what_was_told_strikes_and_is_accounted_for(tmp_path: Path) -> None:

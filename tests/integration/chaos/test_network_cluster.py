@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 import os
 
 import pytest
@@ -28,8 +27,6 @@ GAP_SECS_MAX = 8.0
 def struck(tmp_path_factory: pytest.TempPathFactory) -> tuple[Round, Namespaces]:
     if os.geteuid():
         pytest.skip("network namespaces need root")
-    # Longer than the time after which every stack is printed; `timeout` still does it.
-    faulthandler.cancel_dump_traceback_later()
     ground, plan = Namespaces(20261122), map(Aim.parse, PLAN)
     home = tmp_path_factory.mktemp("struck")
     round_ = Round(20261122, plan, home, ground, calm_secs=0.3, settle_secs=0.3, pace_secs=0.05)

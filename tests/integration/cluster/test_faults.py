@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 from collections import Counter
 from pathlib import Path
 
@@ -23,8 +22,6 @@ GAP_SECS_MAX = 15.0
 
 
 def carried_out(plan: list[str], home: Path, *, scattered: bool = False) -> Run:
-    # Longer than the time after which every stack is printed; `timeout` still does it.
-    faulthandler.cancel_dump_traceback_later()
     run = Run(plan, 20261121, home, 0.05, scattered=scattered, calm_secs=0.3, settle_secs=0.3)
     asyncio.run(run_failover(run))
     return run

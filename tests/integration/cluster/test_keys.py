@@ -122,7 +122,13 @@ async def test_acts_are_noted_where_they_were_asked_for(cluster: LiveCluster) ->
     await root.ask(commands.ResumeQueue(OURS))
     await root.ask(commands.RedriveDead([uuid4().bytes]))
     await mailer.ask(commands.PurgeQueue(OURS))
-    found = {(line["message"], line["who"]): line for line in audited(cluster)}
+    found: dict[tuple[str, str], dict[str, Any]] = {}
+
+    async def last_is_written() -> bool:
+        found.update(((line["message"], line["who"]), line) for line in audited(cluster))
+        return ("PurgeQueue", "mailer") in found
+
+    await until(last_is_written, "the thread of the log has written all acts")
     paused = found["PauseQueue", "operators"]
     assert (paused["queue"], paused["outcome"]) == (OURS, "done")
     assert paused["client"].startswith("127.0.0.1:")

@@ -4,7 +4,6 @@ that leave; what is refused; and what becomes of a node that was removed."""
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 import random
 import shutil
 from pathlib import Path
@@ -34,7 +33,6 @@ async def roles(cluster: LiveCluster, name: str) -> dict[str, MemberView]:
 
 
 async def test_one_to_three_to_five_and_back_under_load(tmp_path: Path) -> None:
-    faulthandler.cancel_dump_traceback_later()
     history = History()
     with LiveCluster(tmp_path, count=1) as cluster:
         cluster.start()
@@ -92,7 +90,7 @@ async def _is_quiet(cluster: LiveCluster, name: str) -> None:
     for _ in range(2):
         seen = await roles(cluster, name)
         assert seen[name].role == MemberRole.REMOVED
-        assert "removed it" in seen[name].state
+        assert "was removed" in seen[name].state
         with pytest.raises(Unavailable, match="removed from the cluster"):
             await cluster.ask(name, GetStats())
         await asyncio.sleep(0.5)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import faulthandler
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -35,8 +34,6 @@ def engine() -> Iterator[Any]:
 @pytest.fixture(scope="session")
 def image(engine: Any) -> str:
     """The name of the image, built from the sources as they are."""
-    # A first build takes longer than the time after which every stack is printed.
-    faulthandler.cancel_dump_traceback_later()
     done = subprocess.run([ROOT / ".ci/image", IMAGE], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
     return IMAGE

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 from collections import Counter
 
 import pytest
@@ -22,7 +21,6 @@ GAP_SECS_MAX = 15.0
 
 @pytest.fixture(scope="module")
 def struck(image: str, tmp_path_factory: pytest.TempPathFactory) -> Round:
-    faulthandler.cancel_dump_traceback_later()
     plan = iter([Aim.parse(one) for one in PLAN])
     found = Round(20261122, plan, tmp_path_factory.mktemp("struck"), Containers(image))
     asyncio.run(carry_out(found))

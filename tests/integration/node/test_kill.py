@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import faulthandler
 from collections import Counter
 from pathlib import Path
 
@@ -18,8 +17,6 @@ KILLS = 20  # `python -m chaos.live.kill` does more; its results are kept
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 async def test_every_acknowledged_request_outlives_many_kills(tmp_path: Path) -> None:
-    # Longer than the time after which every stack is printed; `timeout` still does it.
-    faulthandler.cancel_dump_traceback_later()
     run = Run(KILLS, seed=20261121, home=tmp_path)
     await run_kills(run)
     assert run.violations == []

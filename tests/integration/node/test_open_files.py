@@ -36,6 +36,8 @@ async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path
     with LiveNode(tmp_path, prefix=LIMITED) as node:
         node.spawn()
         await node.serving()
+        while SAID not in node.log.read_text():  # noqa: ASYNC110  # a thread writes the file
+            await asyncio.sleep(0.01)
         (said,) = [one for one in node.log_lines() if one["message"].startswith(SAID)]
         assert (said["limit"], said["max_connections"]) == (LIMIT, 1000)
         async with AsyncClient(node.url) as first:

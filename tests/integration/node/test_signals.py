@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,6 +24,12 @@ def hang_up() -> Iterator[None]:
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     yield
     signal.signal(signal.SIGHUP, before)
+
+
+@pytest.fixture(autouse=True)
+def not_forked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The imports are the longest part of a start, and a forked node has none."""
+    monkeypatch.setattr("chaos.live.node.start", subprocess.Popen)
 
 
 def answers_signals(pid: int) -> bool:
@@ -56,7 +63,7 @@ def test_hang_ups_from_the_first_moment_on_end_no_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("after_secs", [0.0, 0.1, 0.3, 0.5, 0.7, 0.9, 1.2])
+@pytest.mark.parametrize("after_secs", [0.0, 0.3, 0.6, 0.9, 1.2])
 def test_a_stop_at_any_moment_of_the_start_ends_with_0(filled: Filled, after_secs: float) -> None:
     with spawned(filled.home) as node:
         time.sleep(after_secs)

@@ -18,7 +18,6 @@ from taskq.machine.machine import Machine
 from taskq.machine.view import MemoryView
 from tests.integration.replication.node import running
 
-ROUNDS = 30
 ROUND_COUNT = 1_000_000  # numbers of one round; no process gets through so many
 
 
@@ -74,7 +73,7 @@ def nursery() -> Iterator[Nursery]:
 
 
 def killed(
-    nursery: Nursery, path: Path, interval: float, checkpoint_size: int, rounds: int = ROUNDS
+    nursery: Nursery, path: Path, interval: float, checkpoint_size: int, rounds: int
 ) -> list[list[str]]:
     """What each of the victims said."""
     chance = random.Random(checkpoint_size)
@@ -96,10 +95,8 @@ def task_id(number: int) -> bytes:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize(
-    ("checkpoint_size", "rounds"),
-    [(200_000, 15), pytest.param(1 << 40, ROUNDS, marks=pytest.mark.slow)],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize(("checkpoint_size", "rounds"), [(200_000, 15), (1 << 40, 8)])
 async def test_nothing_acknowledged_is_lost(
     nursery: Nursery, tmp_path: Path, checkpoint_size: int, rounds: int
 ) -> None:

@@ -9,7 +9,16 @@ from chaos.sim import broken_members  # noqa: F401  # its builds are among all
 from chaos.sim.broken import BUILDS, first_caught
 
 # The weakest is caught by about every second seed (chaos/sim/README.md).
-SEEDS_MAX = 16
+SEEDS_MAX = 24
+
+# A seed takes two to four seconds of a processor, which the test shares with others.
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(SEEDS_MAX * 15)]
+
+# Builds that run under the same faults share one run of the unbroken build.
+UNDER = {
+    repr((build.faults(0) or build.weights, build.nodes, build.founders)): name
+    for name, build in BUILDS.items()
+}
 
 
 @pytest.mark.parametrize("name", BUILDS)
@@ -18,9 +27,7 @@ def test_a_broken_build_is_caught(name: str) -> None:
     assert caught is not None, f"{name}: {SEEDS_MAX} seeds, and nobody noticed"
 
 
-# `test_seeds.py` shows at each change that the unbroken build keeps its promises.
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUILDS)
+@pytest.mark.parametrize("name", UNDER.values())
 def test_the_unbroken_build_passes_under_the_same_faults(name: str) -> None:
     outcome = BUILDS[name].run(0)
     assert outcome.broken == "", f"seed 0 under the faults of {name!r}"

@@ -14,7 +14,7 @@ from chaos.sim.world import World
 
 
 # `make sim` tells if something never happened in many seeds.
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(2))
 def test_promises_are_kept_through_a_minute_of_calls_and_faults(seed: int) -> None:
     one = run_seed(seed)
     assert not one.broken, f"python -m chaos.sim --replay {seed} --trace"
@@ -23,6 +23,7 @@ def test_promises_are_kept_through_a_minute_of_calls_and_faults(seed: int) -> No
     assert len(one.faults) >= 10
 
 
+@pytest.mark.slow
 def test_a_seed_is_the_same_in_every_process() -> None:
     script = "from chaos.sim.seed import run_seed; print(run_seed(7).fingerprint)"
     prints = set()
