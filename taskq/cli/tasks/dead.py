@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from typing import Any
 from uuid import UUID
 
@@ -10,7 +12,7 @@ import click
 from taskq.cli import exits
 from taskq.cli.command import DURATION, CommandGroup, Failure, cluster_options, connected
 from taskq.cli.completion import queue_names
-from taskq.cli.tasks.failures import show_failures
+from taskq.cli.tasks.failures import show_dead_by_error, show_failures
 from taskq.cli.tasks.task import show_status, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
 from taskq.cli.terminal.output import ask, note, print_json, print_text, show
@@ -33,7 +35,7 @@ def dead_command() -> None:
 @dead_command.command("list")
 @click.option("--queue", help="Only dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
-@click.option("--group", is_flag=True, help="Count equal errors instead, the most frequent first.")
+@click.option("--group", is_flag=True, help="Count all failures by error, the most frequent first.")
 @click.option("--since", type=DURATION, help="With --group: only of this time, e.g. 1h.")
 @cluster_options
 def list_dead(
@@ -45,7 +47,10 @@ def list_dead(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Show dead tasks with their reasons, the oldest death first."""
+    """Show dead tasks with their reasons, the oldest death first.
+
+    On a terminal, tasks with equal errors stand together. In a pipe, each task is a row.
+    """
     if since is not None and not group:
         raise click.UsageError("--since needs --group.")
     if group:
@@ -58,11 +63,21 @@ def list_dead(
     if as_json:
         print_json({"tasks": [task_document(task) for task in found], "more": more})
         return
-    from taskq.cli.terminal.table import table
-
     if not found:
         note("No dead tasks.")
-        return
+    elif sys.stdout.isatty() or "COLUMNS" in os.environ:
+        show_dead_by_error(found)
+    else:
+        _show_rows(found)
+    if more:
+        note(f"There are more dead tasks: --limit {limit * 10} shows up to {limit * 10}.")
+        note("--group counts all of them by error.")
+
+
+def _show_rows(found: list[TaskStatus]) -> None:
+    """A row for each task, for programs such as grep."""
+    from taskq.cli.terminal.table import table
+
     rows = [
         (
             task.id,
@@ -79,8 +94,6 @@ def list_dead(
     spare = ("died", "attempts", "queue", "ago", "name")
     numbers = ("attempts", "died", "ago")
     show(table("Dead tasks", columns, rows, numbers=numbers, keep=("id",), spare=spare))
-    if more:
-        note(f"There are more dead tasks: --limit {limit * 10} shows up to {limit * 10}.")
 
 
 @dead_command.command("show")

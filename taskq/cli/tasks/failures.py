@@ -1,15 +1,47 @@
-"""What failed, in groups of equal errors: `taskq dead list --group`."""
+"""What failed, in groups of equal errors, for `taskq dead list`.
+
+Groups are paragraphs: in a column of a table, names and errors would be folded beyond reading.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 
 from taskq.cli.terminal.output import note, print_json, show
-from taskq.cli.terminal.quantity import age_text, count_text
+from taskq.cli.terminal.quantity import age_text, count_text, counted
 from taskq.client import Client
+from taskq.client.views import TaskStatus
+from taskq.machine.failures import split_error
+from taskq.worker.functions.failure import first_line
 
-# Of an id: its time and 12 random bits. Commands take it for the whole id.
-EXAMPLE_LENGTH = 18
+
+def show_dead_by_error(tasks: Iterable[TaskStatus]) -> None:
+    """Shows each of these tasks, below the latest error of its group; large groups first."""
+    groups: dict[tuple[str, str, str], list[TaskStatus]] = {}
+    for task in tasks:
+        groups.setdefault((task.name, *split_error(task.reason)), []).append(task)
+    for group in sorted(groups.values(), key=len, reverse=True):
+        last = group[-1]
+        lines = [
+            f"{task.id}  {task.queue}  {counted(task.attempt, 'attempt')}  "
+            f"{age_text(task.ended_at)} ago"
+            for task in group
+        ]
+        _show_group(last.name, f"{count_text(len(group))} dead", _cause(last), lines)
+
+
+def _cause(task: TaskStatus) -> str:
+    """The reason of a dead task, which ends with the place; the error too, if that says more."""
+    error = first_line(task.error)
+    return task.reason if error in task.reason else f"{error}\n{task.reason}".strip()
+
+
+def _show_group(name: str, counts: str, error: str, lines: Iterable[str]) -> None:
+    from rich.text import Text
+
+    heading = Text(f"{name or '(no name)'}: {counts}", style="bold")
+    show(heading, error, *(f"  {line}" for line in lines), "")
 
 
 def show_failures(
@@ -25,26 +57,15 @@ def show_failures(
         document = {"groups": groups, "more": more, "complete": found.complete, "seen": found.seen}
         print_json(document)
         return
-    from taskq.cli.terminal.table import table
-
     if not groups:
         note("No failures.")
         return
     least = "" if found.complete else "+"
-    rows = [
-        (
-            count_text(group.dead) + least,
-            count_text(group.retrying) if group.retrying else "",
-            group.name,
-            age_text(group.last_at),
-            str(group.task_id)[:EXAMPLE_LENGTH],
-            f"{group.error}: {group.message}".strip(": "),
-        )
-        for group in groups
-    ]
-    columns = ("dead", "retrying", "name", "last", "example", "error")
-    numbers = ("dead", "retrying", "last")
-    spare = ("example", "retrying")
-    show(table("Failures", columns, rows, numbers=numbers, keep=("example",), spare=spare))
+    for group in groups:
+        counts = f"{count_text(group.dead)}{least} dead"
+        if group.retrying:
+            counts += f", {count_text(group.retrying)} retrying"
+        latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
+        _show_group(group.name, counts, f"{group.error}: {group.message}".strip(": "), [latest])
     if not found.complete:
         note(f"Only the latest {count_text(found.seen)} failures were looked at: there are more.")

@@ -11,9 +11,9 @@ from taskq.errors import ErrorCode, InvalidRequest
 
 
 def reasons_of(client: Client, queues: Iterable[QueueStatus]) -> dict[str, WaitReason]:
-    """Queue -> why its next task waits, for queues in which one is ready. Empty if the nodes are of
-    an older version, which cannot tell."""
-    names = [queue.name for queue in queues if queue.ready]
+    """Queue -> why its next task waits, for queues with ready or scheduled tasks. Empty if the
+    nodes are of an older version, which cannot tell."""
+    names = [queue.name for queue in queues if queue.ready or queue.scheduled]
     if not names:
         return {}
     try:

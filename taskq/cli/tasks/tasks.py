@@ -44,7 +44,7 @@ def tasks_command(
     from taskq.cli.terminal.table import table
 
     if not found:
-        note("No tasks.")
+        note("No tasks." + (" --name takes a whole name, such as shop.add." if name else ""))
         return
     rows = [
         (
@@ -61,7 +61,9 @@ def tasks_command(
     ]
     columns = ("id", "state", "queue", "name", "priority", "attempt", "submitted", "age")
     numbers = ("priority", "attempt", "submitted", "age")
-    spare = ("submitted", "priority", "attempt", "age", "name")
-    show(table("Tasks", columns, rows, numbers=numbers, keep=("id", "state"), spare=spare))
+    spare = ("submitted", "priority", "attempt", "age", "queue")
+    show(table("Tasks", columns, rows, numbers=numbers, keep=("id", "state", "name"), spare=spare))
     if more:
         note(f"There are more tasks: --limit {limit * 10} shows up to {limit * 10}.")
+        if not newest:
+            note("These are the oldest; --newest shows the newest.")

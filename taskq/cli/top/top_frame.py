@@ -36,7 +36,11 @@ STATES = ("ready", "scheduled", "retrying", "leased", "dead")
 _LABELS = {"leased": "running", "leases_lost": "leases lost"}
 _RATE_STYLES = {"failed": "yellow", "leases_lost": "red"}
 # Why a queue's tasks wait, if somebody can do something about it: as long as a bar at most.
-_REASONS = {WaitCode.NO_WORKER.value: "no worker", WaitCode.DISK_FULL.value: "disk full"}
+_REASONS = {
+    WaitCode.NO_WORKER.value: "no worker",
+    WaitCode.DISK_FULL.value: "disk full",
+    WaitCode.UNKNOWN_NAME.value: "not known",
+}
 _ROLE_STYLES = {
     MemberRole.LEADER.value: "bold green",
     MemberRole.FOLLOWER.value: "green",

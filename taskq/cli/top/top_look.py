@@ -70,8 +70,11 @@ def take_look(client: Client, at: float) -> Look:
 
 def _reasons(client: Client, queues: list[QueueView], *, stale: bool) -> dict[str, str]:
     """Why the next tasks of the deepest queues wait: as many as a screen could show."""
-    ready = {view.name: view.ready_high + view.ready_normal + view.ready_low for view in queues}
-    names = nlargest(EXPLAIN_COUNT_MAX, filter(ready.get, ready), key=ready.__getitem__)
+    depths = {
+        view.name: view.ready_high + view.ready_normal + view.ready_low + view.scheduled
+        for view in queues
+    }
+    names = nlargest(EXPLAIN_COUNT_MAX, filter(depths.get, depths), key=depths.__getitem__)
     if not names:
         return {}
     try:

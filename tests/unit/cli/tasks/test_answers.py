@@ -99,11 +99,27 @@ def test_equal_errors_are_counted(fake: Any, taskq: Any) -> None:
     assert taskq("dead", "list", "--since", "1h").exit_code == 2
 
 
-def test_a_dead_task_keeps_its_name_at_80_columns(fake: Any, taskq: Any) -> None:
-    fake.answers["dead"] = [status(name="shop.send", queue="mails")]
-    shown = taskq("dead", "list").stdout
-    for text in (str(ID), "shop.send", "ValueError:"):
-        assert text in shown
+def test_dead_tasks_with_equal_errors_stand_together(fake: Any, taskq: Any) -> None:
+    reasons = ("KeyError: 'a'", "ValueError: no order 7", "ValueError: no order 12")
+    fake.answers["dead"] = [status(name="shop.send", reason=one, attempts=()) for one in reasons]
+    first, second = taskq("dead", "list").stdout.strip().split("\n\n")
+    assert first.startswith("shop.send: 2 dead\nValueError: no order 12\n")
+    assert (first.count(str(ID)), second.count(str(ID))) == (2, 1)
+
+
+@pytest.mark.parametrize("command", [["dead", "list"], ["tasks"]])
+def test_a_task_keeps_its_name_at_80_columns(command: list[str], fake: Any, taskq: Any) -> None:
+    name = "billing.tasks.validate_customer"
+    fake.answers[command[0]] = [status(name=name)]
+    assert name in taskq(*command).stdout
+
+
+def test_queues_alone_lists_them(fake: Any, taskq: Any) -> None:
+    fake.answers["queues"] = [replace(queue("mails"), paused=False, scheduled=1)]
+    fake.answers["explain_queues"] = [wait_reason(Cause("unknown_name", "mails"), 1)]
+    assert "unknown name" in taskq("queues").stdout
+    assert taskq("queues", "--json").stdout == taskq("queues", "list", "--json").stdout
+    assert "purge" in taskq("queues", "--help").stdout
 
 
 def test_workers_show_their_queues_and_tasks(fake: Any, taskq: Any) -> None:
