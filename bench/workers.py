@@ -2,9 +2,10 @@
 
 Ours: `taskq worker` against a cluster of three nodes, synced to disk. Theirs (with `--theirs`, the
 folder of an environment that has `celery[redis]`, `rq` and `dramatiq[redis]`, and with
-`redis-server` on the path): the same against one Redis that keeps nothing on disk.
+`redis-server` on the path): the same against one Redis that keeps nothing on disk. With
+`--before`, also the worker and the nodes of an earlier commit.
 
-Every system gets the same number of tasks into its queue, then its worker is started; the rate is
+Every system gets all its tasks into its queue, then its worker is started; the rate is
 over the time from the first tenth done to all done, so that starting does not count. Systems take
 turns, one run each, so that they share whatever else the machine does. Processor time is that of
 the worker with its children, and of the brokers, for each task.
@@ -12,16 +13,18 @@ the worker with its children, and of the brokers, for each task.
 
 from __future__ import annotations
 
+import compileall
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import chdir, contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -36,6 +39,8 @@ from bench.record import circumstances, save
 
 PATIENCE_SECS = 180.0
 LOOK_SECS = 0.02
+# Slower systems get this many times fewer tasks, so that all runs take about as long.
+FEWER = {"celery": 10, "rq": 20, "dramatiq": 3}
 ROOT = Path(__file__).parents[1]
 
 OURS = """
@@ -98,13 +103,16 @@ LEFT = {
 
 @dataclass(frozen=True)
 class System:
-    """One to be measured: the module with its task, its worker's command (after the interpreter),
-    and how many tasks are left."""
+    """One to be measured: the module with its task, and its worker's command (after the
+    interpreter)."""
 
     name: str
     source: str
     python: Path
     worker: list[str]
+    # Of ours: the folder with the sources, and its commit if that is an earlier one.
+    tree: Path | None = None
+    commit: str = ""
 
 
 @dataclass(frozen=True)
@@ -122,7 +130,8 @@ class Measured:
 @click.option("--concurrency", default=2, show_default=True)
 @click.option("--executor", default="process", show_default=True, help="Of ours.")
 @click.option("--theirs", type=click.Path(path_type=Path), help="Environment with the others.")
-@click.option("--only", default="", help="Only systems whose name contains this.")
+@click.option("--before", metavar="COMMIT", help="Also measure taskq as it was at this commit.")
+@click.option("--only", default="", help="Only systems whose name contains one of these: a,b.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/workers.jsonl.")
 def main(
     tasks: int,
@@ -130,19 +139,23 @@ def main(
     concurrency: int,
     executor: str,
     theirs: Path | None,
+    before: str | None,
     only: str,
     keep: bool,
 ) -> None:
     """Measure workers with no-op tasks, side by side."""
     home = Path(tempfile.mkdtemp(prefix="taskq-bench-workers-"))
-    systems = [one for one in _systems(concurrency, executor, theirs) if only in one.name]
-    found: dict[str, list[Measured]] = {system.name: [] for system in systems}
     try:
+        systems = _systems(concurrency, executor, theirs)
+        if before is not None:
+            tree = _export(before, home / "before")
+            systems.insert(1, replace(systems[0], name="taskq_before", tree=tree, commit=before))
+        systems = [one for one in systems if any(part in one.name for part in only.split(","))]
+        found: dict[str, list[Measured]] = {system.name: [] for system in systems}
         for _ in range(runs):
             for system in systems:
-                # Slower ones get fewer, or a session would take many minutes.
-                count = tasks if system.name == "taskq" else tasks // 4
-                serving = _cluster() if system.name == "taskq" else _redis(home)
+                count = tasks // FEWER.get(system.name, 1)
+                serving = _redis(home) if system.tree is None else _cluster(system.tree)
                 with serving as (environment, brokers, left_of):
                     run = _measure(home, system, count, environment, brokers, left_of)
                 found[system.name].append(run)
@@ -153,14 +166,27 @@ def main(
     session = {
         **circumstances(),
         "executor": executor,
-        "workers": rows,
+        "workers": [row for row in rows if row["worker"] != "taskq_before"],
+        "before": next((row for row in rows if row["worker"] == "taskq_before"), None),
     }
     if keep:
         save("workers", session)
     print(json.dumps(session))
 
 
+def _export(commit: str, folder: Path) -> Path:
+    """Puts the sources of a commit into a new folder."""
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit, "taskq", "cluster"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    # Else each process may have to compile them.
+    compileall.compile_dir(folder, quiet=1)
+    return folder
+
+
 def _version(system: System) -> str:
+    if system.commit:
+        return system.commit
     package = "taskq-cluster" if system.name == "taskq" else system.name
     code = f"from importlib.metadata import version; print(version({package!r}))"
     done = subprocess.run([system.python, "-c", code], capture_output=True, text=True, check=True)
@@ -171,7 +197,7 @@ def _systems(concurrency: int, executor: str, theirs: Path | None) -> list[Syste
     slots = str(concurrency)
     ours = ["-m", "taskq.cli", "worker", "work_taskq:app", f"--concurrency={slots}"]
     ours += [f"--executor={executor}", "--log-level=warning"]
-    systems = [System("taskq", OURS, Path(sys.executable), ours)]
+    systems = [System("taskq", OURS, Path(sys.executable), ours, ROOT)]
     if theirs is not None:
         python = theirs / "bin" / "python"
         celery = ["-m", "celery", "-A", "work_celery", "worker", "-c", slots, "-l", "ERROR"]
@@ -192,17 +218,21 @@ Serving = tuple[dict[str, str], list[int], Left]
 
 
 @contextmanager
-def _cluster() -> Iterator[Serving]:
+def _cluster(tree: Path) -> Iterator[Serving]:
     from taskq import Client
 
-    with Cluster(3, {}) as cluster, Client(cluster.url) as client:
+    # Earlier versions have no gateway, and refuse the settings that switch it off.
+    has_gateway = (tree / "cluster/gateway").exists()
+    settings = {} if has_gateway else {"api.enable_rest": None, "api.enable_grpc": None}
+    # Nodes start by `python -m`, which looks into the working folder first.
+    with chdir(tree), Cluster(3, settings) as cluster, Client(cluster.url) as client:
         pids = [broker.pid for broker in cluster.brokers.values()]
 
         def left(_: str) -> int:
             totals = client.stats().totals
             return totals["submitted"] - totals["completed"]
 
-        yield {"TASKQ_URL": cluster.url, "PYTHONPATH": str(ROOT)}, pids, left
+        yield {"TASKQ_URL": cluster.url, "PYTHONPATH": str(tree)}, pids, left
 
 
 @contextmanager
@@ -212,11 +242,16 @@ def _redis(home: Path) -> Iterator[Serving]:
     server = subprocess.Popen(command, cwd=home, stdout=subprocess.DEVNULL)
 
     def left(name: str) -> int:
-        asked = ["redis-cli", "-p", str(port), "EVAL", LEFT[name], "0"]
-        answer = subprocess.run(asked, capture_output=True, text=True, check=False).stdout
-        return int(answer) if answer.strip().isdecimal() else -1
+        # Not by redis-cli: fifty new processes a second would slow the worker down.
+        try:
+            with socket.create_connection(("127.0.0.1", port)) as line:
+                line.sendall(f'EVAL "{LEFT[name]}" 0\r\n'.encode())
+                return int(line.recv(100).removeprefix(b":"))
+        except ConnectionRefusedError:
+            return -1
 
     try:
+        _until(server, lambda: left("celery") == 0)
         url = f"redis://127.0.0.1:{port}/0"
         yield {"REDIS": url, "RQ_REDIS_URL": url}, [server.pid], left
     finally:
