@@ -213,11 +213,11 @@ def _node(node_id: str, address: str, served: Mapping[str, str]) -> dict[str, An
 
 
 def _doors(served: Iterable[Mapping[str, str]]) -> list[str]:
-    """A line for REST and one for gRPC, with the first node that serves it."""
+    """A line each for REST, gRPC and the web page, with the first node that serves it."""
     nodes = list(served)
-    rest = [f"REST: http://{one['rest']}" for one in nodes if one.get("rest")]
+    rest = [f"http://{one['rest']}" for one in nodes if one.get("rest")]
     grpc = [f"gRPC: {one['grpc']}" for one in nodes if one.get("grpc")]
-    return [*rest[:1], *grpc[:1]]
+    return [f"REST: {rest[0]}", *grpc[:1], f"Page: {rest[0]}"] if rest else grpc[:1]
 
 
 def _ready(url: str, data: Path, leader: str, nodes: list[dict[str, Any]]) -> dict[str, Any]:
