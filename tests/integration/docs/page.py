@@ -136,6 +136,11 @@ class Reader:
         self.commands.append(line)
         for shown, real in self.seen.items():
             line = line.replace(shown, real)
+        if line.startswith("taskq up") and re.search(LEARNT["address"], output):
+            # Each start chooses its ports anew.
+            self.seen = {
+                one: real for one, real in self.seen.items() if not re.match(LEARNT["address"], one)
+            }
         self.terminal.type(line)
         if STAYS.match(line):
             self._compare(output, whole=False)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from importlib.metadata import distribution
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -62,6 +63,7 @@ def prepare(folder: Path) -> None:
         (folder / script).chmod(0o755)
 
 
+@pytest.mark.slow
 def test_the_tutorial(reader: Callable[..., Reader], packages: Packages, tmp_path: Path) -> None:
     prepared = tmp_path / "prepared"
     prepare(prepared)

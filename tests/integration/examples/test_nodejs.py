@@ -38,6 +38,7 @@ def test_the_codec_writes_integers_of_any_size_and_no_floats(example: Example) -
     assert refused == "1.5 is no integer that is exact"
 
 
+@pytest.mark.slow
 def test_tasks_are_done_and_go_on_when_the_leader_is_killed(example: Example) -> None:
     up = example.up()
     worker = example.start(example.command("node worker.js"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
 from PIL import Image, ImageDraw
 
 import taskq
@@ -37,6 +38,7 @@ def near(color: object, wanted: tuple[int, int, int]) -> bool:
     return all(abs(one - other) < 40 for one, other in zip(color[:3], wanted, strict=True))
 
 
+@pytest.mark.slow
 def test_each_picture_gets_its_thumbnail_and_broken_ones_say_why(example: Example) -> None:
     pictures, small = example.folder / "pictures", example.folder / "small"
     draw(pictures / "beach.jpg", (600, 400))
