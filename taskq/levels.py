@@ -20,7 +20,7 @@ from typing import NamedTuple
 FEATURES = {
     1: "the first version",
     2: "the log's wall time can be put back after all clocks were wrong; empty queues give way; "
-    "listings cost what they find",
+    "listings cost what they find; schedules, unique tasks, limits, lanes, webhooks and maps",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

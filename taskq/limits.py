@@ -26,6 +26,10 @@ HEADER_COUNT_MAX = 32
 HEADER_SIZE_MAX = 1 * KIB
 # A task with this header keeps its payload from everybody but workers that claim it.
 HIDE_ARGS_HEADER = "taskq-hide-args"
+# A claim adds these to a task that has a lane or limits, if they fit: the worker should start it
+# at once, because its lease is what counts.
+LANE_HEADER = "taskq-lane"
+LIMITS_HEADER = "taskq-limits"
 WORKER_NAME_SIZE_MAX = 200
 # Longer error texts are cut, not refused: losing the tail of a traceback must not lose an outcome.
 ERROR_SIZE_MAX = 64 * KIB

@@ -21,6 +21,8 @@ from taskq.limits import (
     HISTORY_COUNT_MAX,
     HISTORY_QUEUE_COUNT_MAX,
     QUEUE_NAME_PATTERN,
+    TERM_COUNT_MAX,
+    TERM_SIZE_MAX,
     WALL_MS_MAX,
     WORKER_QUEUES_SHOWN,
     WORKER_TASKS_SHOWN,
@@ -40,6 +42,7 @@ DurationMs = Annotated[int, Int(0, DURATION_MS_MAX)]
 Headers = Annotated[
     dict[str, str], MapOf(Text(HEADER_SIZE_MAX, 1), Text(HEADER_SIZE_MAX), HEADER_COUNT_MAX)
 ]
+TermMap = Annotated[dict[str, str], MapOf(Text(40, 1), Text(TERM_SIZE_MAX), TERM_COUNT_MAX)]
 Words = Annotated[str, Text(ERROR_SIZE_MAX)]
 Flag = Annotated[bool, Bool()]
 Data = Annotated[bytes, Bytes(FRAME_SIZE_MAX)]
@@ -233,6 +236,12 @@ class WaitCode(StrEnum):
     RUNNING = "running"  # a worker has it
     DISK_FULL = "disk_full"  # as `queued`; large results are refused, so workers stay busy
     NO_LEADER = "no_leader"  # nobody leads: nothing is handed out
+    BLOCKED = "blocked"  # its name or lane is blocked
+    LANE_FULL = "lane_full"  # as many tasks of its lane run as may
+    LIMIT_FULL = "limit_full"  # as many tasks of one of its limits run as may
+    RATE_USED = "rate_used"  # as many have started in that limit's period as may
+    LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
+    KEY_HELD = "key_held"  # an earlier task with its unique key has not ended
 
 
 class Cause(NamedTuple):
@@ -259,6 +268,11 @@ class Cause(NamedTuple):
     worker_name: Annotated[str, Text(200)] = ""
     unknown_releases: Count = 0
     error: Words = ""
+    held_by: Words = ""
+    used: Count = 0
+    allowed: Count = 0
+    period_ms: DurationMs = 0
+    note: Words = ""
 
 
 class Explained(NamedTuple):
@@ -278,6 +292,7 @@ class TaskDetails(NamedTuple):
     wall_ms: WallMs
     payload: Annotated[bytes | None, Maybe(Bytes(FRAME_SIZE_MAX))] = None
     payload_hidden: Flag = False
+    terms: TermMap = {}  # noqa: RUF012  # never changed
 
 
 class FoundTasks(NamedTuple):

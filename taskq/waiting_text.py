@@ -46,7 +46,34 @@ def waiting_text(cause: Cause, now_wall_ms: int) -> str:
             return f"It has been running for {ran} at worker {cause.worker_name or cause.worker}."
         case WaitCode.NO_LEADER:
             return "No node leads the cluster, so no task is handed out."
+    return _held_text(cause, until)
+
+
+def _held_text(cause: Cause, until: str) -> str:
+    """The sentence about a task that flow control holds back."""
+    by, note = cause.held_by, f" ({cause.note})" if cause.note else ""
+    used = f"{cause.used:,} of {cause.allowed:,}"
+    match cause.code:
+        case WaitCode.BLOCKED:
+            end = f"; that ends {until}" if cause.until_wall_ms else ""
+            return f"Tasks of {by} are blocked{note}{end}."
+        case WaitCode.LANE_FULL:
+            return f"It waits for its lane {by} ({used} running)."
+        case WaitCode.LIMIT_FULL:
+            return f"It waits for its limit {by} ({used} running)."
+        case WaitCode.RATE_USED:
+            started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
+            return f"It waits for its limit {by} ({started}); the next can start {until}."
+        case WaitCode.LIMIT_CLOSED:
+            return f"Its limit {by} is closed{note}, and opens {until}."
+        case WaitCode.KEY_HELD:
+            return f"It waits for the end of task {by}, which has the same unique key."
     return f"It waits: {cause.code}."
+
+
+def block_words(name: str, lane: str) -> str:
+    """What a block is about: "shop.charge", "lane acme", "shop.charge in lane acme"."""
+    return " in ".join(filter(None, (name, lane and f"lane {lane}")))
 
 
 def waiting_words(cause: Cause) -> str:
@@ -62,7 +89,8 @@ def waiting_words(cause: Cause) -> str:
             return _busy(cause)
         case WaitCode.DISK_FULL:
             return "disk full, workers busy"
-    return cause.code.replace("_", " ")
+    words = cause.code.replace("_", " ")
+    return f"{words}: {cause.held_by}" if cause.held_by else words
 
 
 def _queued(cause: Cause) -> str:
@@ -74,6 +102,8 @@ def _queued(cause: Cause) -> str:
         least = "More than " if cause.more_ahead else ""
         tasks = "1 task is" if cause.ahead == 1 else f"{cause.ahead:,} tasks are"
         place = f"{least}{tasks} before it"
+    if cause.held_by:
+        place += f" in its lane {cause.held_by}"
     busy = _busy(cause)
     return f"{place}; {busy}." if busy else f"{place}."
 

@@ -13,6 +13,7 @@ import structlog
 from cluster.replication.core import Core
 from cluster.storage.errors import DataDamaged, StorageError
 from taskq.machine import keys
+from taskq.machine.flow.records import KEY_DUE
 
 log = structlog.get_logger(__name__)
 
@@ -34,6 +35,7 @@ _DRAINED = (
     keys.DEAD,
     keys.FORGOTTEN,
     keys.FORGET_DUE,
+    KEY_DUE,
     keys.TASK,
     keys.PAYLOAD,
     keys.RESULT,

@@ -13,19 +13,23 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from datetime import datetime
-from typing import Any, Self
+from typing import Any, Self, Unpack
 from uuid import UUID
 
 from taskq.client.batch import batch_answers, submit_all
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.channel import Channel
 from taskq.client.current_run import WaitingRun, current_run
+from taskq.client.features.blocks import AsyncBlocks
+from taskq.client.features.lanes import AsyncLanes
+from taskq.client.features.limits import AsyncLimits
 from taskq.client.features.maps import AsyncMaps
 from taskq.client.features.schedules import AsyncSchedules
+from taskq.client.features.terms import TermArguments, with_terms
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, seconds_of, wall_ms
-from taskq.client.submission import TaskSpec, as_command, submit_command
+from taskq.client.submission import Submit, TaskSpec, as_command, submit_command
 from taskq.client.tls import FilePath, given_tls
 from taskq.client.views import (
     CancelStatus,
@@ -63,7 +67,6 @@ from taskq.commands import (
     QueryStatus,
     RedriveDead,
     ResumeQueue,
-    SubmitTask,
 )
 from taskq.errors import (
     ConnectionFailed,
@@ -74,6 +77,7 @@ from taskq.errors import (
     TaskqError,
 )
 from taskq.limits import BATCH_COUNT_MAX, EXPLAIN_COUNT_MAX, KIB
+from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import FINAL_STATES, FailureGroup, Stats, TaskState
 from taskq.telemetry.points import sending
 
@@ -131,6 +135,21 @@ class AsyncClient:
         """The small replicated maps of the cluster."""
         return AsyncMaps(self)
 
+    @property
+    def limits(self) -> AsyncLimits:
+        """Rates and concurrency that hold over all workers."""
+        return AsyncLimits(self)
+
+    @property
+    def lanes(self) -> AsyncLanes:
+        """The tenants of the queues, and their weights."""
+        return AsyncLanes(self)
+
+    @property
+    def blocks(self) -> AsyncBlocks:
+        """Kinds of task that do not start."""
+        return AsyncBlocks(self)
+
     # --- sending -----------------------------------------------------------------------------
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
@@ -168,6 +187,7 @@ class AsyncClient:
         task_id: TaskIdLike | None = None,
         timeout: Duration | None = None,
         retry_full: bool = False,
+        **terms: Unpack[TermArguments],
     ) -> AsyncTaskHandle:
         """Puts a task into a queue. When it returns, the task is on disk on a majority of nodes.
 
@@ -181,6 +201,17 @@ class AsyncClient:
         - `task_id`: if the cluster knows this id already, no second task is made.
         - `retry_full`: if the cluster is full, wait for room within `timeout` instead of raising
           QueueFull.
+
+        `terms` need feature level 2:
+
+        - `unique`: a key that only one task of the queue has at a time. `unique_for`: a completed
+          task keeps it until so long after its submit. `on_conflict`: if the key is taken, `"join"`
+          that task (the default), `"refuse"`, or `"replace"` it.
+        - `debounce`: the task starts so long after the last submit of its key, with the payload of
+          that submit; at most `debounce_max` after the first.
+        - `lane`: its tenant. `lane_concurrency`: how many tasks of the lane may run at once.
+        - `limits`: the names of limits that it counts against.
+        - `notify`: a URL that is told when it ends.
 
         Raises ValueError or TypeError if an argument is invalid.
         """
@@ -200,7 +231,9 @@ class AsyncClient:
             keep_result=keep_result,
             task_id=task_id,
         )
-        return await self._submit(command, timeout, retry_full)
+        return await self._submit(
+            with_terms(command, terms) if terms else command, timeout, retry_full
+        )
 
     async def submit_spec(
         self,
@@ -214,12 +247,36 @@ class AsyncClient:
         return await self._submit(spec.command(), timeout, retry_full)
 
     async def _submit(
-        self, command: SubmitTask, timeout: Duration | None, retry_full: bool
+        self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
+        if isinstance(command, NewTask):
+            return (await self._submit_atomic([command], timeout, retry_full))[0]
         assert command.id is not None
         with sending([command], self.channel.name) as sent:
             await self.send(sent.commands[0], timeout, retry_full=retry_full)
         return AsyncTaskHandle(self, command.id)
+
+    async def submit_atomic(
+        self,
+        tasks: Iterable[TaskSpec | Mapping[str, Any]],
+        *,
+        timeout: Duration | None = None,
+        retry_full: bool = False,
+    ) -> list[AsyncTaskHandle]:
+        """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
+        specs = [task if isinstance(task, TaskSpec) else TaskSpec(**task) for task in tasks]
+        if len(specs) > BATCH_COUNT_MAX:
+            raise ValueError(f"tasks: {len(specs)}; at most {BATCH_COUNT_MAX} go in one request")
+        commands = [NewTask(*spec.command()) for spec in specs]
+        return await self._submit_atomic(commands, timeout, retry_full) if commands else []
+
+    async def _submit_atomic(
+        self, tasks: list[NewTask], timeout: Duration | None, retry_full: bool
+    ) -> list[AsyncTaskHandle]:
+        with sending(tasks, self.channel.name) as sent:
+            batch = Enqueue(sent.commands, atomic=True)
+            answers = batch_answers(batch, await self.send(batch, timeout, retry_full=retry_full))
+        return [AsyncTaskHandle(self, *answer) for answer in answers]
 
     async def submit_many(
         self,
@@ -241,7 +298,7 @@ class AsyncClient:
                 await submit_all(sent.commands, self.send, seconds, retry_full=retry_full)
             )
         return [
-            answer if isinstance(answer, TaskqError) else AsyncTaskHandle(self, answer)
+            answer if isinstance(answer, TaskqError) else AsyncTaskHandle(self, *answer)
             for answer in answers
         ]
 

@@ -8,8 +8,8 @@ from itertools import repeat
 from typing import Any
 
 from taskq.client.belief import doubted
-from taskq.client.submission import in_frames
-from taskq.commands import SubmitTask, SubmitTasks, TaskResults
+from taskq.client.submission import Submit, in_frames
+from taskq.commands import SubmitTasks, TaskResults
 from taskq.errors import (
     RETRYABLE,
     InvalidRequest,
@@ -19,9 +19,10 @@ from taskq.errors import (
     TaskqError,
     as_exception,
 )
+from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.protocol.revive import revive
 from taskq.registry import MESSAGE_OF
-from taskq.results import BatchReply
+from taskq.results import BatchReply, Submitted
 
 # Pause before a repeat if the refusal names none.
 RETRY_SECONDS = 0.05
@@ -56,19 +57,17 @@ def batch_answers(command: Any, reply: BatchReply) -> list[Any]:
 
 
 async def submit_all(
-    commands: list[SubmitTask | InvalidRequest],
+    commands: list[Submit | InvalidRequest],
     send: Callable[..., asyncio.Future[Any]],
     seconds: float,
     *,
     retry_full: bool,
-) -> list[bytes | TaskqError]:
-    """For each command, in order, the id of its task or the error."""
+) -> list[Submitted | Enqueued | TaskqError]:
+    """For each command, in order, its reply or the error."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
-    answers: list[bytes | TaskqError] = [
-        command.id or b"" if isinstance(command, SubmitTask) else command for command in commands
-    ]
-    legal = {n: c for n, c in enumerate(commands) if isinstance(c, SubmitTask)}
+    answers: list[Any] = list(commands)  # errors stay, the others are replaced
+    legal = {n: c for n, c in enumerate(commands) if not isinstance(c, InvalidRequest)}
     rest = list(legal)
     while rest:
         frames = in_frames(legal[n] for n in rest)
@@ -76,7 +75,7 @@ async def submit_all(
         again, pause = [], 0.0
         replies = await _send_frames(frames, send, seconds)
         for position, reply in zip(rest, replies, strict=True):
-            answers[position] = reply if isinstance(reply, TaskqError) else reply.task_id
+            answers[position] = reply
             if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
                 again.append(position)
                 pause = max(pause, reply.retry_after, RETRY_SECONDS)
@@ -88,12 +87,19 @@ async def submit_all(
     return answers
 
 
+def _batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:
+    """Tasks without terms go as a command that every cluster knows."""
+    if NewTask in map(type, tasks):
+        return Enqueue([NewTask(*task) for task in tasks])
+    return SubmitTasks(tasks)
+
+
 async def _send_frames(
-    frames: list[list[SubmitTask]], send: Callable[..., asyncio.Future[Any]], seconds: float
+    frames: list[list[Submit]], send: Callable[..., asyncio.Future[Any]], seconds: float
 ) -> list[Any]:
     """The answers to all tasks of all frames, in order. If a frame fails, each of its tasks gets
     its error."""
-    batches = [SubmitTasks(frame) for frame in frames]
+    batches = [_batch_of(frame) for frame in frames]
     futures = [send(batch, seconds) for batch in batches]
     try:
         replies = await asyncio.gather(*futures, return_exceptions=True)

@@ -7,6 +7,7 @@ from typing import Any
 
 from taskq.commands import Ack, TaskResult
 from taskq.errors import ErrorCode, Refusal
+from taskq.messages.flow import Enqueue
 from taskq.registry import GROWN, MESSAGE_OF, Sort
 
 # These refusals hold for every attempt of a request, even for one that is still on its way.
@@ -41,7 +42,9 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
             refusal = _too_old(refusal, command, " with these options")
     if MESSAGE_OF[type(command)].sort is not Sort.COMMAND:
         return refusal._replace(unknown=False)
-    if not unknown or refusal.unknown or refusal.code in _PROVING:
+    # A unique key may be free by the time at which an earlier attempt arrives.
+    is_key = type(command) is Enqueue and refusal.code == ErrorCode.ALREADY_EXISTS.value
+    if not unknown or refusal.unknown or (refusal.code in _PROVING and not is_key):
         return refusal
     if refusal.code == ErrorCode.STALE_TOKEN.value and _completes(command):
         return refusal  # if the earlier completion had been accepted, this answer would say so

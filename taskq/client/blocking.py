@@ -13,6 +13,9 @@ from typing import Any, Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking_methods import blocking, converting, iterating
+from taskq.client.features.blocks import Blocks
+from taskq.client.features.lanes import Lanes
+from taskq.client.features.limits import Limits
 from taskq.client.features.maps import Maps
 from taskq.client.features.schedules import Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
@@ -26,7 +29,7 @@ from taskq.errors import TaskqError
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
-    return TaskHandle(client, handle.id.bytes)
+    return TaskHandle(client, handle.id.bytes, handle.joined)
 
 
 def _handles(
@@ -36,6 +39,10 @@ def _handles(
         outcome if isinstance(outcome, TaskqError) else _handle(client, outcome)
         for outcome in outcomes
     ]
+
+
+def _all_handles(client: Client, handles: list[AsyncTaskHandle]) -> list[TaskHandle]:
+    return [_handle(client, handle) for handle in handles]
 
 
 class Client:
@@ -93,6 +100,7 @@ class Client:
     submit = converting(AsyncClient.submit, _handle)
     submit_spec = converting(AsyncClient.submit_spec, _handle)
     submit_many = converting(AsyncClient.submit_many, _handles)
+    submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
     call = blocking(AsyncClient.call)
@@ -124,6 +132,21 @@ class Client:
     def maps(self) -> Maps:
         """The small replicated maps of the cluster."""
         return Maps(self.core.maps)
+
+    @property
+    def limits(self) -> Limits:
+        """Rates and concurrency that hold over all workers."""
+        return Limits(self.core.limits)
+
+    @property
+    def lanes(self) -> Lanes:
+        """The tenants of the queues, and their weights."""
+        return Lanes(self.core.lanes)
+
+    @property
+    def blocks(self) -> Blocks:
+        """Kinds of task that do not start."""
+        return Blocks(self.core.blocks)
 
     def task(self, task_id: TaskIdLike) -> TaskHandle:
         """The handle of a task that was submitted before, perhaps by another program. Sends no

@@ -1,4 +1,4 @@
-"""The handle of a submitted task. It holds the client and the task's id, nothing else."""
+"""The handle of a submitted task. It holds nothing that can become outdated."""
 
 # A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
 # which the rule asks for, could not tell a request that was never sent from one that was.
@@ -21,11 +21,17 @@ if TYPE_CHECKING:
 class AsyncTaskHandle:
     """A submitted task, for asyncio code. `await handle` waits for its result."""
 
-    __slots__ = ("_client", "_id")
+    __slots__ = ("_client", "_id", "_joined")
 
-    def __init__(self, client: AsyncClient, task_id: bytes) -> None:
+    def __init__(self, client: AsyncClient, task_id: bytes, joined: bool = False) -> None:
         self._client = client
         self._id = task_id
+        self._joined = joined
+
+    @property
+    def joined(self) -> bool:
+        """Whether the submit made no task, because this earlier one has the same unique key."""
+        return self._joined
 
     @property
     def id(self) -> UUID:
@@ -60,11 +66,17 @@ class AsyncTaskHandle:
 class TaskHandle:
     """A submitted task."""
 
-    __slots__ = ("_client", "_id")
+    __slots__ = ("_client", "_id", "_joined")
 
-    def __init__(self, client: Client, task_id: bytes) -> None:
+    def __init__(self, client: Client, task_id: bytes, joined: bool = False) -> None:
         self._client = client
         self._id = task_id
+        self._joined = joined
+
+    @property
+    def joined(self) -> bool:
+        """Whether the submit made no task, because this earlier one has the same unique key."""
+        return self._joined
 
     @property
     def id(self) -> UUID:

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from operator import attrgetter
 from typing import Any
 
 from taskq import limits
+from taskq.client.features.terms import TERM_ARGUMENTS, with_terms
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
+from taskq.messages.flow import NewTask
 from taskq.registry import MESSAGE_OF
 
 PRIORITIES = {"high": 255, "normal": limits.PRIORITY_DEFAULT, "low": 50}
 
 # What a task takes in a frame beside its texts and bytes: id, numbers, field headers.
 _OVERHEAD_SIZE = 120
+
+# A task as it goes on the wire: plain, or with terms.
+Submit = SubmitTask | NewTask
 
 _row = MESSAGE_OF[SubmitTask]
 _NO_HEADERS: dict[str, str] = {}
@@ -41,10 +47,28 @@ class TaskSpec:
     headers: Mapping[str, str] | None = None
     keep_result: bool = True
     task_id: TaskIdLike | None = None
+    unique: str | None = None
+    unique_for: Duration | None = None
+    on_conflict: str | None = None
+    debounce: Duration | None = None
+    debounce_max: Duration | None = None
+    lane: str | int | None = None
+    lane_concurrency: int | None = None
+    limits: Sequence[str] | None = None
+    notify: str | None = None
 
-    def command(self) -> SubmitTask:
+    def command(self) -> Submit:
         """The command, with an id. Raises what `submit_command` raises."""
-        return submit_command(**{name: getattr(self, name) for name in self.__slots__})
+        command = submit_command(**{name: getattr(self, name) for name in _PLAIN_ARGUMENTS})
+        terms = _terms_of(self)
+        if terms == _NO_TERMS:
+            return command
+        return with_terms(command, dict(zip(TERM_ARGUMENTS, terms, strict=True)))
+
+
+_PLAIN_ARGUMENTS = [name for name in TaskSpec.__slots__ if name not in TERM_ARGUMENTS]
+_terms_of = attrgetter(*TERM_ARGUMENTS)
+_NO_TERMS = (None,) * len(TERM_ARGUMENTS)
 
 
 def submit_command(
@@ -111,7 +135,7 @@ def _priority(value: object) -> int:
     raise ValueError(f"priority: 0..255 or one of {', '.join(PRIORITIES)}, not {value!r}")
 
 
-def as_command(spec: TaskSpec | Mapping[str, Any]) -> SubmitTask | InvalidRequest:
+def as_command(spec: TaskSpec | Mapping[str, Any]) -> Submit | InvalidRequest:
     """The command of a spec, or, as a value, the error."""
     try:
         return (spec if isinstance(spec, TaskSpec) else TaskSpec(**spec)).command()
@@ -121,17 +145,19 @@ def as_command(spec: TaskSpec | Mapping[str, Any]) -> SubmitTask | InvalidReques
         return InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}")
 
 
-def in_frames(commands: Iterable[SubmitTask]) -> list[list[SubmitTask]]:
+def in_frames(commands: Iterable[Submit]) -> list[list[Submit]]:
     """Commands in order, in batches of at most 1,000 tasks and about 4 MiB.
 
     A larger frame would become a log entry that delays heartbeats.
     """
-    frames: list[list[SubmitTask]] = []
-    batch: list[SubmitTask] = []
+    frames: list[list[Submit]] = []
+    batch: list[Submit] = []
     batch_size = 0
     for command in commands:
         size = _OVERHEAD_SIZE + len(command.payload) + len(command.queue) + len(command.name)
         size += sum(len(key) + len(value) + 8 for key, value in command.headers.items())
+        if isinstance(command, NewTask):
+            size += sum(len(key) + len(value) + 8 for key, value in command.terms.items())
         full = len(batch) == limits.BATCH_COUNT_MAX or batch_size + size > limits.ENTRY_SIZE_MAX
         if batch and full:
             frames.append(batch)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from uuid import UUID
 
@@ -38,6 +38,7 @@ class TaskStatus:
     - `payload`: the beginning of the payload. A task keeps it until it has ended, and a dead task
       keeps it longer.
     - `payload_hidden`: the payload is shown only to workers.
+    - `terms`: its unique key, lane, limits and so on, as texts. Empty in listings.
     """
 
     id: UUID
@@ -65,6 +66,7 @@ class TaskStatus:
     waits: WaitReason | None = None
     payload: bytes | None = None
     payload_hidden: bool = False
+    terms: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def args(self) -> str | None:
@@ -202,6 +204,7 @@ def task_details(details: TaskDetails) -> TaskStatus:
         waits=wait_reason(cause, details.wall_ms),
         payload=details.payload,
         payload_hidden=details.payload_hidden,
+        terms=details.terms,
     )
 
 

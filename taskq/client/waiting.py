@@ -17,8 +17,10 @@ class WaitReason:
     """Why a task waits, or the next task of a queue.
 
     `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
-    running, disk_full, no_leader; a later version may add some. `text` says the same as a sentence,
-    `words` in a few words. What does not belong to the code is None, 0 or empty.
+    running, disk_full, no_leader, blocked, lane_full, limit_full, rate_used, limit_closed,
+    key_held; a later version may add some. `held_by` names the block, lane, limit or task of the
+    last six. `text` says the same as a sentence, `words` in a few words.
+    What does not belong to the code is None, 0 or empty.
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
@@ -41,6 +43,7 @@ class WaitReason:
     worker_name: str
     unknown_releases: int
     error: str
+    held_by: str = ""
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
@@ -64,6 +67,7 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
         worker_name=cause.worker_name,
         unknown_releases=cause.unknown_releases,
         error=cause.error,
+        held_by=cause.held_by,
     )
 
 

@@ -17,6 +17,7 @@ from taskq.levels import LEVEL_FIRST
 from taskq.machine import keys
 from taskq.machine.counters import Counters
 from taskq.machine.features import FEATURES
+from taskq.machine.flow.records import LINE, key_of
 from taskq.machine.level import load_level
 from taskq.machine.record import format_of, unpack
 from taskq.machine.task import (
@@ -48,6 +49,7 @@ _OWNED = {
     keys.FINISHED: "ended tasks",
     keys.DEAD: "dead letters",
     keys.FORGOTTEN: "ids of removed tasks",
+    LINE: "lines of lanes and limits",
 }
 # State -> position in a queue's counts, where ready tasks stand by tier in the first three.
 _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
@@ -117,6 +119,8 @@ class Account:
             if self.format == keys.FORMAT:
                 self.elapsed_ms, self.wall_ms = unpack(record)[:2]
         else:
+            if key.startswith(LINE):
+                self._left[LINE] -= hash(key) * unpack(record)[1]
             for families, tally in self._tallies:
                 if family in families:
                     tally.take(key, record)
@@ -129,6 +133,8 @@ class Account:
             self._leased.remove(task_id)
             state = LEASED
         self.states[state] += 1
+        if task.line:
+            left[LINE] += hash(key_of(LINE, task.line))
         if state not in ENDED_STATES:
             counts = self._counted.setdefault(task.queue, [0] * 7)
             counts[TIERS[task.priority] if state == READY else _POSITION[state]] += 1
@@ -152,12 +158,15 @@ class Account:
         """What a task that waits is found by."""
         left = self._left
         if task.state == READY:
-            left[keys.READY] += hash(keys.ready_prefix(task.queue) + task.place + task.id)
+            left[keys.READY] += hash(
+                keys.ready_prefix(task.queue, task.line) + task.place + task.id
+            )
+        else:
+            left[keys.WAITING] += hash(keys.waiting_prefix(task.queue) + task.id)
         if task.due_clock != NO_DUE:
             family = keys.DUE_ELAPSED if task.due_clock == BY_ELAPSED else keys.DUE_WALL
             place = keys.u64(task.due_ms) + keys.u64(task.due_sequence)
             left[family] += hash(family + place + task.id)
-            left[keys.WAITING] += hash(keys.waiting_prefix(task.queue) + task.id)
         if task.ttl_deadline:
             left[keys.TTL] += hash(keys.TTL + keys.u64(task.ttl_deadline) + task.id)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.machine import keys
+from taskq.machine.flow.questions import fronts_of
 
 if TYPE_CHECKING:
     from taskq.machine.queue import Queue
@@ -43,7 +44,9 @@ def oldest_sequence(state: State, queue: Queue) -> int | None:
     if not queue.ready:
         return None
     prefix = queue.window.prefix
-    place, oldest = keys.before(queue.low), None
+    place = keys.before(queue.low)
+    fronts = fronts_of(state, queue.name)
+    oldest = min((keys.from_place(one[: keys.PLACE_SIZE])[1] for one in fronts), default=None)
     for _ in range(1 if queue.ageing_ms else _PRIORITY_COUNT):
         found = state.view.scan(prefix, prefix + place, 1)
         if not found:

@@ -8,6 +8,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LIST_SCAN_MAX
 from taskq.machine import keys
 from taskq.machine.ending import cancel_now, end_waiting, record_attempt
+from taskq.machine.flow.traffic import lined_up
 from taskq.machine.lease import Lease
 from taskq.machine.outcome import end_lease
 from taskq.machine.task import (
@@ -67,6 +68,7 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
     if ready:
         queue.took(ready[-1][0][len(prefix) :])
     ids = [task_id for _, task_id in ready]
+    ids += lined_up(state, command.queue, limit - len(ids))
     prefix = keys.waiting_prefix(command.queue)
     waiting = state.view.scan(prefix, None, limit - len(ids)) if len(ids) < limit else []
     ids += [key[len(prefix) :] for key, _ in waiting]

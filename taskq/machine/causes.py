@@ -2,6 +2,7 @@
 
     scheduled, retrying      its time has not come                (`until_wall_ms`)
     ready   queue paused     PAUSED
+            held back        by a block, a limit or its lane (`flow/questions.py`)
             nobody serves it NO_WORKER
             else             QUEUED: so many are before it, so many workers are busy
     leased                   RUNNING                              (`since_wall_ms`)
@@ -16,6 +17,8 @@ from typing import TYPE_CHECKING
 
 from taskq.machine import keys
 from taskq.machine.ending import last_line
+from taskq.machine.flow.questions import fronts_of, successor_cause, what_holds
+from taskq.machine.flow.traffic import startable_count
 from taskq.machine.queue import Queue
 from taskq.machine.record import unpack
 from taskq.machine.task import (
@@ -87,24 +90,25 @@ class _Look:
         self.state = state
         self.limit = limit
         self._queues: dict[str, Cause] = {}
-        self._ahead: dict[str, list[bytes]] = {}
+        self._ahead: dict[tuple[str, int], list[bytes]] = {}  # by queue and line
         self._workers_left = WORKERS_SEEN_MAX
 
     def count_ahead(self, tasks: list[Task], count_max: int) -> None:
         """Reads the first places of the queues in which these ready tasks are."""
-        last: dict[str, bytes] = {}
+        last: dict[tuple[str, int], bytes] = {}
         for task in tasks:
-            last[task.queue] = max(task.place, last.get(task.queue, b""))
+            last[task.queue, task.line] = max(task.place, last.get((task.queue, task.line), b""))
         count_max = max(count_max // max(len(last), 1), _AHEAD_COUNT_MIN)
-        for name, place in last.items():
+        for (name, line), place in last.items():
             queue = self.state.queues.by_name[name]
             if self.of_queue(queue).code == WaitCode.QUEUED:
-                self._ahead[name] = self._first_places(queue, place, count_max)
+                self._ahead[name, line] = self._first_places(queue, line, place, count_max)
 
-    def _first_places(self, queue: Queue, until: bytes, count_max: int) -> list[bytes]:
-        """The places of the first ready tasks of a queue: up to one, and at most so many."""
-        prefix = queue.window.prefix
-        places = [keys.before(queue.low)]
+    def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
+        """The places of the first ready tasks of a queue or line: up to one, at most so many."""
+        prefix = keys.ready_prefix(queue.name, line)
+        low = self.state.flow.lines[line].front[0][: keys.PLACE_SIZE] if line else queue.low
+        places = [keys.before(low)]
         while len(places) <= count_max and places[-1] < until:
             count = min(_SCAN_COUNT, count_max + 1 - len(places))
             found = self.state.view.scan(prefix, prefix + places[-1], count)
@@ -115,7 +119,7 @@ class _Look:
 
     def ahead(self, task: Task) -> tuple[int, bool]:
         """How many ready tasks are claimed before this one, and whether there are more."""
-        places = self._ahead[task.queue]
+        places = self._ahead[task.queue, task.line]
         position = bisect_left(places, task.place)
         return position, position == len(places)
 
@@ -154,9 +158,13 @@ def _of_task(look: _Look, task: Task) -> Cause:
     state = look.state
     if task.state == READY:
         cause = look.of_queue(state.queues.by_name[task.queue])
+        if cause.code != WaitCode.PAUSED:
+            cause = what_holds(state, task) or cause
         if cause.code == WaitCode.QUEUED:
             ahead, more = look.ahead(task)
             cause = cause._replace(ahead=ahead, more_ahead=more)
+            if task.terms is not None:
+                cause = cause._replace(held_by=task.terms.lane)
         return cause._replace(unknown_releases=task.unknown_releases)
     if task.state == LEASED:
         return _running(look, task)
@@ -168,6 +176,8 @@ def _of_task(look: _Look, task: Task) -> Cause:
             error=last_error(state, task)[1],
         )
     if task.state == SCHEDULED:
+        if task.due_clock == NO_DUE:
+            return successor_cause(state, task)
         code = WaitCode.SCHEDULED
         if task.token and task.outcome == DID_RELEASE:
             code = WaitCode.UNKNOWN_NAME if task.unknown_releases else WaitCode.RELEASED
@@ -200,8 +210,15 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
     cause = look.of_queue(queue)
     prefix = queue.window.prefix
     found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
-    first = load_task(look.state, found[0][1]) if found else None
-    return cause if first is None else cause._replace(since_wall_ms=first.submitted_wall)
+    fronts = [key[len(prefix) :] + task_id for key, task_id in found]
+    fronts += fronts_of(look.state, queue.name)
+    first = load_task(look.state, min(fronts)[keys.PLACE_SIZE :]) if fronts else None
+    if first is None:
+        return cause
+    bands = look.state.flow.bands.get(queue.name, {})
+    if not queue.paused and not startable_count(bands, queue.ready):
+        cause = what_holds(look.state, first) or cause
+    return cause._replace(since_wall_ms=first.submitted_wall, ready=queue.ready)
 
 
 def due_wall_ms(state: State, task: Task) -> int:

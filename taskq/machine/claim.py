@@ -10,9 +10,16 @@ from taskq.limits import (
     CLAIMS_REMEMBERED_MAX,
     FRAME_MARGIN,
     FRAME_SIZE_MAX,
+    HEADER_COUNT_MAX,
+    HEADER_SIZE_MAX,
+    LANE_HEADER,
     LEASES_PER_WORKER_MAX,
+    LIMITS_HEADER,
 )
+from taskq.machine import keys
 from taskq.machine.ending import end_waiting
+from taskq.machine.flow.rules import open_limits
+from taskq.machine.flow.traffic import count_run, is_blocked, line_up, next_line, step_out
 from taskq.machine.lease import Claim, Lease, begin_run, lease_ms_for
 from taskq.machine.queue import Queue
 from taskq.machine.ready import leave_ready
@@ -23,12 +30,15 @@ from taskq.machine.task import (
     READY,
     Task,
     find_task,
+    load_task,
     move,
     payload_of,
     read_heads,
+    save_task,
 )
 from taskq.machine.ttl import has_run_out, stop_ttl
 from taskq.results import Claimed, ClaimedTask
+from taskq.terms import Terms
 
 if TYPE_CHECKING:
     from taskq.commands import ClaimTask
@@ -36,6 +46,9 @@ if TYPE_CHECKING:
 
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
 _EXPIRED_MAX = 100
+# The same for blocked tasks that it moves out of the way, and for limits whose time has come.
+_SET_ASIDE_MAX = 1_000
+_OPENED_MAX = 100
 
 
 class Granted(NamedTuple):
@@ -90,7 +103,10 @@ def _granted(state: State, claim: Claim) -> list[tuple[Task, Lease]]:
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     room = FRAME_SIZE_MAX - FRAME_MARGIN
     ahead: dict[bytes, Task] = {}
-    expired_max = _EXPIRED_MAX
+    expired_max, aside_max = _EXPIRED_MAX, _SET_ASIDE_MAX
+    flow = state.flow
+    if flow.bands:
+        open_limits(state, _OPENED_MAX)
     for name in command.queues:
         queue = state.queues.find(name)
         if queue is None or queue.paused:
@@ -98,8 +114,14 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         lease_ms = lease_ms_for(state, queue.lease_ms, command.lease_ms)
         if claim.leases:
             claim.plain = False  # those of this queue may be longer or shorter
-        while len(claim.leases) < count_max and expired_max:
+        while len(claim.leases) < count_max and expired_max and aside_max:
             task = _next(state, queue, ahead, count_max - len(claim.leases))
+            if flow.blocks and task is not None and is_blocked(state, task):
+                _set_aside(state, task)
+                aside_max -= 1
+                continue
+            if name in flow.bands:
+                task = _in_turn(state, queue, task, ahead)
             if task is None:
                 break
             if has_run_out(state, task):
@@ -109,15 +131,16 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
             # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
             room -= task.payload_size + task.head_size
             if room < 0 and claim.leases:
-                queue.window.push(task.place, task.id)
+                if not task.line:
+                    queue.window.push(task.place, task.id)
                 return
             _grant(state, claim, task, lease_ms)
-        if not expired_max:
+        if not (expired_max and aside_max):
             state.readied.add(name)  # there may be more behind: whoever waits should look again
 
 
 def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> Task | None:
-    """The first ready task of a queue; places of tasks that are no longer ready are dropped.
+    """The first ready task of a queue outside of lines; places that were left are dropped.
     `ahead`: heads that this claim has read; `count`: how many tasks it still wants."""
     while (found := queue.window.pop()) is not None:
         place, task_id = found
@@ -126,15 +149,40 @@ def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> T
             heads = [task_id, *queue.window.upcoming(min(count, HEADS_AT_ONCE) - 1)]
             ahead.update(read_heads(state, heads))
             task = ahead.pop(task_id, None)
-        if task is not None and task.state == READY and task.place == place:
+        if task is not None and task.state == READY and task.place == place and not task.line:
             queue.took(place)
             return task
     return None
 
 
+def _set_aside(state: State, task: Task) -> None:
+    """A task that was ready before it was blocked goes into a line, where no claim meets it."""
+    leave_ready(state, task)
+    line_up(state, task)
+    save_task(state, task)
+
+
+def _in_turn(
+    state: State, queue: Queue, plain: Task | None, ahead: dict[bytes, Task]
+) -> Task | None:
+    """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
+    line = next_line(state, state.flow.bands[queue.name], plain)
+    if line is None:
+        return plain
+    if plain is not None:
+        queue.window.push(plain.place, plain.id)
+        ahead[plain.id] = plain
+    task = load_task(state, line.front[0][keys.PLACE_SIZE :])
+    assert task is not None, "a line without its task"
+    return task
+
+
 def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     stop_ttl(state, task)
-    leave_ready(state, task)
+    if task.line:
+        step_out(state, task)
+    else:
+        leave_ready(state, task)
     move(state, task, LEASED)
     state.token += 1
     state.counters.claimed += 1
@@ -147,6 +195,8 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     lease = Lease(claim, token, task.id, lease_ms, deadline, run_deadline)
     claim.leases[token] = lease
     begin_run(task, lease)
+    if state.flow.bands:
+        count_run(state, task, 1)
 
 
 def with_payloads(state: State, granted: Granted) -> Claimed:
@@ -156,7 +206,16 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         if state.leases.by_token.get(lease.token) is not lease:
             continue  # taken away within the same entry
         payload = payload_of(state, task)
-        fields = (task.id, lease.token, task.queue, task.name, payload, task.headers)
+        headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
+        fields = (task.id, lease.token, task.queue, task.name, payload, headers)
         times = (lease.lease_ms, task.timeout_ms or None, task.submitted_wall)
         tasks.append(ClaimedTask(*fields, task.priority, task.attempt, *times))
     return Claimed(tasks, granted.max_tasks)
+
+
+def _with_terms(headers: dict[str, str], terms: Terms) -> dict[str, str]:
+    told = dict(headers)
+    for name, value in ((LIMITS_HEADER, terms.limits), (LANE_HEADER, terms.lane)):
+        if value and len(told) < HEADER_COUNT_MAX:
+            told[name] = value[:HEADER_SIZE_MAX]
+    return told

@@ -8,6 +8,8 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine import keys
 from taskq.machine.age import died_at
 from taskq.machine.ending import finish
+from taskq.machine.flow.traffic import join_line
+from taskq.machine.flow.unique import retake_key
 from taskq.machine.ready import make_ready
 from taskq.machine.removal import remove_task
 from taskq.machine.task import DEAD, Task, load_task, save_task, shown
@@ -42,6 +44,12 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
     task = _dead(state, task_id)
     if isinstance(task, Refusal):
         return task
+    terms = task.terms
+    if terms is not None:
+        if terms.unique and (refusal := retake_key(state, task, terms)) is not None:
+            return refusal
+        if terms.lane or terms.limits:
+            join_line(state, task)
     state.indices[keys.DEAD].remove(died_at(state, task), task.id)
     task.retries = task.expiries = task.unknown_releases = 0
     task.cancel_requested = False

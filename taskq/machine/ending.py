@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING
 
 from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
 from taskq.machine import age, keys
+from taskq.machine.flow.traffic import quit_line
+from taskq.machine.flow.unique import free_key
+from taskq.machine.flow.webhooks import note_end
 from taskq.machine.ready import leave_ready, make_ready
 from taskq.machine.record import pack
 from taskq.machine.schedule import leave_schedule
@@ -45,6 +48,14 @@ def finish(state: State, task: Task, to: int, reason: str) -> None:
             state.view.delete(keys.PAYLOAD + task.id)
         task.content = b""
     state.ended.append(task.id)
+    if task.line:
+        quit_line(state, task)
+    terms = task.terms
+    if terms is not None:
+        if terms.unique:
+            free_key(state, task, terms)
+        if terms.notify:
+            note_end(state, task, terms.notify)
 
 
 def cancel_now(state: State, task: Task, reason: str) -> None:

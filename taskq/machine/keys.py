@@ -18,6 +18,7 @@ i <set 9> <place>                  ids of tasks by state, queue and name (`id_se
 j <generation 8> <number 8>        ids of tasks that changed and are not in their sets yet
 l                                  up to which id older tasks are in those sets
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
+                                   or of a submit that joined a task -> that task's id
 e                                  who votes: written and read by the replication alone
 
 Capital letters belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
@@ -68,9 +69,9 @@ def from_u64(data: bytes) -> int:
     return value
 
 
-def ready_prefix(queue: str) -> bytes:
-    """Start of the keys of a queue's ready tasks."""
-    return READY + queue.encode() + b"\0"
+def ready_prefix(queue: str, line: int = 0) -> bytes:
+    """Start of the keys of a queue's ready tasks, or of those in one of its lines (`flow/`)."""
+    return READY + (f"{queue}/{line}" if line else queue).encode() + b"\0"
 
 
 # The part of a ready key that orders the queue, (rank, sequence), or of a key of tasks that ended,

@@ -7,7 +7,7 @@ out of `apply` is a bug, and the node stops.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 from taskq import commands
@@ -23,6 +23,7 @@ from taskq.machine.dead_letter import delete_dead, redrive_dead
 from taskq.machine.entry import decode_entry
 from taskq.machine.failures import list_failures
 from taskq.machine.features import FEATURES
+from taskq.machine.flow.traffic import startable_count
 from taskq.machine.lease import extend_lease, skip_tokens
 from taskq.machine.level import raise_level
 from taskq.machine.outcome import ack, task_result, task_results
@@ -110,7 +111,8 @@ class Applied(NamedTuple):
     """What an entry did. `results`: a reply (`Granted` for claims) or a `Refusal` per command.
 
     `readied`: queues in which tasks became ready; `ended`: ids of tasks that reached a final state;
-    `cancels`: running tasks that should stop; `lost`: leases that ended without an outcome.
+    `cancels`: running tasks that should stop; `lost`: leases that ended without an outcome;
+    `written`: what changed in maps, for questions that wait.
     """
 
     results: list[Any]
@@ -118,6 +120,7 @@ class Applied(NamedTuple):
     ended: list[bytes]
     cancels: list[CancelWanted]
     lost: list[LeaseLost]
+    written: Collection[bytes] = ()
 
 
 class Machine:
@@ -139,7 +142,9 @@ class Machine:
         for settle in _SETTLE:
             settle(state)
         state.save()
-        return Applied(results, state.readied, state.ended, state.cancels, state.lost)
+        return Applied(
+            results, state.readied, state.ended, state.cancels, state.lost, state.written
+        )
 
     def reply(self, result: Any) -> Any:
         """The reply that goes on the wire for a result; before the next entry is applied."""
@@ -162,16 +167,15 @@ class Machine:
 
     def has_ready(self, queues: Iterable[str]) -> bool:
         """Whether a claim of these queues would find a task (or one whose TTL just ended)."""
-        for name in queues:
-            queue = self._state.queues.find(name)
-            if queue is not None and not queue.paused and queue.ready:
-                return True
-        return False
+        return any(self.ready_count(name) for name in queues)
 
     def ready_count(self, queue: str) -> int:
-        """Tasks of a queue that a claim could take now."""
+        """Tasks of a queue that a claim could take now; about, if lanes or limits hold some."""
         found = self._state.queues.find(queue)
-        return 0 if found is None or found.paused else found.ready
+        if found is None or found.paused:
+            return 0
+        bands = self._state.flow.bands.get(queue)
+        return found.ready if bands is None else startable_count(bands, found.ready)
 
     @property
     def makes_room_for_queues(self) -> bool:

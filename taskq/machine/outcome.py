@@ -12,6 +12,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine import keys
 from taskq.machine.ending import finish
+from taskq.machine.flow.traffic import count_run
 from taskq.machine.lease import Lease, stale, valid
 from taskq.machine.record import pack_raw
 from taskq.machine.retry import fail_run
@@ -30,6 +31,7 @@ from taskq.results import BatchReply, OutcomeReply
 if TYPE_CHECKING:
     from taskq.commands import Ack, TaskResults
     from taskq.machine.state import State
+    from taskq.messages.flow import RetryAfter
 
 # A result is read together with the task's headers and attempts: it must fit a frame with them.
 CONTENT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -64,12 +66,24 @@ def _report(
     """`task_result` by the fields of the command."""
     if ok:
         return _complete(state, task_id, token, result)
+    return _fail(state, task_id, token, error, retry=retry, delay_ms=None)
+
+
+def retry_after(state: State, command: RetryAfter) -> OutcomeReply | Refusal:
+    """Failed, and the worker says when to try again."""
+    task_id, token, error, delay_ms = command
+    return _fail(state, task_id, token, error, retry=True, delay_ms=delay_ms)
+
+
+def _fail(
+    state: State, task_id: bytes, token: int, error: str, *, retry: bool, delay_ms: int | None
+) -> OutcomeReply | Refusal:
     lease = valid(state, task_id, token)
     if lease is None:
         return repeated(state, task_id, token, DID_FAIL)
     task = state.leases.task_of(lease)
     end_lease(state, task, lease, DID_FAIL)
-    fail_run(state, task, "failed", error, retry=retry)
+    fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
     save_task(state, task)
     return OutcomeReply(task.outcome_state)
 
@@ -85,6 +99,8 @@ def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
     assert task.token == lease.token, "two leases of one task"
     state.leases.remove(lease)
     task.outcome = how
+    if state.flow.bands:
+        count_run(state, task, -1)
 
 
 def _complete(

@@ -52,6 +52,7 @@ from taskq.results import (
     WorkerTask,
     WorkerView,
 )
+from taskq.terms import NO_TERMS, write_terms
 
 if TYPE_CHECKING:
     from taskq.commands import (
@@ -73,6 +74,9 @@ class Limit(Protocol):
 
     @property
     def only(self) -> str | None: ...
+
+    @property
+    def pattern(self) -> str: ...
 
     def covers(self, queue: str, /) -> bool:
         """Whether of this queue and its tasks."""
@@ -124,7 +128,11 @@ def describe_task(
     if command.payload_size_max and not hidden and task.state not in ENDED_STATES:
         payload = payload_of(state, task)[: command.payload_size_max]
     causes = causes_of(state, [task], limit, _AHEAD_COUNT_MAX)
-    return TaskDetails([_view(state, task, None)], causes, state.wall, payload, hidden)
+    terms = task.terms or NO_TERMS
+    if hidden and terms.unique:  # it may be made of the arguments
+        terms = terms._replace(unique="(hidden)")
+    view = _view(state, task, None)
+    return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms))
 
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from taskq.limits import PRIORITY_MAX
 from taskq.machine import keys
+from taskq.machine.flow.traffic import is_blocked, line_up, step_out
 from taskq.machine.task import READY, Task, move
 from taskq.machine.view import View
 
@@ -144,15 +145,21 @@ def make_ready(state: State, task: Task) -> None:
         if queue.ageing_ms:
             rank = state.elapsed + rank * queue.ageing_ms
         task.place = keys.place(rank, state.sequence)
+    state.readied.add(task.queue)
+    if task.line or (state.flow.blocks and is_blocked(state, task)):
+        line_up(state, task)
+        return
     place = task.place
     state.view.create(queue.window.prefix + place, task.id)
     queue.window.push(place, task.id)
     if place < queue.low:
         queue.low = place
-    state.readied.add(task.queue)
 
 
 def leave_ready(state: State, task: Task) -> None:
     """Removes a task's place; its entry in the window is skipped when it comes up."""
-    state.lately.pop(task.id, None)
-    state.view.delete(state.queues.by_name[task.queue].window.prefix + task.place)
+    if task.line:
+        step_out(state, task).rerank()
+    else:
+        state.lately.pop(task.id, None)
+        state.view.delete(state.queues.by_name[task.queue].window.prefix + task.place)

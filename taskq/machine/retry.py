@@ -30,8 +30,11 @@ def retry_delay_ms(task: Task) -> int:
     return min(delay * (1000 - JITTER_PERMILLE + lot) // 1000, task.backoff_max_ms)
 
 
-def fail_run(state: State, task: Task, outcome: str, error: str, *, retry: bool) -> None:
-    """The run failed (outcome `failed` or `timeout`). The lease has ended; the caller saves."""
+def fail_run(
+    state: State, task: Task, outcome: str, error: str, *, retry: bool, delay_ms: int | None = None
+) -> None:
+    """The run failed (outcome `failed` or `timeout`). The lease has ended; the caller saves.
+    `delay_ms`: the delay before a retry, in place of the backoff."""
     state.counters.failed += 1
     state.queues.by_name[task.queue].failed += 1
     error = cut(error, ERROR_SIZE_MAX)
@@ -44,7 +47,9 @@ def fail_run(state: State, task: Task, outcome: str, error: str, *, retry: bool)
         task.retries += 1
         task.place = b""  # at the end of its priority when it comes back
         state.counters.retried += 1
-        wait_until(state, task, RETRYING, BY_ELAPSED, state.elapsed + retry_delay_ms(task))
+        if delay_ms is None:
+            delay_ms = retry_delay_ms(task)
+        wait_until(state, task, RETRYING, BY_ELAPSED, state.elapsed + delay_ms)
         start_ttl(state, task)
     # What a repeat of this outcome is answered with, whatever becomes of the task.
     task.outcome_state = task.state

@@ -31,18 +31,31 @@ _FAMILY = {BY_ELAPSED: keys.DUE_ELAPSED, BY_WALL: keys.DUE_WALL}
 
 
 def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> None:
-    """Moves a task to SCHEDULED or RETRYING until `due_ms` of the clock. The caller saves it."""
+    """Moves a task to SCHEDULED or RETRYING until `due_ms` of the clock; with `NO_DUE`, until
+    `set_due` gives it a time. The caller saves it."""
     move(state, task, to)
+    if clock != NO_DUE:
+        set_due(state, task, clock, due_ms)
+    state.view.create(keys.waiting_prefix(task.queue) + task.id, b"")
+
+
+def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
+    """Gives a scheduled or retrying task its time, or another one. The caller saves it."""
+    _remove_due(state, task)
     state.sequence += 1
     task.due_clock, task.due_ms, task.due_sequence = clock, due_ms, state.sequence
     state.indices[_FAMILY[clock]].add(due_ms, keys.u64(task.due_sequence), task.id)
-    state.view.create(keys.waiting_prefix(task.queue) + task.id, b"")
 
 
 def leave_schedule(state: State, task: Task) -> None:
     """Removes a task from the index of what is due."""
-    state.indices[_FAMILY[task.due_clock]].remove(task.due_ms, keys.u64(task.due_sequence))
+    _remove_due(state, task)
     _forget_due(state, task)
+
+
+def _remove_due(state: State, task: Task) -> None:
+    if task.due_clock != NO_DUE:
+        state.indices[_FAMILY[task.due_clock]].remove(task.due_ms, keys.u64(task.due_sequence))
 
 
 def _forget_due(state: State, task: Task) -> None:

@@ -74,7 +74,7 @@ class State:
         *("settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "lately", "index"),
         *("flow", "schedules", "maps"),
-        *("readied", "ended", "cancels", "lost"),
+        *("readied", "ended", "cancels", "lost", "written"),
     )
 
     def __init__(self, view: View) -> None:
@@ -126,6 +126,7 @@ class State:
         self.ended: list[bytes] = []
         self.cancels: list[CancelWanted] = []
         self.lost: list[LeaseLost] = []
+        self.written: set[bytes] = set()
 
     def _note_move(self, by_ms: int, wall: int) -> None:
         """Wall time has moved by so much more than cluster time: clocks were set, or all nodes were

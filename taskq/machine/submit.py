@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX, WEBHOOK_QUEUE
 from taskq.machine import keys
 from taskq.machine.due import NEVER
+from taskq.machine.flow.traffic import join_line
 from taskq.machine.queue import ensure_queue
 from taskq.machine.ready import make_ready
 from taskq.machine.record import pack_raw
@@ -28,6 +29,7 @@ from taskq.machine.task import (
 )
 from taskq.machine.ttl import start_ttl
 from taskq.results import BatchReply, Submitted
+from taskq.terms import Terms
 
 if TYPE_CHECKING:
     from taskq.commands import SubmitTasks
@@ -38,6 +40,8 @@ RETRY_AFTER_MS = 1_000
 CONTENT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
 _DEFAULTS = tuple(SubmitTask._field_defaults.values())
 _FIELD_COUNT = len(SubmitTask._fields)
+# Positions in the fields of a submit.
+_ID, _QUEUE, _NAME, _PAYLOAD, _DELAY, _RUN_AT, _HEADERS = 0, 1, 2, 3, 5, 6, 12
 
 
 def submit_task(state: State, command: SubmitTask) -> Submitted | Refusal:
@@ -61,27 +65,43 @@ def submit_tasks(state: State, command: SubmitTasks) -> BatchReply:
 
 def _submit(state: State, fields: Sequence[Any]) -> Submitted | Refusal:
     """`fields`: those of a `SubmitTask`, in order and all of them."""
+    task_id = fields[_ID]
+    if task_id is not None and is_known(state, task_id):
+        return Submitted(task_id)
+    head_size = head_size_of(fields)
+    refusal = why_invalid(state, fields, head_size)
+    refusal = refusal or why_full(state, 1, len(fields[_PAYLOAD]) + head_size)
+    found = refusal or ensure_queue(state, fields[_QUEUE])
+    if type(found) is Refusal:
+        return found
+    add_task(state, fields, head_size, None)
+    return Submitted(task_id)
+
+
+def add_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms | None) -> None:
+    """Puts a task that nothing forbids into its queue, which exists."""
+    task = new_task(state, fields, head_size, terms)
+    delay_ms, run_at_wall_ms = fields[_DELAY], fields[_RUN_AT]
+    if run_at_wall_ms is not None and run_at_wall_ms > state.wall:
+        wait_until(state, task, SCHEDULED, BY_WALL, run_at_wall_ms)
+    elif delay_ms:
+        wait_until(state, task, SCHEDULED, BY_ELAPSED, state.elapsed + delay_ms)
+    else:
+        make_ready(state, task)
+        start_ttl(state, task)
+        state.keep_lately(task)
+    store_task(state, task, fields[_PAYLOAD])
+
+
+def new_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms | None) -> Task:
+    """A task that is counted as submitted. The caller moves it to its first state and stores it."""
     # fmt: off
     (
-        task_id, queue, name, payload, priority, delay_ms, run_at_wall_ms, ttl_ms, timeout_ms,
+        task_id, queue, name, payload, priority, _, _, ttl_ms, timeout_ms,
         max_retries, backoff_ms, backoff_max_ms, headers, keep_result,
     ) = fields
     # fmt: on
-    if task_id is None:
-        return refuse(ErrorCode.INVALID_REQUEST, "id: the node that proposes a task names it")
-    if is_known(state, task_id):
-        return Submitted(task_id)
-    if delay_ms and run_at_wall_ms is not None:
-        text = "delay_ms and run_at_wall_ms: give one of them at most"
-        return refuse(ErrorCode.INVALID_REQUEST, text)
-    head_size = _head_size(queue, name, headers)
     payload_size = len(payload)
-    refusal = _refusal(state, payload_size, head_size)
-    if refusal is not None:
-        return refusal
-    found = ensure_queue(state, queue)
-    if type(found) is Refusal:
-        return found
     task = Task.__new__(Task)
     task.id = task_id
     task.state = NEW
@@ -95,18 +115,17 @@ def _submit(state: State, fields: Sequence[Any]) -> Submitted | Refusal:
     task.submitted_wall = state.wall
     _begin(task)
     state.counters.submitted += 1
-    if run_at_wall_ms is not None and run_at_wall_ms > state.wall:
-        wait_until(state, task, SCHEDULED, BY_WALL, run_at_wall_ms)
-    elif delay_ms:
-        wait_until(state, task, SCHEDULED, BY_ELAPSED, state.elapsed + delay_ms)
-    else:
-        make_ready(state, task)
-        start_ttl(state, task)
-        state.keep_lately(task)
-    state.view.create(keys.TASK + task_id, task.encode())
-    if payload_size > CONTENT_SIZE_IN_HEAD:
-        state.view.create(keys.PAYLOAD + task_id, pack_raw(payload))
-    return Submitted(task_id)
+    task.terms, task.line = terms, 0
+    if terms is not None and (terms.lane or terms.limits):
+        join_line(state, task)
+    return task
+
+
+def store_task(state: State, task: Task, payload: bytes) -> None:
+    """Writes the records of a new task."""
+    state.view.create(keys.TASK + task.id, task.encode())
+    if task.payload_size > CONTENT_SIZE_IN_HEAD:
+        state.view.create(keys.PAYLOAD + task.id, pack_raw(payload))
 
 
 def _begin(task: Task) -> None:
@@ -131,27 +150,41 @@ def is_known(state: State, task_id: bytes) -> bool:
     return state.view.get(keys.FORGOTTEN + task_id) is not None
 
 
-def _head_size(queue: str, name: str, headers: dict[str, str]) -> int:
+def head_size_of(fields: Sequence[Any]) -> int:
     """What is counted beside the payload: texts can be large, and stay as long as the record."""
-    size = RECORD_SIZE + len(queue) + len(name.encode())
+    size = RECORD_SIZE + len(fields[_QUEUE]) + len(fields[_NAME].encode())
+    headers = fields[_HEADERS]
     if headers:
         size += sum(len(k.encode()) + len(v.encode()) for k, v in headers.items())
     return size
 
 
-def _refusal(state: State, size: int, head_size: int) -> Refusal | None:
-    """Whether a limit forbids a task with a payload of `size`."""
-    settings, states = state.settings, state.counters.states
+def why_invalid(state: State, fields: Sequence[Any], head_size: int) -> Refusal | None:
+    """Why a task is refused however much room there is, or None."""
+    if fields[_ID] is None:
+        return refuse(ErrorCode.INVALID_REQUEST, "id: the node that proposes a task names it")
+    if fields[_DELAY] and fields[_RUN_AT] is not None:
+        text = "delay_ms and run_at_wall_ms: give one of them at most"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
+    if fields[_QUEUE] == WEBHOOK_QUEUE and state.runs(2):  # its tasks are signed when delivered
+        return refuse(ErrorCode.INVALID_REQUEST, f"queue: only the cluster fills {WEBHOOK_QUEUE}")
+    settings, size = state.settings, len(fields[_PAYLOAD])
     if size > settings.payload_size_max:
         text = f"payload: {size} bytes; at most {settings.payload_size_max} (payload_size_max)"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
     if size + head_size > CONTENT_SIZE_MAX:
         text = f"payload, name and headers: {size + head_size} bytes do not fit a claim's frame"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
-    if states[1] + states[2] + states[4] >= settings.queue_depth_threshold:
+    return None
+
+
+def why_full(state: State, count: int, size: int) -> Refusal | None:
+    """Why there is no room for `count` more tasks of `size` bytes together, or None."""
+    settings, states = state.settings, state.counters.states
+    if states[1] + states[2] + states[4] + count > settings.queue_depth_threshold:
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    if state.counters.waiting_size + size + head_size > settings.queue_bytes_threshold:
+    if state.counters.waiting_size + size > settings.queue_bytes_threshold:
         text = f"{state.counters.waiting_size} bytes are waiting (queue_bytes_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     return None

@@ -27,6 +27,7 @@ from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
 from taskq.machine.record import unpack_raw
 from taskq.results import TaskState
+from taskq.terms import Terms
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
@@ -68,6 +69,10 @@ NO_DUE, BY_ELAPSED, BY_WALL = 0, 1, 2
 
 NO_TTL = -1
 
+# The head of a task with terms or a line has one field more; others are as at feature level 1.
+_FIELD_COUNT = 37
+_LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
+
 _pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack
 _unpack = msgpack.unpackb
 
@@ -78,7 +83,7 @@ class Task:
     __slots__ = (
         *("id", "state", "queue", "name", "priority", "headers", "payload_size", "result_size"),
         *("content", "keep_result", "submitted_wall", "due_clock", "due_ms", "due_sequence"),
-        *("place",),
+        *("place", "terms", "line"),
         *("ttl_left", "ttl_deadline", "timeout_ms", "max_retries", "retries"),
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
@@ -122,6 +127,8 @@ class Task:
     head_size: int  # bytes beside payload, result and attempts; for limits in bytes
     history_size: int  # bytes of the attempts kept
     unknown_releases: int  # by workers that do not know the name, see `release.py`
+    terms: Terms | None
+    line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
 
     @property
     def size(self) -> int:
@@ -148,6 +155,8 @@ class Task:
             self.unknown_releases,
         ))
         # fmt: on
+        if self.terms is not None or self.line:
+            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + _pack((self.line, self.terms))
         return record
 
     @classmethod
@@ -155,6 +164,9 @@ class Task:
         """The task of a head record."""
         task = cls.__new__(cls)
         task.id = task_id
+        fields = _unpack(record)
+        task.line, terms = fields.pop() if len(fields) > _FIELD_COUNT else (0, None)
+        task.terms = None if terms is None else Terms(*terms)
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,
@@ -166,7 +178,7 @@ class Task:
             task.cancel_requested, task.started_wall, task.started_ms,
             task.ended_wall, task.ended_ms, task.reason, task.head_size, task.history_size,
             task.unknown_releases,
-        ) = _unpack(record)
+        ) = fields
         # fmt: on
         assert version == keys.FORMAT, f"task record of format {version}"
         return task

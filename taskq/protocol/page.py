@@ -65,6 +65,12 @@ _WAIT_MEANINGS = {
     WaitCode.DISK_FULL: "as `queued`; the disk is nearly full, large results are refused, and so "
     "workers stay busy",
     WaitCode.NO_LEADER: "nobody leads: nothing is handed out (only with `stale`)",
+    WaitCode.BLOCKED: "`held_by` is blocked, with `note`, until `until_wall_ms` (0: until lifted)",
+    WaitCode.LANE_FULL: "`used` tasks of its lane `held_by` run, and `allowed` may",
+    WaitCode.LIMIT_FULL: "`used` tasks of its limit `held_by` run, and `allowed` may",
+    WaitCode.RATE_USED: "`used` runs of that limit started within `period_ms`, and `allowed` may",
+    WaitCode.LIMIT_CLOSED: "that limit is closed, with `note`, until `until_wall_ms`",
+    WaitCode.KEY_HELD: "task `held_by` has its unique key, and has not ended",
 }
 
 _ROLES = {
@@ -197,6 +203,7 @@ def _limits() -> str:
         ("members of a batch", limits.BATCH_COUNT_MAX),
         ("error text that is kept", f"{limits.ERROR_SIZE_MAX} bytes; longer ones are cut"),
         ("queues of a cluster", limits.QUEUE_COUNT_MAX),
+        ("limits, weights, blocks of a cluster", f"{limits.RULE_COUNT_MAX} each"),
         ("workers of a cluster", limits.WORKER_COUNT_MAX),
         ("ended runs kept with a task", limits.ATTEMPT_HISTORY_MAX),
         ("unconfirmed claims of a worker", limits.CLAIMS_REMEMBERED_MAX),

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from taskq.messages import MEANINGS as OF_FEATURES
+
 
 def meaning_of(shape: type, field: str) -> str:
     """A phrase that says what the field holds. Raises KeyError for one that nobody described."""
@@ -12,6 +14,7 @@ def meaning_of(shape: type, field: str) -> str:
 
 
 MEANINGS = {
+    **OF_FEATURES,
     "newest": "true: the greatest ids first",
     "FindTasks.first": "the least id",
     "FindTasks.last": "the greatest id",

@@ -12,6 +12,7 @@ from typing import Any
 
 from taskq import commands
 from taskq.limits import KIB
+from taskq.messages.flow import Enqueue, terms_in
 
 # A member of a batch: its list, its numbers, its place among the answers.
 MEMBER_COST = 256
@@ -27,10 +28,15 @@ QUEUE_COST = KIB
 _HEADERS = commands.SubmitTask._fields.index("headers")
 
 
-def _submits(command: commands.SubmitTasks) -> int:
+def _submits(command: commands.SubmitTasks | Enqueue) -> int:
     tasks: list[Any] = command.tasks  # lists, as they came
     headers = sum([len(task[_HEADERS]) for task in tasks if len(task) > _HEADERS])
     return MEMBER_COST * len(tasks) + HEADER_COST * headers
+
+
+def _enqueued(command: Enqueue) -> int:
+    tasks: list[Any] = command.tasks
+    return _submits(command) + HEADER_COST * sum([len(terms_in(task)) for task in tasks])
 
 
 def _ids(command: commands.RedriveDead | commands.DeleteDead) -> int:
@@ -41,6 +47,7 @@ def _ids(command: commands.RedriveDead | commands.DeleteDead) -> int:
 SPREAD: dict[type, Callable[[Any], int]] = {
     commands.SubmitTask: lambda command: HEADER_COST * len(command.headers),
     commands.SubmitTasks: _submits,
+    Enqueue: _enqueued,
     commands.TaskResults: lambda command: MEMBER_COST * len(command.outcomes),
     commands.ClaimTask: lambda command: QUEUE_COST * len(command.queues),
     commands.Heartbeat: lambda command: TOKEN_COST * len(command.tokens),

@@ -9,6 +9,7 @@ from taskq import commands
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import ENTRY_SIZE_MAX
 from taskq.machine.entry import encode_entry
+from taskq.messages.flow import Enqueue
 
 # About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
 # out while the next entry is applied. A single batch may be larger.
@@ -30,6 +31,7 @@ TOKENS_PER_WEIGHT = 8
 # The highest number of tasks that a command acts on. Commands that are missing here act on one.
 _WEIGHTS: dict[type, Callable[[Any], int]] = {
     commands.SubmitTasks: lambda command: len(command.tasks),
+    Enqueue: lambda command: len(command.tasks),
     commands.TaskResults: lambda command: len(command.outcomes),
     commands.ClaimTask: lambda command: min(command.max_tasks, CLAIM_WEIGHT_MAX),
     commands.Heartbeat: lambda command: 1 + len(command.tokens) // TOKENS_PER_WEIGHT,

@@ -23,6 +23,7 @@ from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import SCOPE_RULES, Machine
 from taskq.machine.task import shown
+from taskq.messages.flow import Enqueue, RetryAfter
 from taskq.registry import MESSAGE_OF, Message
 
 # Positions of fields in the members of batches, which are plain lists.
@@ -108,6 +109,7 @@ RULES: dict[type, Rule] = {
     commands.ClaimTask: _claim,
     commands.TaskResult: _by_task,
     commands.Ack: _by_task,
+    RetryAfter: _by_task,
     commands.Nack: _by_task,
     commands.ExtendLease: _by_task,
     commands.CancelTask: _by_task,
@@ -136,6 +138,7 @@ RULES: dict[type, Rule] = {
 # Batches are not refused as a whole: each member is judged by itself.
 MEMBER_RULES: dict[type, Rule] = {
     commands.SubmitTasks: lambda scope, _, task: _queue(scope, task[_QUEUE]),
+    Enqueue: lambda scope, _, task: _queue(scope, task[_QUEUE]),
     commands.TaskResults: lambda scope, machine, outcome: _task(scope, machine, outcome[_ID]),
     commands.RedriveDead: _task,
     commands.DeleteDead: _task,

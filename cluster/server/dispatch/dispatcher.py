@@ -31,7 +31,8 @@ from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
-from taskq.machine.machine import Applied
+from taskq.machine.machine import QUESTIONS, Applied
+from taskq.messages.flow import Enqueue, terms_in
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
@@ -42,7 +43,7 @@ RETRY_AFTER_MS = 200
 
 _GROWING = (commands.SubmitTask, commands.TaskResult)
 _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
-_BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead)
+_BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
 _LISTINGS = frozenset(
@@ -58,6 +59,7 @@ _LISTINGS = frozenset(
         *(shape for feature in FEATURES for shape in feature.listings),
     }
 )
+_MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # It may count the tasks that are before another.
 _DESCRIBE_COST = ROUND_COST // 10
 
@@ -101,7 +103,9 @@ class Dispatcher:
             commands.ReadBackup: self.backups.read,
             commands.EndBackup: self.backups.end,
         }
-        self.handlers |= _by_code(cluster)
+        self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
+        # Why a URL may not be notified, or None. Replaced if webhooks are configured.
+        self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
             commands.Ping: self._ping,
             commands.SubmitTask: self._submit,
@@ -117,7 +121,7 @@ class Dispatcher:
             commands.ClaimTask: self._claim_remote,
             commands.Heartbeat: self._heartbeat_remote,
             commands.DeregisterWorker: self._deregister_remote,
-            commands.QueryStatus: self._query_remote,
+            **dict.fromkeys(_MAY_WAIT, self._query_remote),
         }
         # For requests that another node passes on. That node pushes to their workers
         # (`WorkerLinks`).
@@ -236,6 +240,14 @@ class Dispatcher:
                 fields[0] = new_task_id()
         self._command(session, tag)
 
+    def _enqueue(self, session: Requester, tag: Tag) -> None:
+        for fields in tag[1].command.tasks:
+            url = terms_in(fields).get("notify")
+            if url and (why := self.why_not_notify(url)):
+                session.deliver(tag, refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}"))
+                return
+        self._submit_many(session, tag)
+
     def _register(self, session: Requester, tag: Tag) -> None:
         self._links.note(tag[1].command.worker_id, session)
         self.propose(session, tag, tag[1].command)
@@ -320,7 +332,7 @@ class Dispatcher:
         if self._is_out_of_scope(session, tag):
             return
         command = tag[1].command
-        if type(command) is commands.QueryStatus and command.wait_ms and self._park(session, tag):
+        if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
         session.deliver(tag, self._ask(tag[1]))
 

@@ -12,6 +12,7 @@ from taskq.commands import RedriveDead, SubmitTask, SubmitTasks, TaskResult, Tas
 from taskq.errors import Refusal
 from taskq.limits import KIB
 from taskq.machine.machine import Machine
+from taskq.messages.flow import Enqueue
 
 # A completion with a smaller result frees more than it adds.
 SMALL_RESULT_SIZE = 4 * KIB
@@ -39,7 +40,7 @@ def refusals_of(machine: Machine, refusal: Refusal, command: Any) -> list[Refusa
 
 
 def _member_grows(machine: Machine, shape: type, member: Any) -> bool:
-    if shape is SubmitTasks:
+    if shape in (SubmitTasks, Enqueue):
         return member[_ID] is None or not machine.knows(member[_ID])
     if shape is TaskResults:
         result = member[_RESULT] if len(member) > _RESULT else None

@@ -19,12 +19,15 @@ def propose_rest(
     tag: Tag,
     command: Any,
 ) -> None:
-    """Proposes the members of a batch that have no refusal."""
+    """Proposes the members of a batch that have no refusal. An atomic batch is refused whole."""
+    if getattr(command, "atomic", False) and any(refusals):
+        session.deliver(tag, next(filter(None, refusals)))
+        return
     members = command[0]
     kept = [member for member, no in zip(members, refusals, strict=True) if no is None]
     rest = _Rest(session, tag, refusals)
     if kept:
-        replica.propose(type(command)(kept), rest, None)
+        replica.propose(type(command)(kept, *command[1:]), rest, None)
     else:
         rest.deliver(None, BatchReply([]))
 

@@ -1,5 +1,96 @@
-"""What this folder adds to the machine."""
+"""What flow control adds to the machine."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.feature import Feature
+from taskq.machine.flow import questions, records, rules
+from taskq.machine.flow.enqueue import enqueue
+from taskq.machine.flow.unique import drop_kept_keys
+from taskq.machine.flow.webhooks import submit_notices
+from taskq.machine.outcome import retry_after
+from taskq.machine.task import load_task, shown
+from taskq.messages import flow
+from taskq.terms import limit_names
 
-FLOW = Feature({}, {}, {})
+if TYPE_CHECKING:
+    from taskq.machine.queries import Limit
+    from taskq.machine.state import State
+
+
+def _next_due(state: State) -> tuple[int, int]:
+    return min(rules.limits_due(state), state.flow.kept_keys.next()), state.flow.blocks_due
+
+
+def _advance(state: State, count_max: int) -> int:
+    count = rules.open_limits(state, count_max)
+    count += rules.end_blocks(state, count_max - count)
+    return count + drop_kept_keys(state, count_max - count)
+
+
+def _settle(state: State) -> None:
+    if state.flow.notices:
+        submit_notices(state)
+    state.flow.records.save()
+
+
+def _any_key(_state: State, _question: Any, _scope: Limit) -> None:
+    """The answer leaves out what the key may not see."""
+
+
+def _by_name(_state: State, command: Any, scope: Limit) -> Refusal | None:
+    return _own_limit(command.name, scope)
+
+
+def _own_limit(name: str, scope: Limit) -> Refusal | None:
+    if scope.covers(name):
+        return None
+    text = f"the key may change only limits whose names match its pattern of queues, not {name}"
+    return refuse(ErrorCode.PERMISSION_DENIED, text)
+
+
+def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | None:
+    """A limit outside of the key's pattern must be one of the task's own."""
+    task = load_task(state, command.task_id)
+    if task is None or not scope.covers(task.queue):
+        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+    if task.terms is not None and command.limit in limit_names(task.terms.limits):
+        return None
+    return _own_limit(command.limit, scope)
+
+
+_LISTINGS = (flow.ListLimits, flow.ListLanes, flow.ListBlocks)
+
+FLOW = Feature(
+    handlers={
+        flow.Enqueue: enqueue,
+        flow.PauseRun: rules.pause_run,
+        flow.RetryAfter: retry_after,
+        flow.PutLimit: rules.put_limit,
+        flow.DeleteLimit: rules.delete_limit,
+        flow.CloseLimit: rules.close_limit,
+        flow.WeighLane: rules.weigh_lane,
+        flow.BlockTasks: rules.block_tasks,
+        flow.UnblockTasks: rules.unblock_tasks,
+    },
+    questions={
+        flow.ListLimits: questions.list_limits,
+        flow.ListLanes: questions.list_lanes,
+        flow.ListBlocks: questions.list_blocks,
+    },
+    # Enqueue and RetryAfter have the rules of submits and outcomes. Weights and blocks concern
+    # all queues.
+    scope_rules={
+        flow.PauseRun: _by_task,
+        **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _by_name),
+        **dict.fromkeys(_LISTINGS, _any_key),
+    },
+    listings=_LISTINGS,
+    next_due=_next_due,
+    advance=_advance,
+    settle=_settle,
+    families=(records.HEAD, records.KEY, records.KEY_DUE),
+    tally=records.FlowTally,
+)

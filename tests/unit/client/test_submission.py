@@ -8,6 +8,7 @@ import pytest
 
 from taskq import limits
 from taskq.client.asynchronous import AsyncClient
+from taskq.client.features.terms import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec, as_command, in_frames, submit_command
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest
@@ -84,7 +85,8 @@ def test_mistakes_are_named(arguments, error, words):
 
 
 def test_a_spec_has_the_arguments_of_submit():
-    spec = inspect.signature(TaskSpec).parameters
+    spec = dict(inspect.signature(TaskSpec).parameters)
+    assert [spec.pop(name).default for name in TERM_ARGUMENTS] == [None] * len(TERM_ARGUMENTS)
     for function in (AsyncClient.submit, submit_command):
         parameters = dict(inspect.signature(function).parameters)
         for name, parameter in spec.items():

@@ -11,6 +11,7 @@ from typing import Any
 from taskq.limits import ATTEMPT_HISTORY_MAX
 from taskq.machine import keys
 from taskq.machine.account import Account
+from taskq.machine.features import FEATURES
 from taskq.machine.level import load_level
 from taskq.machine.record import unpack
 from taskq.machine.task import (
@@ -32,7 +33,7 @@ from taskq.machine.view import MemoryView
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
-FAMILIES = b"gnmvhqtpoarswuxkcfdzyijl"
+FAMILIES = b"gnmvhqtpoarswuxkcfdzyijl" + b"".join(one for of in FEATURES for one in of.families)
 CLOCK_FAMILIES = (None, keys.DUE_ELAPSED, keys.DUE_WALL)
 SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED, keys.INDEXED_TO)
 
@@ -136,12 +137,14 @@ def _age_offset(families: dict[bytes, dict[bytes, bytes]]) -> int | None:
 def _indices_of(task: Task) -> Iterator[tuple[bytes, bytes | None]]:
     """The keys that belong to a task in its state; None: whatever the value is."""
     clock = CLOCK_FAMILIES[task.due_clock]
-    assert (clock is not None) == (task.state in WAITS_FOR_TIME), task.state
+    may_succeed = task.state == SCHEDULED and task.terms is not None and task.terms.unique
+    assert may_succeed or (clock is not None) == (task.state in WAITS_FOR_TIME), task.state
     if clock is not None:
         yield clock + keys.u64(task.due_ms) + keys.u64(task.due_sequence), task.id
+    if task.state in WAITS_FOR_TIME:
         yield keys.waiting_prefix(task.queue) + task.id, b""
     if task.state == READY:
-        yield keys.ready_prefix(task.queue) + task.place, task.id
+        yield keys.ready_prefix(task.queue, task.line) + task.place, task.id
     if task.ttl_deadline:
         assert task.state in (READY, *WAITS_FOR_TIME)
         yield keys.TTL + keys.u64(task.ttl_deadline) + task.id, b""

@@ -1,0 +1,79 @@
+"""`client.blocks`: kinds of task that wait until somebody lets them go on."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from taskq.client.blocking_methods import blocking
+from taskq.client.moment import datetime_of, wall_ms
+from taskq.messages.flow import (
+    BlockTasks,
+    ListBlocks,
+    UnblockTasks,
+)
+
+if TYPE_CHECKING:
+    from taskq.client.asynchronous import AsyncClient
+
+
+@dataclass(frozen=True, slots=True)
+class BlockStatus:
+    """A block of a task `name`, a `lane`, or both. `waiting`: ready tasks that it holds."""
+
+    name: str
+    lane: str
+    since: datetime | None
+    until: datetime | None
+    note: str
+    waiting: int
+
+
+class AsyncBlocks:
+    """`Blocks` for asyncio code."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+
+    async def put(
+        self,
+        name: str = "",
+        *,
+        lane: str | int = "",
+        until: datetime | None = None,
+        note: str = "",
+    ) -> None:
+        """Tasks of this name, this lane, or both do not start, in any queue. Runs go on."""
+        until_wall_ms = 0 if until is None else wall_ms(until, "until")
+        await self._client.call(BlockTasks(name, str(lane), until_wall_ms, note))
+
+    async def lift(self, name: str = "", *, lane: str | int = "") -> None:
+        """Lifts the block of exactly this name and lane. Raises NotFound."""
+        await self._client.call(UnblockTasks(name, str(lane)))
+
+    async def list(self) -> list[BlockStatus]:
+        """All blocks, by name and lane."""
+        return [
+            BlockStatus(
+                name=view.name,
+                lane=view.lane,
+                since=datetime_of(view.since_wall_ms),
+                until=datetime_of(view.until_wall_ms),
+                note=view.note,
+                waiting=view.waiting,
+            )
+            async for page in self._client.pages(ListBlocks())
+            for view in page
+        ]
+
+
+class Blocks:
+    """`client.blocks`: kinds of task that wait until somebody lets them go on."""
+
+    def __init__(self, core: AsyncBlocks) -> None:
+        self.core = core
+
+    put = blocking(AsyncBlocks.put)
+    lift = blocking(AsyncBlocks.lift)
+    list = blocking(AsyncBlocks.list)

@@ -1,0 +1,66 @@
+"""`client.lanes`: tenants that share the workers of a queue by time worked."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from taskq.client.blocking_methods import blocking
+from taskq.messages.flow import (
+    ListLanes,
+    WeighLane,
+)
+
+if TYPE_CHECKING:
+    from taskq.client.asynchronous import AsyncClient
+
+
+@dataclass(frozen=True, slots=True)
+class LaneStatus:
+    """A lane of a queue; without `queue`, a lane that only has a weight. `waiting`: its ready
+    tasks. `holding`: if none of them can start, the `code` of a `WaitReason`."""
+
+    lane: str
+    queue: str | None
+    weight: int
+    concurrency: int | None
+    running: int
+    waiting: int
+    holding: str
+
+
+class AsyncLanes:
+    """`Lanes` for asyncio code."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+
+    async def weight(self, lane: str | int, weight: int) -> None:
+        """Gives a lane `weight` times the share of others, in all queues: 1 to 1,000."""
+        await self._client.call(WeighLane(str(lane), weight))
+
+    async def list(self, *, queue: str | None = None, limit: int | None = None) -> list[LaneStatus]:
+        """Lanes that have tasks or a weight, by queue and name; at most `limit`."""
+        return [
+            LaneStatus(
+                lane=view.lane,
+                queue=view.queue or None,
+                weight=view.weight,
+                concurrency=view.concurrency or None,
+                running=view.running,
+                waiting=view.waiting,
+                holding=view.holding,
+            )
+            async for page in self._client.pages(ListLanes(queue), limit)
+            for view in page
+        ]
+
+
+class Lanes:
+    """`client.lanes`: tenants that share the workers of a queue by time worked."""
+
+    def __init__(self, core: AsyncLanes) -> None:
+        self.core = core
+
+    weight = blocking(AsyncLanes.weight)
+    list = blocking(AsyncLanes.list)

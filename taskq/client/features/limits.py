@@ -1,0 +1,100 @@
+"""`client.limits`: rates and concurrency that hold over all workers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from taskq.client.blocking_methods import blocking
+from taskq.client.moment import Duration, datetime_of, duration_ms
+from taskq.messages.flow import (
+    CloseLimit,
+    DeleteLimit,
+    ListLimits,
+    PutLimit,
+)
+from taskq.rate import parse_rate, rate_text
+
+if TYPE_CHECKING:
+    from taskq.client.asynchronous import AsyncClient
+
+
+@dataclass(frozen=True, slots=True)
+class LimitStatus:
+    """A limit. `started`: runs in its last period. `waiting`: its ready tasks. `holding`: empty if
+    one could start, else `limit_full`, `rate_used` or `limit_closed`; the last two end at `until`.
+    """
+
+    name: str
+    rate: str | None
+    concurrency: int | None
+    running: int
+    started: int
+    waiting: int
+    holding: str
+    until: datetime | None
+    note: str
+
+
+class AsyncLimits:
+    """`Limits` for asyncio code."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+
+    async def put(
+        self, name: str, *, rate: str | float | None = None, concurrency: int | None = None
+    ) -> None:
+        """Makes a limit, or sets both of its numbers anew; None means no bound.
+
+        `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
+        `concurrency`: how many may run at once. Raises ValueError.
+        """
+        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+            raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
+        count, period_ms = (0, 1_000) if rate is None else parse_rate(str(rate))
+        await self._client.call(PutLimit(name, count, period_ms, concurrency or 0))
+
+    async def delete(self, name: str) -> None:
+        """Deletes a limit. Its tasks go on; new ones that name it are refused. Raises NotFound."""
+        await self._client.call(DeleteLimit(name))
+
+    async def close(self, name: str, duration: Duration, *, note: str = "") -> None:
+        """No task of the limit starts for so long. Raises NotFound."""
+        await self._client.call(CloseLimit(name, duration_ms(duration, "duration"), note))
+
+    async def open(self, name: str) -> None:
+        """Opens a closed limit before its time. Raises NotFound."""
+        await self._client.call(CloseLimit(name, 0))
+
+    async def list(self) -> list[LimitStatus]:
+        """All limits, by name."""
+        return [
+            LimitStatus(
+                name=view.name,
+                rate=rate_text(view.rate, view.period_ms) if view.rate else None,
+                concurrency=view.concurrency or None,
+                running=view.running,
+                started=view.started,
+                waiting=view.waiting,
+                holding=view.holding,
+                until=datetime_of(view.until_wall_ms),
+                note=view.note,
+            )
+            async for page in self._client.pages(ListLimits())
+            for view in page
+        ]
+
+
+class Limits:
+    """`client.limits`: rates and concurrency that hold over all workers."""
+
+    def __init__(self, core: AsyncLimits) -> None:
+        self.core = core
+
+    put = blocking(AsyncLimits.put)
+    delete = blocking(AsyncLimits.delete)
+    close = blocking(AsyncLimits.close)
+    open = blocking(AsyncLimits.open)
+    list = blocking(AsyncLimits.list)

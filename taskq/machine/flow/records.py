@@ -1,0 +1,100 @@
+"""The records of flow control. Those of family F are read at a start, and written once per entry.
+
+F                              head: numbers given out, how many records there are
+F b <name, lane>               block              F c <name>    limit      F w <lane>  weight
+F p <queue, priority>          band               F s <queue, priority, lane>          share
+F l <number>                   line; its ready tasks are `r <queue>/<number> 00 <place>`
+K <queue> 00 <key>             who has a unique key
+J <due 8> <queue> 00 <key>     when a completed task gives its key up
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from taskq.machine.record import pack, unpack
+from taskq.machine.view import View
+
+HEAD = b"F"
+BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
+KEY, KEY_DUE = b"K", b"J"
+
+_SCAN_COUNT = 2_000
+
+
+def key_of(prefix: bytes, *names: str | int) -> bytes:
+    """The key of a record of family F. Names may have any characters."""
+    return prefix + pack(*names)
+
+
+class Records:
+    """Notes what has changed during an entry."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        head = view.get(HEAD)
+        self._head: list[int] = [0, 0, 0] if head is None else unpack(head)
+        self.number = self._head[0]  # the last that a line or limit got
+        self.count = self._head[1]  # records of all three families, without the head
+        self.keys_low = self._head[2]  # `low` of the deadlines in family J
+        # Key -> what makes its record; None: it is to be deleted.
+        self.changed: dict[bytes, Callable[[], bytes] | None] = {}
+
+    def load(self, prefix: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
+        """Of each record with this prefix the names in its key, and its fields."""
+        after = None
+        while self.count and (found := self.view.scan(prefix, after, _SCAN_COUNT)):
+            after = found[-1][0]
+            for key, record in found:
+                yield unpack(key[len(prefix) :]), unpack(record)
+
+    def next_number(self) -> int:
+        """A number that no line and no limit ever had."""
+        self.number += 1
+        return self.number
+
+    def add(self, key: bytes, encode: Callable[[], bytes]) -> None:
+        """A record that is not there yet."""
+        self.count += 1
+        self.changed[key] = encode
+
+    def remove(self, key: bytes) -> None:
+        """A record that is there goes."""
+        self.count -= 1
+        self.changed[key] = None
+
+    def save(self) -> None:
+        """Writes in the order of the keys: the order of changes may differ after a restart."""
+        if self.changed:
+            for key in sorted(self.changed):
+                encode = self.changed[key]
+                if encode is None:
+                    self.view.delete(key)
+                else:
+                    self.view.put(key, encode())
+            self.changed.clear()
+        head = [self.number, self.count, self.keys_low]
+        if head != self._head:
+            self._head = head
+            self.view.put(HEAD, pack(*head))
+
+
+class FlowTally:
+    """Counts the records against the head."""
+
+    def __init__(self) -> None:
+        self._told = 0
+        self._found = 0
+
+    def take(self, key: bytes, record: bytes) -> None:
+        """The next record."""
+        if key == HEAD:
+            self._told = unpack(record)[1]
+        else:
+            self._found += 1
+
+    def mistakes(self) -> Iterator[str]:
+        """What does not add up."""
+        if self._told != self._found:
+            yield f"of {self._told} records of limits, lanes and keys {self._found} are there"

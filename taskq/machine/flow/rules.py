@@ -1,0 +1,197 @@
+"""Commands that change limits, weights and blocks; and what time does to these."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import RULE_COUNT_MAX
+from taskq.machine.due import NEVER
+from taskq.machine.flow.limit import RunLimit
+from taskq.machine.flow.memory import NUMBER_BITS, Block
+from taskq.machine.flow.ranking import OUT
+from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
+from taskq.machine.lease import valid
+from taskq.machine.outcome import repeated
+from taskq.machine.record import pack, unpack
+from taskq.machine.release import release_run
+from taskq.machine.task import DID_RELEASE, shown
+from taskq.messages.flow import (
+    BlockTasks,
+    CloseLimit,
+    DeleteLimit,
+    PauseRun,
+    PutLimit,
+    UnblockTasks,
+    WeighLane,
+)
+from taskq.results import Done, OutcomeReply
+from taskq.waiting_text import block_words
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+
+def put_limit(state: State, command: PutLimit) -> Done | Refusal:
+    """Makes or changes a limit. The starts that it has counted go on counting."""
+    flow = state.flow
+    limit = flow.find_limit(command.name)
+    if limit is None:
+        if len(flow.limits) >= RULE_COUNT_MAX:
+            return _too_many("limits")
+        limit = flow.limit(command.name)
+        limit.number = flow.records.next_number()
+        flow.records.add(limit.key, limit.encode)
+    limit.rate, limit.period_ms = command.rate, command.period_ms
+    limit.concurrency = command.concurrency
+    _changed(state, limit)
+    return Done()
+
+
+def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
+    """Tasks that name the limit are no longer held back. Refused: NOT_FOUND."""
+    flow = state.flow
+    limit = flow.find_limit(command.name)
+    if limit is None:
+        return _no_limit(command.name)
+    limit.decode(unpack(RunLimit(command.name).encode()))  # as a restart would find it
+    flow.review(limit, state.readied)
+    flow.records.remove(limit.key)
+    flow.forget_if_unused(limit)
+    return Done()
+
+
+def close_limit(state: State, command: CloseLimit) -> Done | Refusal:
+    """Closes a limit from now on, or opens it. Refused: NOT_FOUND."""
+    limit = state.flow.find_limit(command.name)
+    if limit is None:
+        return _no_limit(command.name)
+    limit.closed_until, limit.note = state.elapsed + command.pause_ms, command.note
+    _changed(state, limit)
+    return Done()
+
+
+def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
+    """Gives a task back and closes a limit; a longer pause stays. Refused: as a Nack is."""
+    lease = valid(state, command.task_id, command.token)
+    if lease is None:
+        return repeated(state, command.task_id, command.token, DID_RELEASE)
+    task = state.leases.task_of(lease)
+    limit, until = state.flow.find_limit(command.limit), state.elapsed + command.pause_ms
+    if limit is not None and until > limit.closed_until:
+        limit.closed_until, limit.note = until, f"paused by task {shown(task.id)}"
+        _changed(state, limit)
+    is_held = bool(task.line) and limit in state.flow.lines[task.line].kind.limits
+    release_run(state, task, lease, 0 if is_held else command.pause_ms)
+    return OutcomeReply(task.outcome_state)
+
+
+def limits_due(state: State) -> int:
+    """Cluster time at which a limit opens next."""
+    rank = state.flow.limits_due.first()
+    return NEVER if rank == OUT else rank >> NUMBER_BITS
+
+
+def open_limits(state: State, count_max: int) -> int:
+    """Lets time count for limits that wait for it; returns for how many."""
+    due, count = state.flow.limits_due, 0
+    while count < count_max and limits_due(state) <= state.elapsed:
+        _changed(state, due.at[due.first()])
+        count += 1
+    return count
+
+
+def _changed(state: State, limit: RunLimit) -> None:
+    limit.catch_up(state.elapsed)
+    state.flow.records.changed[limit.key] = limit.encode
+    state.flow.review(limit, state.readied)
+
+
+def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
+    """Sets a weight. The usual weight, 1, takes no record."""
+    flow, name, weight = state.flow, command.lane, command.weight
+    if flow.weights.pop(name, None):
+        flow.records.remove(key_of(WEIGHT, name))
+    if weight != 1:
+        if len(flow.weights) >= RULE_COUNT_MAX:
+            return _too_many("lanes with a weight")
+        flow.weights[name] = weight
+        flow.records.add(key_of(WEIGHT, name), partial(pack, weight))
+    for lanes in flow.lanes.values():
+        if name in lanes:
+            lanes[name].weight = weight
+    return Done()
+
+
+def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
+    """Sets or changes a block. Refused: INVALID_REQUEST, WRONG_STATE."""
+    flow, name, lane = state.flow, command.name, command.lane
+    if not (name or lane):
+        return refuse(ErrorCode.INVALID_REQUEST, "name, lane: give at least one of them")
+    if 0 < command.until_wall_ms <= state.wall:
+        return refuse(ErrorCode.WRONG_STATE, "until: that time is over")
+    old = flow.blocks.get((name, lane))
+    if old is not None:
+        flow.records.remove(key_of(BLOCK, name, lane))
+    elif len(flow.blocks) >= RULE_COUNT_MAX:
+        return _too_many("blocks")
+    block = Block(old.since_wall if old else state.wall, command.until_wall_ms, command.note)
+    flow.blocks[name, lane] = block
+    flow.records.add(key_of(BLOCK, name, lane), partial(pack, *block))
+    _follow_blocks(state, [(name, lane)])
+    return Done()
+
+
+def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
+    """Lifts a block. Refused: NOT_FOUND."""
+    if (command.name, command.lane) not in state.flow.blocks:
+        text = f"there is no block of {block_words(command.name, command.lane)}"
+        return refuse(ErrorCode.NOT_FOUND, text)
+    _lift(state, [(command.name, command.lane)])
+    return Done()
+
+
+def end_blocks(state: State, count_max: int) -> int:
+    """Lifts blocks whose time is over; returns how many."""
+    if state.flow.blocks_due > state.wall:
+        return 0
+    blocks = state.flow.blocks
+    over = sorted(key for key in blocks if 0 < blocks[key].until_wall <= state.wall)[:count_max]
+    _lift(state, over)
+    return len(over)
+
+
+def _lift(state: State, blocks: list[tuple[str, str]]) -> None:
+    for name, lane in blocks:
+        del state.flow.blocks[name, lane]
+        state.flow.records.remove(key_of(BLOCK, name, lane))
+    _follow_blocks(state, blocks)
+
+
+def _follow_blocks(state: State, changed: list[tuple[str, str]]) -> None:
+    """Kinds and lines learn that these blocks were set or lifted."""
+    flow = state.flow
+    flow.note_blocks()
+    names = {name for name, lane in changed if not lane}
+    lane_names = {lane for _, lane in changed}
+    for queue, bands in flow.bands.items():
+        state.readied.add(queue)
+        for band in bands.values():
+            for kind in band.kinds.values():
+                if kind.name in names:
+                    kind.is_blocked = (kind.name, "") in flow.blocks
+                    kind.rerank()
+    for lanes in flow.lanes.values():
+        for lane_name in lanes.keys() & lane_names:
+            for line in lanes[lane_name].lines:
+                line.is_blocked = flow.blocks_lane(line.name)
+                line.rerank()
+
+
+def _no_limit(name: str) -> Refusal:
+    return refuse(ErrorCode.NOT_FOUND, f"there is no limit {name}")
+
+
+def _too_many(what: str) -> Refusal:
+    return refuse(ErrorCode.WRONG_STATE, f"there are {RULE_COUNT_MAX} {what}; remove some first")

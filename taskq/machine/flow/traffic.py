@@ -1,0 +1,177 @@
+"""Keeps lines, lanes and limits true while tasks come, start and end; and says whose turn it is.
+
+Inside a priority the lane that has worked least goes next. A run is charged while it lasts, so a
+lane with long tasks cannot take all workers before the first of them ends.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from taskq.machine import keys
+from taskq.machine.flow.line import UNITS, Band, Kind, Line, LineName, Share
+from taskq.machine.flow.ranking import OUT, Ranking
+from taskq.machine.task import Task
+from taskq.terms import NO_TERMS, Terms
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# What a start is charged by itself: lanes take turns inside one claim, where no time passes.
+START_UNITS = UNITS // 10
+# Kinds of a ranking that `startable_count` looks at.
+_KINDS_SEEN = 16
+
+
+def line_name(queue: str, priority: int, name: str, terms: Terms) -> LineName:
+    """The line in which such a task waits."""
+    return LineName(queue, priority, terms.lane, terms.lane_concurrency, name, terms.limits)
+
+
+def join_line(state: State, task: Task) -> None:
+    """The task belongs to a line from now on, until it ends. The caller saves it."""
+    flow = state.flow
+    name = line_name(task.queue, task.priority, task.name, task.terms or NO_TERMS)
+    line = flow.named.get(name) or flow.add_line(name, state.token)
+    line.tasks += 1
+    task.line = line.number
+    flow.records.changed[line.key] = line.encode
+
+
+def quit_line(state: State, task: Task) -> None:
+    """A task of a line has ended."""
+    line = state.flow.lines[task.line]
+    task.line = 0
+    line.tasks -= 1
+    if line.tasks:
+        state.flow.records.changed[line.key] = line.encode
+    else:
+        state.flow.remove_line(line)
+
+
+def is_blocked(state: State, task: Task) -> bool:
+    """Whether a task that is in no line is blocked by its name."""
+    return (task.name, "") in state.flow.blocks
+
+
+def line_up(state: State, task: Task) -> None:
+    """A ready task takes its place in its line."""
+    if not task.line:
+        join_line(state, task)
+    flow = state.flow
+    line = flow.lines[task.line]
+    line.push(state.view, task.place, task.id, flow.front_max)
+    line.rerank()
+    flow.records.changed[line.key] = line.encode
+
+
+def step_out(state: State, task: Task) -> Line:
+    """A task of a line is no longer ready. The caller reranks the line."""
+    flow = state.flow
+    line = flow.lines[task.line]
+    state.lately.pop(task.id, None)
+    line.remove(state.view, task.place, flow.front_max)
+    flow.records.changed[line.key] = line.encode
+    return line
+
+
+def count_run(state: State, task: Task, step: int) -> None:
+    """A run starts (`step` 1) or ends (-1). The task has the token of that run."""
+    flow, now = state.flow, state.elapsed
+    changed = flow.records.changed
+    if not task.line:
+        bands = flow.bands.get(task.queue)
+        band = None if bands is None else bands.get(task.priority)
+        if band is not None and task.token > band.since_token:
+            _charge(state, band, band.shares[""], 1, step)
+        return
+    line = flow.lines[task.line]
+    _charge(state, line.band, line.share, line.lane.weight, step)
+    line.running += step
+    line.lane.running += step
+    changed[line.key] = line.encode
+    for one in line.lane.lines:
+        one.rerank()
+    for limit in line.kind.limits:
+        limit.running += step
+        if step > 0 and limit.rate:
+            limit.count_start(now)
+            changed[limit.key] = limit.encode
+        flow.review(limit, state.readied)
+    state.readied.add(task.queue)  # claims that wait should look again
+
+
+def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> None:
+    changed = state.flow.records.changed
+    share.charge(state.elapsed, weight)
+    if step > 0:
+        band.clock = share.worked = max(share.worked, band.clock)
+        share.charge(state.elapsed, weight, START_UNITS)
+        changed[band.key] = band.encode
+    share.running += step
+    changed[share.key] = share.encode
+
+
+def next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line | None:
+    """The line whose first task is next in a queue. None: `plain` is next, the first ready task
+    outside of lines; or, without that, no task may start."""
+    best, best_place = None, b""
+    if plain is not None and plain.priority not in bands:
+        best_place = plain.place
+    for priority, band in bands.items():
+        own = plain.place if plain is not None and plain.priority == priority else b""
+        line = _next_in(state, band, own)
+        place = own if line is None else line.front[0]
+        if place and (not best_place or place < best_place):
+            best, best_place = line, place
+    return best
+
+
+def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
+    """Tasks without a lane keep their order, and take turns with the lanes as one more lane."""
+    bare = _first(band.without_lane)
+    if bare is not None and plain_place and plain_place < bare.front[0]:
+        bare = None
+    bare_place = plain_place if bare is None else bare.front[0]
+    line = _first(band.with_lane)
+    while line is not None and line.share.running and line.share.charged_ms < state.elapsed:
+        _charge(state, band, line.share, line.lane.weight, 0)
+        for one in line.lane.lines:
+            one.rerank()
+        line = _first(band.with_lane)
+    if line is None or not bare_place:
+        return line or bare
+    rest = band.shares[""]
+    _charge(state, band, rest, 1, 0)
+    return line if line.share.worked <= rest.worked else bare
+
+
+def _first(kinds: Ranking[Kind]) -> Line | None:
+    rank = kinds.first()
+    return None if rank == OUT else kinds.at[rank].lines.at[rank]
+
+
+def startable_count(bands: dict[int, Band], ready: int) -> int:
+    """About how many of the `ready` tasks of a queue claims could take; 0 only if none. For waking
+    claims, never for an entry: it may differ between nodes."""
+    for band in bands.values():
+        ready -= band.ready
+        for ranking in (band.with_lane, band.without_lane):
+            for kind in islice(ranking.at.values(), _KINDS_SEEN):
+                ready += min([kind.free, *(limit.room() for limit in kind.limits)])
+    return ready
+
+
+def lined_up(state: State, queue: str, count_max: int) -> list[bytes]:
+    """Ids of at most so many ready tasks in the lines of a queue, alike on every node."""
+    bands = state.flow.bands.get(queue, {}).values()
+    ids: list[bytes] = []
+    for number in sorted(line.number for band in bands for line in band.waiting):
+        if len(ids) >= count_max:
+            break
+        line = state.flow.lines[number]
+        start = line.prefix + keys.before(line.front[0][: keys.PLACE_SIZE])
+        found = state.view.scan(line.prefix, start, min(line.ready, count_max - len(ids)))
+        ids += [task_id for _, task_id in found]
+    return ids

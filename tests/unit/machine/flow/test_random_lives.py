@@ -1,0 +1,117 @@
+"""Random commands. Each claim is held against a plain reading of the rules over all tasks."""
+
+import random
+
+import pytest
+
+from taskq import commands
+from taskq.machine.flow import memory
+from taskq.machine.task import LEASED, READY
+from taskq.messages import flow
+from taskq.terms import NO_TERMS, limit_names
+from tests.unit.machine.flow.twins import Twins
+from tests.unit.machine.test_never_raises import check_legal
+from tests.unit.machine.whole import tasks_of
+
+KEYS = [{}, {"unique_for_ms": 900}, {"on_conflict": "replace"}, {"debounce_ms": 200}]
+
+
+class Life:
+    def __init__(self, seed):
+        self.random = random.Random(seed)
+        self.twins = Twins(restart_every=1 + seed % 7)
+        self.limits, self.blocks, self.runs, self.ids = {}, set(), [], [bytes(16)]
+
+    def pick(self, *values):
+        return self.random.choice(values)
+
+    def submit(self):
+        pick = self.pick
+        fields = {"queue": pick("q", "q", "r"), "name": pick("m", "n"), "priority": pick(1, 1, 2)}
+        fields |= pick({}, {"lane": pick("a", "b"), "lane_concurrency": pick(0, 1, 2)})
+        fields |= pick({}, {}, {"limits": pick("x", "y", "x,y")})
+        fields |= pick({}, {}, {"unique": pick("k", "l"), **pick(*KEYS)})
+        fields |= pick({}, {}, {}, {"delay_ms": 300}, {"ttl_ms": 700}, {"timeout_ms": 400})
+        tasks = [self.twins.new(b"x" * pick(1, 2_000), **fields) for _ in range(pick(1, 1, 4))]
+        self.twins.do(flow.Enqueue(tasks, pick(True, False)))
+        self.ids += [task.id for task in tasks]
+
+    def may_start(self, task, running):
+        terms = task.terms or NO_TERMS
+        others = [(one.queue, one.terms or NO_TERMS) for one in running]
+        in_lane = sum((queue, of.lane) == (task.queue, terms.lane) for queue, of in others)
+        return not (
+            self.blocks & {(task.name, ""), ("", terms.lane), (task.name, terms.lane)}
+            or 0 < terms.lane_concurrency <= in_lane
+            or any(
+                0 < self.limits.get(name, 0) <= sum(name in of.limits for _, of in others)
+                for name in limit_names(terms.limits)
+            )
+        )
+
+    def claim(self):
+        twins, queue, count = self.twins, self.pick("q", "r"), self.pick(1, 3)
+        tasks = tasks_of(twins.view)
+        running = [one for one in tasks if one.state == LEASED]
+        ready = {one.id: one for one in tasks if one.state == READY and one.queue == queue}
+        promised = twins.machine.ready_count(queue)
+        runs = twins.claim(count, queue, 1_000)
+        assert promised or not runs
+        for run in runs:
+            free = [one for one in ready.values() if self.may_start(one, running)]
+            task = ready.pop(run.task_id)
+            assert task.priority == max(one.priority for one in free)
+            lane = (task.terms or NO_TERMS).lane
+            assert task.place == min(o.place for o in free if (o.terms or NO_TERMS).lane == lane)
+            running.append(task)
+        if len(runs) < count:
+            assert not any(self.may_start(one, running) for one in ready.values())
+            assert twins.machine.ready_count(queue) == 0
+        keys = [(one.queue, one.terms.unique) for one in running if one.terms and one.terms.unique]
+        assert len(keys) == len(set(keys))
+        self.runs += runs
+
+    def end(self):
+        if self.runs:
+            run = self.runs.pop(self.random.randrange(len(self.runs)))[:2]
+            fail = commands.TaskResult(*run, False, None, "no", self.pick(True, False))
+            release = commands.Nack(*run, self.pick(0, 100))
+            self.twins.do(self.pick(commands.Ack(*run), fail, release))
+
+    def operate(self):
+        pick = self.pick
+        cancel = commands.CancelTask(pick(*self.ids[-10:]), pick(True, False))
+        purge, weigh = commands.PurgeQueue("q", 3), flow.WeighLane("a", pick(1, 5))
+        self.twins.do(pick(cancel, purge, weigh, commands.RedriveDead(self.ids)))
+
+    def limit(self):
+        name = self.pick("x", "y")
+        most = self.limits[name] = self.pick(0, 1, 2, 3)
+        self.twins.do(flow.PutLimit(name, 999, 500, most) if most else flow.DeleteLimit(name))
+
+    def block(self):
+        block = self.pick(("m", ""), ("", "a"), ("n", "b"))
+        self.blocks ^= {block}
+        self.twins.do((flow.BlockTasks if block in self.blocks else flow.UnblockTasks)(*block))
+
+    def ask(self):
+        tasks, queues = commands.ExplainTasks(self.ids[-20:]), commands.ExplainQueues(["q", "r"])
+        for question in (tasks, queues, flow.ListLimits(), flow.ListLanes(), flow.ListBlocks()):
+            check_legal(question, self.twins.machine.ask(question))
+
+
+@pytest.mark.parametrize("seed", range(7))
+def test_a_life(seed, monkeypatch):
+    monkeypatch.setattr(memory, "FRONT_MAX", 2)
+    life = Life(seed)
+    twins = life.twins
+    steps = [life.submit, life.claim, life.end] * 3
+    for _ in range(250):
+        life.pick(*steps, life.operate, life.limit, life.block, life.ask)()
+        twins.wait(life.pick(0, 0, 1, 150))
+    twins.do(*(commands.CancelTask(one, True) for one in life.ids), flow.WeighLane("a"))
+    twins.do(*map(flow.DeleteLimit, "xy"), *(flow.UnblockTasks(*one) for one in life.blocks))
+    twins.wait(1_000)
+    assert [key for key in twins.view.values if key[:1] in b"FJKr"] == [b"F"]
+    left = twins.machine.state.flow
+    assert [left.limits, left.bands, left.lanes, left.lines, left.named] == [{}] * 5

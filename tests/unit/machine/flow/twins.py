@@ -1,0 +1,111 @@
+"""Two machines that get the same entries; one is restarted again and again. They must answer alike,
+and write the same in the same order."""
+
+from taskq import commands
+from taskq.errors import Refusal
+from taskq.machine.entry import encode_entry
+from taskq.machine.machine import Machine
+from taskq.machine.view import MemoryView
+from taskq.messages.flow import Enqueue, NewTask
+from taskq.terms import Terms
+from taskq.waiting_text import waiting_text
+from tests.unit.machine.whole import check_whole
+
+WORKER = b"w" * 16
+WALL = 1_800_000_000_000
+
+
+class NotingView(MemoryView):
+    def __init__(self):
+        super().__init__()
+        self.writes = []
+        self.reads = 0
+
+    def get(self, key):
+        self.reads += 1
+        return super().get(key)
+
+    def scan(self, prefix, after, limit):
+        found = super().scan(prefix, after, limit)
+        self.reads += 1 + len(found)
+        return found
+
+    def put(self, key, value):
+        self.writes.append((key, value))
+        super().put(key, value)
+
+    def delete(self, key):
+        self.writes.append((key, None))
+        super().delete(key)
+
+
+class Twins:
+    def __init__(self, restart_every=1):
+        self.view, self.other_view = NotingView(), NotingView()
+        self.machine, self.other = Machine(self.view), Machine(self.other_view)
+        self.restart_every = restart_every
+        self.now = self.entries = self.numbers = 0
+        self.do(commands.RaiseLevel(2))
+        self.do(commands.Configure({"max_batch_claim": 1_000, "lease_ms": 86_400_000}))
+        self.do(commands.RegisterWorker(WORKER, "w", 100, 3_600_000))
+
+    def do(self, *many):
+        """One entry; the reply to its last command."""
+        self.entries += 1
+        if self.entries % self.restart_every == 0:
+            check_whole(self.view)
+            self.other = Machine(self.other_view)
+        entry = encode_entry(self.now, WALL + self.now, many, 2)
+        self.view.writes, self.other_view.writes = [], []
+        self.applied = self.machine.apply(entry)
+        replies = [self.machine.reply(one) for one in self.applied.results]
+        assert replies == [self.other.reply(one) for one in self.other.apply(entry).results]
+        assert self.view.writes == self.other_view.writes
+        assert self.machine.next_due() == self.other.next_due()
+        return replies[-1]
+
+    def wait(self, ms):
+        self.now += ms
+        elapsed, wall = self.machine.next_due()
+        if elapsed <= self.now or wall <= WALL + self.now:
+            self.do(commands.Advance())
+
+    def new(self, payload=b"", queue="q", **fields):
+        self.numbers += 1
+        terms = {name: str(fields.pop(name)) for name in Terms._fields if name in fields}
+        return NewTask(self.numbers.to_bytes(16), queue, payload=payload, terms=terms, **fields)
+
+    def send(self, task):
+        return self.do(Enqueue([task])).answers[0][1]
+
+    def submit(self, payload=b"", **fields):
+        return self.send(self.new(payload, **fields))
+
+    def fill(self, count, payload=b"", **fields):
+        reply = self.do(Enqueue([self.new(payload, **fields) for _ in range(count)], True))
+        assert not isinstance(reply, Refusal), reply
+        return [answer.task_id for _, answer in reply.answers]
+
+    def claim(self, count=1_000, queue="q", lease_ms=None):
+        self.numbers += 1
+        number = self.numbers
+        return self.do(
+            commands.ClaimTask(WORKER, number, number, [queue], count, 0, lease_ms)
+        ).tasks
+
+    def payloads(self, count=1_000):
+        return b"".join(task.payload for task in self.claim(count))
+
+    def complete(self, *tasks):
+        self.do(*(commands.Ack(task.task_id, task.token) for task in tasks))
+
+    def bury(self, task):
+        self.do(commands.TaskResult(task.task_id, task.token, False, None, "no", False))
+
+    def status(self, task_id):
+        return self.machine.ask(commands.QueryStatus(task_id))
+
+    def why(self, task_id):
+        self.machine.note_claim(WORKER, ["q"])
+        told = self.machine.ask(commands.ExplainTasks([task_id]))
+        return waiting_text(told.causes[0], WALL + self.now)
