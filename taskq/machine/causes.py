@@ -13,6 +13,7 @@ What only the node knows (nobody leads, the disk is full) it fills in.
 from __future__ import annotations
 
 from bisect import bisect_left
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from taskq.machine import keys
@@ -47,6 +48,9 @@ _AHEAD_COUNT_MIN = 10
 _SCAN_COUNT = 100
 # Workers that one question looks at to see how many are busy.
 WORKERS_SEEN_MAX = 10_000
+# Delayed tasks among which one question looks for unknown names. Such tasks are due within about a
+# minute, so they are among the first.
+DELAYED_SEEN_MAX = 200
 
 NOTHING = Cause(WaitCode.NONE.value)
 
@@ -92,6 +96,16 @@ class _Look:
         self._queues: dict[str, Cause] = {}
         self._ahead: dict[tuple[str, int], list[bytes]] = {}  # by queue and line
         self._workers_left = WORKERS_SEEN_MAX
+
+    @cached_property
+    def unknown_names(self) -> dict[str, Cause]:
+        """By queue, the cause of a task that workers gave back because they do not know it."""
+        state = self.state
+        first = keys.DUE_ELAPSED + keys.u64(state.indices[keys.DUE_ELAPSED].low)
+        delayed = state.view.scan(keys.DUE_ELAPSED, first, DELAYED_SEEN_MAX)
+        tasks = (load_task(state, task_id) for _, task_id in reversed(delayed))
+        causes = (_of_task(self, task) for task in tasks if task and task.unknown_releases)
+        return {cause.queue: cause for cause in causes if cause.code == WaitCode.UNKNOWN_NAME}
 
     def count_ahead(self, tasks: list[Task], count_max: int) -> None:
         """Reads the first places of the queues in which these ready tasks are."""
@@ -205,6 +219,8 @@ def _running(look: _Look, task: Task) -> Cause:
 def _of_queue(look: _Look, queue: Queue) -> Cause:
     """Why the next task of a queue waits, and since when it is there."""
     if not queue.ready:
+        if queue.counts[3] and queue.name in look.unknown_names:
+            return look.unknown_names[queue.name]
         later = queue.counts[3] + queue.counts[4]
         return Cause(WaitCode.SCHEDULED.value, queue.name) if later else NOTHING
     cause = look.of_queue(queue)
