@@ -14,6 +14,7 @@ from cluster.replication.core import Core
 from cluster.storage.errors import DataDamaged, StorageError
 from taskq.machine import keys
 from taskq.machine.flow.records import KEY_DUE
+from taskq.machine.maps import memory as maps
 
 log = structlog.get_logger(__name__)
 
@@ -40,6 +41,8 @@ _DRAINED = (
     keys.PAYLOAD,
     keys.RESULT,
     keys.ATTEMPT,
+    maps.DUE,
+    maps.DUE_EVICTABLE,
 )
 
 

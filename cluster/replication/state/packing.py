@@ -10,6 +10,7 @@ from taskq.levels import LEVEL_FIRST
 from taskq.limits import ENTRY_SIZE_MAX
 from taskq.machine.entry import encode_entry
 from taskq.messages.flow import Enqueue
+from taskq.messages.maps import ClearMap
 
 # About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
 # out while the next entry is applied. A single batch may be larger.
@@ -38,6 +39,7 @@ _WEIGHTS: dict[type, Callable[[Any], int]] = {
     commands.RedriveDead: lambda command: len(command.task_ids),
     commands.DeleteDead: lambda command: len(command.task_ids),
     commands.PurgeQueue: lambda command: command.limit,
+    ClearMap: lambda command: ENTRY_WEIGHT,
     commands.Advance: lambda command: command.limit,
     commands.Retain: lambda command: command.limit,
     commands.RaiseLevel: lambda command: ENTRY_WEIGHT,  # an entry of its own

@@ -375,6 +375,8 @@ def _cost(request: Request) -> int:
     limited = shape is commands.GetStats and request.scope is not None
     if limited or shape in _LISTINGS:
         return ROUND_COST
+    if shape is GetKeys:
+        return 1 + len(request.command.keys) // 10
     return _DESCRIBE_COST if shape is commands.DescribeTask else 1
 
 

@@ -1,16 +1,19 @@
-"""Status queries that wait for their task to end. If the wait ends first, they are answered with
-the state as it is then."""
+"""Queries that wait for their task to end, or for a key of a map. If the wait ends first, they are
+answered with the state as it is then."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from typing import Any
 
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
+from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied
+from taskq.machine.maps.questions import awaited as awaited_in_maps
 
 # Answers a read of a session.
 Answer = Callable[[Requester, Tag], None]
@@ -26,8 +29,11 @@ class ParkedQueries:
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
-        self._tasks: dict[bytes, dict[Waiter, None]] = {}
-        self._due: deque[Waiter] = deque()  # their tasks have ended; they are still parked
+        # By what they wait for: the id of a task, or a place in a map. If one is ever taken for the
+        # other, a query is looked at once too often.
+        self._waiters: dict[bytes, dict[Waiter, None]] = {}
+        self._awaited: dict[Waiter, list[bytes]] = {}
+        self._due: deque[Waiter] = deque()  # their answers are there; they are still parked
         self.count = 0
         self._answer: Answer
         self._read: Answer
@@ -37,10 +43,11 @@ class ParkedQueries:
         self._answer, self._read = answer, read
 
     def query(self, session: Requester, tag: Tag) -> bool:
-        """Parks a query if its task has not ended. False if it can be answered at once."""
+        """Parks a query if it has to wait. False if it can be answered at once."""
         arrival, request = tag
         command = request.command
-        if self._replica.machine.is_final(command.task_id) is not False:
+        awaited = self._awaited_by(command)
+        if not awaited:
             return False
         wait_ms = min(command.wait_ms, request.deadline_ms or command.wait_ms)
         deadline = arrival + wait_ms / 1000
@@ -50,28 +57,38 @@ class ParkedQueries:
             session.deliver(tag, refusal)
             return True
         waiter = Waiter(session, tag, deadline, self._expire)
-        self._tasks.setdefault(command.task_id, {})[waiter] = None
+        self._awaited[waiter] = awaited
+        for one in awaited:
+            self._waiters.setdefault(one, {})[waiter] = None
         waiter.parked = True
         self.count += 1
         session.parked.add(waiter)
         self._clock.add(waiter)
         return True
 
+    def _awaited_by(self, question: Any) -> list[bytes]:
+        machine = self._replica.machine
+        if type(question) is QueryStatus:
+            return [question.task_id] if machine.is_final(question.task_id) is False else []
+        return awaited_in_maps(machine.state, question)
+
     def applied(self, applied: Applied) -> None:
-        """An entry was applied: answers the queries of tasks that it ended."""
-        if not self._tasks:
+        """An entry was applied: answers the queries of tasks that it ended and keys it wrote."""
+        if not self._waiters:
             return
-        for task_id in applied.ended:
-            if not self._due:
-                self._clock.loop.call_soon(self._answer_due)
-            self._due.extend(self._tasks.get(task_id, ()))
+        was_idle = not self._due
+        # Sorted: the order of a set differs between processes, and a simulation must repeat.
+        for one in (*applied.ended, *sorted(applied.written)):
+            self._due.extend(self._waiters.get(one, ()))
+        if was_idle and self._due:
+            self._clock.loop.call_soon(self._answer_due)
 
     def _answer_due(self) -> None:
         for _ in range(min(ROUND_COUNT_MAX, len(self._due))):
             waiter = self._due.popleft()
             if waiter.parked:
                 self._unpark(waiter)
-                # If the task was redriven since, the query is parked again.
+                # If the task was redriven or the key deleted since, the query is parked again.
                 self._answer(waiter.session, waiter.tag)
         if self._due:
             self._clock.loop.call_soon(self._answer_due)
@@ -90,19 +107,18 @@ class ParkedQueries:
 
     def refuse_all(self, refusal: Refusal, *, stale: bool) -> None:
         """Refuses every parked query. Those that accept a stale answer only if `stale` is set."""
-        for waiters in list(self._tasks.values()):
-            for waiter in list(waiters):
-                if stale or not waiter.tag[1].command.stale:
-                    self._unpark(waiter)
-                    waiter.session.deliver(waiter.tag, refusal)
+        for waiter in list(self._awaited):
+            if waiter.parked and (stale or not waiter.tag[1].command.stale):
+                self._unpark(waiter)
+                waiter.session.deliver(waiter.tag, refusal)
 
     def _unpark(self, waiter: Waiter) -> None:
         self._clock.remove(waiter)
         waiter.parked = False
         self.count -= 1
-        task_id = waiter.tag[1].command.task_id
-        waiters = self._tasks[task_id]
-        del waiters[waiter]
-        if not waiters:
-            del self._tasks[task_id]
+        for one in self._awaited.pop(waiter):
+            waiters = self._waiters[one]
+            del waiters[waiter]
+            if not waiters:
+                del self._waiters[one]
         waiter.session.parked.discard(waiter)

@@ -1,5 +1,48 @@
-"""What this folder adds to the machine."""
+"""What maps add to the machine."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.due import NEVER
 from taskq.machine.feature import Feature
+from taskq.machine.maps.changes import add_to_key, clear_map, delete_key, once, set_key
+from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, HEAD, PAIR
+from taskq.machine.maps.questions import get_keys, list_keys, list_maps
+from taskq.machine.maps.tally import MapTally
+from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys, ListMaps, SetKey
 
-MAPS = Feature({}, {}, {})
+if TYPE_CHECKING:
+    from taskq.machine.queries import Limit
+    from taskq.machine.state import State
+
+
+def _by_map(_state: State, message: Any, limit: Limit) -> Refusal | None:
+    if limit.covers(message.map):
+        return None
+    text = f"the key is limited to {limit.pattern}, which does not include the map {message.map}"
+    return refuse(ErrorCode.PERMISSION_DENIED, text)
+
+
+MAPS = Feature(
+    handlers={
+        SetKey: once(set_key),
+        AddToKey: once(add_to_key),
+        DeleteKey: once(delete_key),
+        ClearMap: once(clear_map),
+    },
+    questions={GetKeys: get_keys, ListKeys: list_keys, ListMaps: list_maps},
+    scope_rules={
+        **dict.fromkeys((SetKey, AddToKey, DeleteKey, ClearMap, GetKeys, ListKeys), _by_map),
+        ListMaps: lambda _state, _message, _limit: None,  # the answer leaves the others out
+    },
+    growing=(SetKey, AddToKey),
+    listings=(ListKeys, ListMaps),
+    next_due=lambda state: (state.maps.next_deadline(), NEVER),
+    # Half of an entry's work at most: a wave of TTLs must not hold back tasks that are due.
+    advance=lambda state, limit: state.maps.expire(state.elapsed, (limit + 1) // 2),
+    settle=lambda state: state.maps.save(),
+    families=(PAIR, HEAD, DUE, DUE_EVICTABLE),
+    tally=MapTally,
+)

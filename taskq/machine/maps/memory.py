@@ -1,10 +1,162 @@
-"""What is kept in memory."""
+"""The records of maps. In memory are only their total size and the next deadlines.
 
+M <map> 00 <key>             version, deadline, evictable, value
+M <map> 01                   the map's end: a scan stops here, before the deleted keys of the next
+M 00 <map> 00 <code> <id>    a receipt: the answer to a change, as a pair of the map without name
+N                            size of all pairs; `low` of both indices
+N <map>                      count and size of its pairs
+O <deadline 8> <version 8>   end of a TTL -> the pair's place and size
+P <deadline 8> <version 8>   the same for evictable pairs
+
+The whole key of a pair's record is called its place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from taskq.machine.due import NEVER, DueIndex
+from taskq.machine.keys import u64
+from taskq.machine.record import pack, unpack
 from taskq.machine.view import View
+
+PAIR, HEAD, DUE, DUE_EVICTABLE = b"M", b"N", b"O", b"P"
+END = b"\x01"
+
+# Counted for each pair beside its place and value: the rest of its record, and its deadline.
+OVERHEAD_SIZE = 64
+# Pairs that are read at once. Each may have a mebibyte.
+_SCAN_COUNT = 16
+
+
+class Stored(NamedTuple):
+    """The record of a pair. `deadline` is in cluster time, 0 without a TTL."""
+
+    version: int
+    deadline: int
+    evictable: bool
+    value: bytes
+
+    def lives(self, elapsed: int) -> bool:
+        """False from the end of its TTL on, also before an `Advance` has removed it."""
+        return not 0 < self.deadline <= elapsed
+
+
+def place_of(name: str, key: str = "") -> bytes:
+    """Where a key of a map is. Without a key: what all places of the map begin with."""
+    return PAIR + name.encode() + b"\0" + key.encode()
+
+
+def name_in(place: bytes) -> bytes:
+    """The name of the map that a place belongs to."""
+    return place[1 : place.index(0)]
+
+
+def size_of(place: bytes, value: bytes) -> int:
+    """What a pair counts against the limit."""
+    return OVERHEAD_SIZE + len(place) + len(value)
 
 
 class Maps:
-    """Loaded at a start."""
+    """Keeps pairs, their deadlines and the counts in step."""
 
     def __init__(self, view: View) -> None:
-        self.view = view
+        self._view = view
+        record = view.get(HEAD)
+        size, low, low_evictable = (0, 0, 0) if record is None else unpack(record)
+        self.size: int = size
+        # By `Stored.evictable`.
+        self._due = DueIndex(view, DUE, low), DueIndex(view, DUE_EVICTABLE, low_evictable)
+        self._dirty = False
+
+    def find(self, place: bytes) -> Stored | None:
+        """The pair at a place, whether it lives or not."""
+        record = self._view.get(place)
+        return None if record is None else Stored(*unpack(record))
+
+    def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, Stored]]:
+        """Places and pairs in order, whether they live or not."""
+        while True:
+            found = self._view.scan(prefix, after, _SCAN_COUNT)
+            for place, record in found:
+                yield place, Stored(*unpack(record))
+            if len(found) < _SCAN_COUNT:
+                return
+            after = found[-1][0]
+
+    def count_of(self, name: str) -> int:
+        """How many keys a map has."""
+        record = self._view.get(HEAD + name.encode())
+        return 0 if record is None else int(unpack(record)[0])
+
+    def store(self, place: bytes, pair: Stored) -> None:
+        """Stores a pair, instead of the one that may be there."""
+        size, old = size_of(place, pair.value), self.find(place)
+        if old is None:
+            self._view.create(place, pack(*pair))
+            self._count(place, 1, size)
+        else:
+            self._drop_deadline(old)
+            self._view.put(place, pack(*pair))
+            self._count(place, 0, size - size_of(place, old.value))
+        if pair.deadline:
+            self._due[pair.evictable].add(pair.deadline, u64(pair.version), pack(place, size))
+
+    def remove(self, place: bytes, pair: Stored) -> None:
+        """Removes a pair that is there."""
+        self._drop_deadline(pair)
+        self._view.delete(place)
+        self._count(place, -1, -size_of(place, pair.value))
+
+    def next_deadline(self) -> int:
+        """When the next TTL ends, or NEVER."""
+        return min(self._due[False].next(), self._due[True].next())
+
+    def expire(self, until: int, limit: int) -> int:
+        """Removes at most `limit` pairs whose TTL has ended; returns how many."""
+        done = self._take(self._due[False], until, limit)
+        return done + self._take(self._due[True], until, limit - done)
+
+    def evict(self) -> bool:
+        """Removes the evictable pair whose TTL ends first. False if there is none."""
+        return self._take(self._due[True], NEVER - 1, 1) > 0
+
+    def save(self) -> None:
+        """Writes the total, if the entry changed anything."""
+        if self._dirty:
+            self._dirty = False
+            self._view.put(HEAD, pack(self.size, *(index.low for index in self._due)))
+
+    def _take(self, index: DueIndex, until: int, limit: int) -> int:
+        if index.next() > until:
+            return 0  # `take` would raise `low`, which is saved only with a change
+        taken = index.take(until, limit)
+        for due in taken:
+            place, size = unpack(due.value)
+            self._view.delete(place)
+            self._count(place, -1, -size)
+        return len(taken)
+
+    def _drop_deadline(self, pair: Stored) -> None:
+        if pair.deadline:
+            self._due[pair.evictable].remove(pair.deadline, u64(pair.version))
+
+    def _count(self, place: bytes, count: int, size: int) -> None:
+        self.size += size
+        self._dirty = True
+        name = name_in(place)
+        if not name:
+            return  # a receipt
+        head = HEAD + name
+        record = self._view.get(head)
+        if record is None:
+            self._view.create(head, pack(count, size))
+            self._view.create(PAIR + name + END, b"")
+            return
+        count_before, size_before = unpack(record)
+        if count_before + count:
+            self._view.put(head, pack(count_before + count, size_before + size))
+        else:
+            self._view.delete(head)
+            self._view.delete(PAIR + name + END)

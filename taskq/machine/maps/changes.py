@@ -1,0 +1,139 @@
+"""The commands that change maps.
+
+A change with an id leaves a receipt for the repeat window. So a client whose answer was lost can
+send it again: nothing is added twice, and a later change by another client is not undone.
+
+Versions are drawn from the tokens of leases, which go on growing after a restore, too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.machine.maps.memory import Stored, place_of, size_of
+from taskq.machine.record import pack, unpack
+from taskq.messages.maps import (
+    Added,
+    AddToKey,
+    Cleared,
+    ClearMap,
+    DeleteKey,
+    KeyChanged,
+    SetKey,
+    appended_key,
+)
+from taskq.registry import MESSAGE_OF
+from taskq.results import U63
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+RETRY_AFTER_MS = 1_000
+_NUMBER = re.compile(rb"-?[0-9]{1,19}")
+
+
+def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
+    """The handler that carries out a change, or answers its repeat from the receipt."""
+
+    def handle(state: State, command: Any) -> Any:
+        if command.change_id is None:
+            return change(state, command)
+        maps, row = state.maps, MESSAGE_OF[type(command)]
+        place = place_of("", command.map) + bytes((0, row.code)) + command.change_id
+        if (receipt := maps.find(place)) is not None:
+            assert row.reply is not None
+            return row.reply(*unpack(receipt.value))
+        before = state.token, maps.size
+        reply = change(state, command)
+        if type(reply) is Refusal:
+            return reply
+        # Commands that change nothing are never refused. Their receipts must not pass the limit.
+        if (state.token, maps.size) != before or maps.size < state.settings.retention_size_max:
+            state.token += 1
+            deadline = state.elapsed + max(state.settings.dedup_window_ms, 1)
+            maps.store(place, Stored(state.token, deadline, False, pack(*reply)))
+        return reply
+
+    return handle
+
+
+def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
+    """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
+    size_max = min(state.settings.result_size_max, FRAME_SIZE_MAX - FRAME_MARGIN)
+    if len(command.value) > size_max:
+        text = f"value: {len(command.value)} bytes; at most {size_max} (result_size_max)"
+        return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
+    if command.evictable and command.ttl_ms is None:
+        return refuse(ErrorCode.INVALID_REQUEST, "evictable: only a key with a TTL can be")
+    place = place_of(command.map, command.key or appended_key(state.token + 1))
+    if command.if_version is not None:
+        old = _living(state, place)
+        version = 0 if old is None else old.version
+        if version != command.if_version:
+            return KeyChanged(False, version)
+    pair = Stored(0, _deadline(state, command.ttl_ms), command.evictable, command.value)
+    return _write(state, command.map, place, pair) or KeyChanged(True, state.token)
+
+
+def add_to_key(state: State, command: AddToKey) -> Added | Refusal:
+    """Refused: WRONG_STATE, QUEUE_FULL."""
+    place = place_of(command.map, command.key)
+    old = _living(state, place) or Stored(0, _deadline(state, command.ttl_ms), False, b"0")
+    if _NUMBER.fullmatch(old.value) is None:
+        return refuse(ErrorCode.WRONG_STATE, "the value of the key is not a whole number")
+    total = int(old.value) + command.amount
+    if abs(total) > U63:
+        return refuse(ErrorCode.WRONG_STATE, f"the sum would not be within -{U63}..{U63}")
+    return _write(state, command.map, place, old._replace(value=b"%d" % total)) or Added(total)
+
+
+def delete_key(state: State, command: DeleteKey) -> KeyChanged:
+    """Never refused: it makes room."""
+    place = place_of(command.map, command.key)
+    old = _living(state, place)
+    if old is None:
+        return KeyChanged(False, 0)
+    if command.if_version not in (None, old.version):
+        return KeyChanged(False, old.version)
+    state.maps.remove(place, old)
+    return KeyChanged(True, 0)
+
+
+def clear_map(state: State, command: ClearMap) -> Cleared:
+    """Deletes as many keys as one entry should read."""
+    maps, deleted = state.maps, 0
+    size_before = maps.size
+    for place, pair in maps.scan(place_of(command.map), None):
+        maps.remove(place, pair)
+        deleted += 1
+        if deleted == ADVANCE_LIMIT or size_before - maps.size >= ENTRY_SIZE_MAX:
+            break
+    return Cleared(deleted, maps.count_of(command.map) > 0)
+
+
+def _living(state: State, place: bytes) -> Stored | None:
+    pair = state.maps.find(place)
+    return pair if pair is not None and pair.lives(state.elapsed) else None
+
+
+def _deadline(state: State, ttl_ms: int | None) -> int:
+    return 0 if ttl_ms is None else state.elapsed + ttl_ms
+
+
+def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | None:
+    """Stores a pair under the next version, if there is room or evictable pairs give way."""
+    maps, size_max = state.maps, state.settings.retention_size_max
+    size, evicted = size_of(place, pair.value), 0
+    while maps.size + size > size_max:
+        if size > size_max or evicted == ADVANCE_LIMIT or not maps.evict():
+            text = f"maps hold {maps.size} bytes, and may hold {size_max} (retention_max_bytes)"
+            return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+        evicted += 1
+    state.token += 1
+    maps.store(place, pair._replace(version=state.token))
+    state.written.update((place, place_of(name)))
+    return None
