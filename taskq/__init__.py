@@ -16,7 +16,7 @@ Delivery is at least once: a function may run twice; one completion is accepted.
 from taskq import messages as messages  # first: others make tables from the whole registry
 from taskq.app.application import App
 from taskq.app.handle import AsyncHandle, Handle
-from taskq.app.task import Submission, Task
+from taskq.app.task import PendingSubmit, Submission, Task
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, WorkerSession
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
@@ -55,6 +55,7 @@ from taskq.worker.functions.context import TaskContext, current_task
 from taskq.worker.functions.function import raw
 from taskq.worker.functions.interruption import RunStopped
 from taskq.worker.functions.rules import NoRetry, Retry
+from taskq.worker.functions.soft_limit import SoftTimeout
 from taskq.worker.functions.target import WorkerError
 from taskq.worker.worker import Worker
 
@@ -77,6 +78,7 @@ __all__ = [
     "NoRetry",
     "NotFound",
     "OutcomeUnknown",
+    "PendingSubmit",
     "PermissionDenied",
     "ProtocolError",
     "QueueFull",
@@ -85,6 +87,7 @@ __all__ = [
     "Retry",
     "RunStopped",
     "RunningTask",
+    "SoftTimeout",
     "StaleToken",
     "Stats",
     "Submission",

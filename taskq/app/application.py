@@ -20,14 +20,18 @@ Importing starts nothing; the connection is made at the first submit, one for th
 from __future__ import annotations
 
 import importlib
+import inspect
+import os
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
+from contextvars import ContextVar
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 from taskq.app.arguments import Arguments
 from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
-from taskq.app.task import SubmitOptions, Task
+from taskq.app.options import SubmitOptions, TaskOptions, run_rules, submit_options
+from taskq.app.task import Submission, Task
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.identifier import TaskIdLike, task_id_bytes
@@ -35,16 +39,24 @@ from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
 from taskq.errors import TaskqError
 from taskq.limits import TASK_NAME_SIZE_MAX
+from taskq.typed.signature import Types
 from taskq.worker.functions.codec import CODECS, Codec
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.function import raw
+from taskq.worker.functions.hooks.carry import Carry
+from taskq.worker.functions.hooks.hooks import Hooks
 from taskq.worker.functions.main_module import main_name, share_main
-from taskq.worker.functions.rules import Exceptions, Rules, exceptions
+from taskq.worker.functions.rules import Rules
 from taskq.worker.functions.target import WorkerError, prepare_django
 from taskq.worker.worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Hook = TypeVar("Hook", bound=Callable[..., Any])
+
+# Goes before the url that an app names itself, so that tests and `taskq dev` never reach that one.
+APP_URL_VARIABLE = "TASKQ_APP_URL"
+_UNKNOWN_TYPES = Types(None)
 
 
 class MakesTask(Protocol):
@@ -67,7 +79,10 @@ class App:
     `url` is `taskq://KEY@host1:6379,host2:6379`, default `TASKQ_URL`, else
     `taskq://127.0.0.1:6379`. `queue`, `codec` ("json" or "msgpack") are those of tasks that name
     none. `include` are modules with tasks, which a worker imports. `timeout` is the deadline of
-    each request, repeats included.
+    each request, repeats included. The variable `TASKQ_APP_URL` goes before `url`.
+
+    The context variables in `carry` have the same values in a run as at its submit. With
+    `strict_types`, arguments must fit plain annotations such as `int`, too.
     """
 
     def __init__(
@@ -78,7 +93,11 @@ class App:
         codec: str = "json",
         include: Sequence[str] = (),
         timeout: Duration = TIMEOUT_SECONDS,
+        carry: Iterable[ContextVar[Any]] = (),
+        strict_types: bool = False,
     ) -> None:
+        self.hooks = Hooks(Carry(carry))
+        self._strict_types = strict_types
         self._url = url
         self._queue = queue
         self._codec = _codec(codec)
@@ -86,6 +105,7 @@ class App:
         self._timeout = timeout
         self._tasks: dict[str, Task[..., Any]] = {}
         self._client: Client | None = None
+        self._client_url: str | None = None
         # The module that makes the app: pool processes of a worker find it there.
         self.home: str | None = sys._getframe(1).f_globals.get("__name__")
 
@@ -108,8 +128,12 @@ class App:
     @property
     def client(self) -> Client:
         """The client that the app submits with; for everything else that clusters can do."""
-        if self._client is None:
-            self._client = Client(self._url, timeout=self._timeout)
+        url = self.worker_url()
+        if self._client is None or url != self._client_url:
+            if self._client is not None:
+                _abandon(self._client)
+            self._client_url = url
+            self._client = Client(url, timeout=self._timeout)
             weakref.finalize(self, _abandon, self._client)
         return self._client
 
@@ -124,25 +148,12 @@ class App:
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
     @overload
+    def task(self, /, **options: Unpack[TaskOptions]) -> MakesTask: ...
+
+    @overload
     def task(
-        self,
-        /,
-        *,
-        name: str | None = None,
-        queue: str | None = None,
-        priority: str | int = "normal",
-        max_retries: int = 3,
-        timeout: Duration | None = None,
-        ttl: Duration | None = None,
-        backoff: Duration = 1.0,
-        backoff_max: Duration = 3600.0,
-        keep_result: bool = True,
-        hide_args: bool = False,
-        codec: str | None = None,
-        raw: bool = False,
-        retry_on: type[BaseException] | Exceptions | None = None,
-        give_up_on: type[BaseException] | Exceptions = (),
-    ) -> MakesTask: ...
+        self, /, *, batch: int, **options: Unpack[TaskOptions]
+    ) -> Callable[[Callable[..., Any]], Task[..., Any]]: ...
 
     def task(
         self,
@@ -154,6 +165,7 @@ class App:
         priority: str | int = "normal",
         max_retries: int = 3,
         timeout: Duration | None = None,
+        soft_timeout: Duration | None = None,
         ttl: Duration | None = None,
         backoff: Duration = 1.0,
         backoff_max: Duration = 3600.0,
@@ -161,8 +173,10 @@ class App:
         hide_args: bool = False,
         codec: str | None = None,
         raw: bool = False,
-        retry_on: type[BaseException] | Exceptions | None = None,
-        give_up_on: type[BaseException] | Exceptions = (),
+        retry_on: type[BaseException] | Sequence[type[BaseException]] | None = None,
+        give_up_on: type[BaseException] | Sequence[type[BaseException]] = (),
+        batch: int | None = None,
+        batch_wait: Duration | None = None,
     ) -> Any:
         """Makes a function a task: `@app.task` or `@app.task(queue="mails", max_retries=5)`.
 
@@ -173,24 +187,15 @@ class App:
         With `retry_on` only these exceptions of the function are retried. Exceptions in
         `give_up_on` are never retried. A task that is not retried becomes a dead letter at once.
 
+        With `batch` each submit has one argument, and the function gets a list of at most so many.
+        A worker waits up to `batch_wait` (default 0.2 s) for the list to fill.
+
         Defining a function again, as a notebook does, replaces its task. Raises ValueError or
         TypeError, naming the argument, also if another function has the name.
         """
-        rules = Rules(
-            retry_on=None if retry_on is None else exceptions("retry_on", retry_on),
-            give_up_on=exceptions("give_up_on", give_up_on),
-        )
-        settings = SubmitOptions(
-            queue=self._queue if queue is None else queue,
-            priority=priority,
-            ttl=ttl,
-            timeout=timeout,
-            max_retries=max_retries,
-            backoff=backoff,
-            backoff_max=backoff_max,
-            keep_result=keep_result,
-            hide_args=hide_args,
-        )
+        queue = self._queue if queue is None else queue
+        given = locals()
+        rules, settings = run_rules(given), submit_options(given)
         chosen = self._codec if codec is None else _codec(codec)
 
         def make(function: Callable[..., Any]) -> Task[..., Any]:
@@ -216,22 +221,69 @@ class App:
         known = self._tasks.get(name)
         if known is not None and _place_of(known.function) != _place_of(function):
             raise ValueError(f"name: there is a task {name!r} already; give one of them another")
+        types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
+        if rules.batch and types.signature and len(types.signature.parameters) != 1:
+            raise TypeError(f"{name}: with batch, the function takes one argument, the list")
+        rules = rules._replace(types=types)
         made = Task(self, name, raw(function) if is_raw else function, codec, settings, rules)
         self._tasks[name] = made
         return made
 
+    # --- hooks: each may be a plain function or async, whatever the task is -----------------------
+
+    def around_submit(self, hook: Hook) -> Hook:
+        """Adds `hook(submission, call_next)` around each submit. It gets a PendingSubmit, and
+        returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec."""
+        return _add(self.hooks.around_submit, hook, "submission", "call_next")
+
+    def around_run(self, hook: Hook) -> Hook:
+        """Adds `hook(run, call_next)` around each run. It gets a TaskContext, and returns
+        `call_next()`, the result. The hook that was added first is the outermost."""
+        return _add(self.hooks.around_run, hook, "run", "call_next")
+
+    def on_failure(self, hook: Hook) -> Hook:
+        """Adds `hook(run, error)`, which hears of each failed run, also if a retry follows."""
+        return _add(self.hooks.on_failure, hook, "run", "error")
+
+    def on_process_start(self, hook: Hook) -> Hook:
+        """Adds `hook()`, which each process of a worker calls before its first run. If it has a
+        `yield`, the rest runs when the process ends."""
+        return _add(self.hooks.on_process_start, hook)
+
+    def on_process_stop(self, hook: Hook) -> Hook:
+        """Adds `hook()`, which each process of a worker calls after its last run."""
+        return _add(self.hooks.on_process_stop, hook)
+
     # --- submitting -------------------------------------------------------------------------------
+
+    def by_name(self, name: str) -> Submission[..., Any]:
+        """The task of this name, for `options` and `submit`. Its function may be in another
+        program. Then it has the app's queue and the default options."""
+        if type(name) is not str or not name:
+            raise TypeError(f"name: the name of a task, such as 'shop.add', not {name!r}")
+        if name in self._tasks:
+            return self._tasks[name]
+        arguments = Arguments(name, _UNKNOWN_TYPES, self._codec)
+        return Submission(self, name, arguments, SubmitOptions(queue=self._queue))
+
+    def submit(self, name: str, /, *args: Any, **kwargs: Any) -> Handle:
+        """Short for `app.by_name(name).submit(...)`."""
+        return self.by_name(name).submit(*args, **kwargs)
+
+    async def submit_async(self, name: str, /, *args: Any, **kwargs: Any) -> AsyncHandle:
+        """`submit` for asyncio code."""
+        return await self.by_name(name).submit_async(*args, **kwargs)
 
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
         """What `Task.submit` does."""
         client = self.client
-        return self._handle(client.submit_spec(spec).id.bytes, _decoder(arguments))
+        return self._handle(client.submit_spec(spec).id.bytes, arguments.result)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
         made = await on_client_loop(client.core.submit_spec(spec))
-        return AsyncHandle(client, made.id.bytes, _decoder(arguments), self)
+        return AsyncHandle(client, made.id.bytes, arguments.result, self)
 
     def submit_many(
         self,
@@ -299,17 +351,28 @@ class App:
 
     def _tasks_of_twin(self) -> dict[str, Task[..., Any]]:
         """The tasks of the same app in a second copy of the module that runs as `__main__`: other
-        modules have imported it by its name before the worker was started."""
+        modules have imported it by its name before the worker was started. Takes over the hooks
+        that they have added."""
         main, twin = sys.modules["__main__"], share_main()
         for name, value in list(vars(main).items()):
             other = getattr(twin, name, None)
             if value is self and isinstance(other, App):
+                for ours, theirs in zip(self.hooks.lists(), other.hooks.lists(), strict=True):
+                    ours += [
+                        hook
+                        for hook in theirs
+                        if hook not in ours and _place_of(hook)[0] != other.home
+                    ]
                 return other._tasks
         return {}
 
     def worker_rules(self, name: str) -> Rules:
-        """What the task of this name says about failures."""
+        """What the task of this name says about its runs."""
         return self._tasks[name].rules
+
+    def worker_hooks(self) -> Hooks:
+        """The hooks of all tasks."""
+        return self.hooks
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name, in the order of the tasks."""
@@ -317,7 +380,7 @@ class App:
 
     def worker_url(self) -> str | None:
         """Where the cluster is, if the app says so."""
-        return self._url
+        return os.environ.get(APP_URL_VARIABLE) or self._url
 
 
 def _codec(name: str) -> Codec:
@@ -341,5 +404,18 @@ def _place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
     return (id(function),) if not (module and name) or "<" in name else (module, name)
 
 
-def _decoder(arguments: Arguments) -> Decode:
-    return bytes if arguments.raw else arguments.codec.decode
+def _add(hooks: list[Callable[..., Any]], hook: Hook, *parameters: str) -> Hook:
+    """A hook that is defined again replaces itself. Raises TypeError if it cannot be called so."""
+    try:
+        inspect.signature(hook).bind(*parameters)
+    except TypeError:
+        title = getattr(hook, "__qualname__", repr(hook))
+        raise TypeError(f"{title}: this hook is a function of ({', '.join(parameters)})") from None
+    except ValueError:
+        pass  # some functions written in C do not tell
+    places = [_place_of(known) for known in hooks]
+    if inspect.isfunction(hook) and _place_of(hook) in places:
+        hooks[places.index(_place_of(hook))] = hook
+    else:
+        hooks.append(hook)
+    return hook

@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+from taskq.typed.shape import Mismatch, Shape
+from taskq.typed.signature import Call, Types
+from taskq.typed.untyped import UNTYPED
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
-from taskq.worker.functions.function import is_raw
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
 
 
 class Arguments:
-    """The arguments that `function` takes, and how `codec` writes them.
+    """The arguments that a function with these `types` takes, and how `codec` writes them.
 
-    `title` begins the messages. A function marked as raw takes one argument, the bytes.
+    `title` begins the messages. A `raw` function takes one argument, the bytes.
     """
 
-    def __init__(self, title: str, function: Callable[..., Any], codec: Codec) -> None:
-        self.raw = is_raw(function)
+    def __init__(self, title: str, types: Types, codec: Codec, *, raw: bool = False) -> None:
+        self.raw = raw
         self.headers: dict[str, str] = {}
         if self.raw:
             self.headers = {CONTENT_TYPE_HEADER: CONTENT_TYPE_BYTES}
@@ -27,10 +28,8 @@ class Arguments:
             self.headers = {CONTENT_TYPE_HEADER: codec.content_type}
         self.codec = codec
         self._title = title
-        try:
-            self._signature: inspect.Signature | None = inspect.signature(function)
-        except ValueError:  # some functions written in C do not tell
-            self._signature = None
+        self._types = types
+        self._signature = types.signature
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The payload. Raises TypeError where the function does not take such arguments, or where
@@ -41,15 +40,34 @@ class Arguments:
             if not isinstance(payload, bytes | bytearray | memoryview):
                 raise TypeError(f"{self._title}: a raw task takes one argument, bytes")
             return bytes(payload)
-        for where, value in _called(bound, self._signature):
-            if flaw := self.codec.flaw(value, where):
-                raise TypeError(f"{self._title}: argument {flaw}")
+        args, kwargs = self.data(args, kwargs)
         body: dict[str, Any] = {}
         if args:
-            body["args"] = list(args)
+            body["args"] = args
         if kwargs:
-            body["kwargs"] = dict(kwargs)
+            body["kwargs"] = kwargs
         return self.codec.encode(body) if body else b""
+
+    def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+        """The arguments as plain data. Raises TypeError."""
+        call = self._types.shape(self.codec.key_types)
+
+        def write(place: str, shape: Shape, value: Any) -> Any:
+            if shape is UNTYPED and not self.codec.flaw(value, place):
+                return value
+            try:
+                data = call.write(place, shape, value)
+            except Mismatch as mismatch:
+                raise TypeError(f"{self._title}: argument {mismatch}") from None
+            if flaw := self.codec.flaw(data, place):
+                raise TypeError(f"{self._title}: argument {flaw}")
+            return data
+
+        return call.each(write, args, kwargs)
+
+    def result(self, data: bytes) -> Any:
+        """What the function has returned."""
+        return data if self.raw else read_result(data, self.codec, self._types)
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         if self._signature is None:
@@ -62,13 +80,6 @@ class Arguments:
             ) from None
 
 
-def _called(
-    bound: Mapping[str, Any], signature: inspect.Signature | None
-) -> Iterator[tuple[str, Any]]:
-    """The values by how the function calls them."""
-    for name, value in bound.items():
-        kind = None if signature is None else signature.parameters[name].kind
-        if kind is inspect.Parameter.VAR_KEYWORD:
-            yield from value.items()
-        else:
-            yield name, value
+def read_result(data: bytes, codec: Codec, types: Types) -> Any:
+    """A result as the type that its function has annotated."""
+    return types.shape(codec.key_types).read_result(codec.decode(data))

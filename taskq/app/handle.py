@@ -8,14 +8,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from uuid import UUID
 
-from taskq.client import AsyncClient, Client
+from taskq.app.arguments import read_result
+from taskq.client import Client
 from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import Duration
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, codec_of
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    from taskq.app.application import App
+
+    # With a default, so that `Handle` alone is a whole annotation.
+    Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # noqa: PLC0105
+else:
+    Result = TypeVar("Result", covariant=True)  # noqa: PLC0105
 
 Reply = TypeVar("Reply")
 
@@ -30,26 +42,13 @@ async def on_client_loop(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
     return await asyncio.wrap_future(future)
 
 
-async def _result(
-    client: AsyncClient, task_id: bytes, decode: Decode | None, timeout: Duration | None
-) -> Any:
-    data = await client.result(task_id, timeout=timeout)
-    if data is None:
-        return None
-    if decode is None:
-        headers = (await client.status(task_id)).headers
-        codec = codec_of(headers.get(CONTENT_TYPE_HEADER))
-        return data if codec is None else codec.decode(data)
-    return decode(data)
-
-
-class _Asked:
+class _Asked(Generic[Result]):
     """A task and the client that asks for it."""
 
     __slots__ = ("_app", "_client", "_decode", "_id")
 
     def __init__(
-        self, client: Client, task_id: bytes, decode: Decode | None, app: object = None
+        self, client: Client, task_id: bytes, decode: Decode | None, app: App | None = None
     ) -> None:
         self._client = client
         self._app = app  # kept: an app that nothing refers to closes its client
@@ -61,11 +60,29 @@ class _Asked:
         """The task's id: `app.handle(id)` is this handle again, in any process."""
         return UUID(bytes=self._id)
 
-    def _ask_result(self, timeout: Duration | None) -> Coroutine[Any, Any, Any]:
-        return _result(self._client.core, self._id, self._decode, timeout)
+    async def _fetch(self, timeout: Duration | None) -> Callable[[], Any]:
+        """Waits for the result; returns what reads it. The caller's thread does that: the classes
+        of a result may run any code."""
+        data = await self._client.core.result(self._id, timeout=timeout)
+        if data is None:
+            return lambda: None
+        if self._decode is not None:
+            return partial(self._decode, data)
+        status = await self._client.core.status(self._id)
+        codec = codec_of(status.headers.get(CONTENT_TYPE_HEADER))
+        if codec is None:
+            return lambda: data
+        task = None if self._app is None else self._app.tasks.get(status.name)
+        if task is None:
+            return partial(codec.decode, data)
+        return partial(read_result, data, codec, task.rules.types)
 
-    def __await__(self) -> Generator[Any, None, Any]:
-        return on_client_loop(self._ask_result(None)).__await__()
+    async def _result(self, timeout: Duration | None) -> Result:
+        read: Callable[[], Result] = await on_client_loop(self._fetch(timeout))
+        return read()
+
+    def __await__(self) -> Generator[Any, None, Result]:
+        return self._result(None).__await__()
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, _Asked) and self._id == other._id
@@ -77,19 +94,20 @@ class _Asked:
         return f"<{type(self).__name__} {self.id}>"
 
 
-class Handle(_Asked):
+class Handle(_Asked[Result]):
     """A task that was submitted. Its methods block; `await handle` waits for the result."""
 
     __slots__ = ()
 
-    def result(self, timeout: Duration | None = None) -> Any:
+    def result(self, timeout: Duration | None = None) -> Result:
         """Waits for the task to end, at most `timeout` (default: as long as it takes); what the
-        function returned, tuples as lists; None where no result is kept.
+        function returned, as its annotation says; None where no result is kept.
 
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, or NotFound.
         """
-        return loop_thread().run(self._ask_result(timeout))
+        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout))
+        return read()
 
     def status(self) -> TaskStatus:
         """All that is known of the task. Raises NotFound."""
@@ -101,14 +119,14 @@ class Handle(_Asked):
         return self._client.cancel(self._id, force=force)
 
 
-class AsyncHandle(_Asked):
+class AsyncHandle(_Asked[Result]):
     """A task that was submitted, for asyncio code. `await handle` waits for the result."""
 
     __slots__ = ()
 
-    async def result(self, timeout: Duration | None = None) -> Any:
+    async def result(self, timeout: Duration | None = None) -> Result:
         """See `Handle.result`."""
-        return await on_client_loop(self._ask_result(timeout))
+        return await self._result(timeout)
 
     async def status(self) -> TaskStatus:
         """All that is known of the task. Raises NotFound."""

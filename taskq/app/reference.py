@@ -39,8 +39,8 @@ TWINS = {
     "AsyncWorkerSession": "WorkerSession",
 }
 CHAPTERS = {
-    "Apps": ["App", "Task", "Submission", "Handle", "AsyncHandle"],
-    "Inside a task": ["current_task", "TaskContext", "RunStopped", "raw"],
+    "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle", "AsyncHandle"],
+    "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "AsyncClient", "TaskSpec", "TaskHandle", "AsyncTaskHandle"],
     "Workers by hand": ["WorkerSession", "AsyncWorkerSession", "ClaimedTask", "HeartbeatReply"],
@@ -84,6 +84,8 @@ INSIDE = {
     "App.worker_queues",
     "App.worker_url",
     "App.worker_rules",
+    "App.worker_hooks",
+    "Submission.bare_spec",
     "TaskContext.cancel",
     "Worker.run_ended",
     "Worker.run_given_back",
@@ -253,7 +255,7 @@ def _default(value: object) -> str:
 def _typed(annotation: object, mark: str = "`") -> str:
     """A type as a reader of the public interface knows it."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    text = re.sub(r" \| _Unset\b", "", text)
+    text = re.sub(r" \| Unset\b", "", text)
     return f"{mark}{text}{mark}"
 
 

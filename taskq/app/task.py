@@ -11,19 +11,22 @@ argument named `delay`; `options` takes the rest.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, fields, replace
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import fields, replace
 from datetime import datetime
-from enum import Enum
-from typing import TYPE_CHECKING, Final, Generic, ParamSpec, TypeVar
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
 from taskq.app.arguments import Arguments
-from taskq.app.handle import AsyncHandle, Handle
-from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.moment import Duration, duration_ms, wall_ms
+from taskq.app.handle import AsyncHandle, Handle, Result
+from taskq.app.options import UNSET, SubmitOptions, Unset
+from taskq.client.identifier import TaskIdLike
+from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
-from taskq.limits import HIDE_ARGS_HEADER
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, Codec
+from taskq.worker.functions.codec import Codec
+from taskq.worker.functions.function import is_raw
+from taskq.worker.functions.hooks.around import around, around_async
+from taskq.worker.functions.hooks.hooks import client_loop
 from taskq.worker.functions.rules import Rules
 
 if TYPE_CHECKING:
@@ -31,75 +34,14 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Awaited = TypeVar("Awaited")
 
 
-class _Unset(Enum):
-    """Says that an option keeps its value; None is a value."""
-
-    UNSET = "as before"
-
-
-UNSET: Final = _Unset.UNSET
-_HIDING = {HIDE_ARGS_HEADER: "yes"}
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SubmitOptions:
-    """How a task is submitted; the names are those of `options`."""
-
-    queue: str
-    priority: str | int = "normal"
-    delay: Duration | None = None
-    at: datetime | None = None
-    ttl: Duration | None = None
-    timeout: Duration | None = None
-    max_retries: int = 3
-    backoff: Duration = 1.0
-    backoff_max: Duration = 3600.0
-    headers: Mapping[str, str] | None = None
-    keep_result: bool = True
-    task_id: TaskIdLike | None = None
-    hide_args: bool = False
-
-    def check(self, title: str) -> None:
-        """Raises TypeError or ValueError, naming the option, or InvalidRequest."""
-        try:
-            if self.at is not None:
-                wall_ms(self.at, "at")
-                if self.delay is not None:
-                    raise ValueError("delay, at: give one of them")
-            if self.timeout is not None:
-                duration_ms(self.timeout, "timeout")
-            if self.headers is not None and CONTENT_TYPE_HEADER in self.headers:
-                raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is the codec's")
-            if self.task_id is not None:
-                task_id_bytes(self.task_id)
-            self.spec("", b"", {}).command()
-        except (TypeError, ValueError) as error:
-            raise type(error)(f"{title}: {error}") from None
-
-    def spec(self, name: str, payload: bytes, headers: Mapping[str, str]) -> TaskSpec:
-        """What goes to the client."""
-        return TaskSpec(
-            queue=self.queue,
-            payload=payload,
-            name=name,
-            priority=self.priority,
-            delay=self.delay,
-            run_at=self.at,
-            ttl=self.ttl,
-            run_timeout=self.timeout,
-            max_retries=self.max_retries,
-            backoff=self.backoff,
-            backoff_max=self.backoff_max,
-            headers={**(self.headers or {}), **headers, **(_HIDING if self.hide_args else {})},
-            keep_result=self.keep_result,
-            task_id=self.task_id,
-        )
-
-
-class Submission(Generic[P]):
+class Submission(Generic[P, Result]):
     """A task with the options of one submit, or of several. Made by `Task.options`."""
+
+    if not TYPE_CHECKING:  # the type of the result may be left out
+        __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(self, app: App, name: str, arguments: Arguments, settings: SubmitOptions) -> None:
         self._app = app
@@ -113,26 +55,29 @@ class Submission(Generic[P]):
     def options(
         self,
         *,
-        queue: str | _Unset = UNSET,
-        priority: str | int | _Unset = UNSET,
-        delay: Duration | _Unset | None = UNSET,
-        at: datetime | _Unset | None = UNSET,
-        ttl: Duration | _Unset | None = UNSET,
-        timeout: Duration | _Unset | None = UNSET,
-        max_retries: int | _Unset = UNSET,
-        backoff: Duration | _Unset = UNSET,
-        backoff_max: Duration | _Unset = UNSET,
-        headers: Mapping[str, str] | _Unset | None = UNSET,
-        keep_result: bool | _Unset = UNSET,
-        task_id: TaskIdLike | _Unset | None = UNSET,
-        hide_args: bool | _Unset = UNSET,
-    ) -> Submission[P]:
+        queue: str | Unset = UNSET,
+        priority: str | int | Unset = UNSET,
+        delay: Duration | Unset | None = UNSET,
+        at: datetime | Unset | None = UNSET,
+        ttl: Duration | Unset | None = UNSET,
+        timeout: Duration | Unset | None = UNSET,
+        soft_timeout: Duration | Unset | None = UNSET,
+        max_retries: int | Unset = UNSET,
+        backoff: Duration | Unset = UNSET,
+        backoff_max: Duration | Unset = UNSET,
+        headers: Mapping[str, str] | Unset | None = UNSET,
+        keep_result: bool | Unset = UNSET,
+        task_id: TaskIdLike | Unset | None = UNSET,
+        hide_args: bool | Unset = UNSET,
+    ) -> Submission[P, Result]:
         """The same with other options; what is left out stays as it was.
 
         `delay` (cluster time) or `at` (a date with a time zone) say when it may start. `ttl` counts
         while it is not running, `timeout` limits one run. A retry waits `backoff` seconds,
         doubling up to `backoff_max`. The same `task_id` again makes no second task. With
         `hide_args` nobody but workers is given the arguments: `taskq status` does not show them.
+        After `soft_timeout`, SoftTimeout is raised in the run.
+
         Raises TypeError or ValueError, naming the option.
         """
         given = locals()
@@ -142,27 +87,101 @@ class Submission(Generic[P]):
         settings.check(self._name)
         return Submission(self._app, self._name, self._arguments, settings)
 
-    def submit(self, *args: P.args, **kwargs: P.kwargs) -> Handle:
+    @overload
+    def submit(
+        self: Submission[P, Coroutine[Any, Any, Awaited]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Handle[Awaited]: ...
+
+    @overload
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[Result]: ...
+
+    def submit(self, /, *args: Any, **kwargs: Any) -> Handle:
         """Submits the task; returns once the cluster has it on disk.
 
         Raises TypeError, naming the argument, for what the function does not take or the codec
         cannot carry, and what `Client.submit` raises.
         """
-        spec = self.spec(*args, **kwargs)
-        return self._app.submit_spec(spec, self._arguments)
+        pending = PendingSubmit(self, args, kwargs)
+        handle: Handle = around(self._app.hooks.around_submit, pending, self._send, client_loop)
+        return handle
 
-    async def submit_async(self, *args: P.args, **kwargs: P.kwargs) -> AsyncHandle:
+    @overload
+    async def submit_async(
+        self: Submission[P, Coroutine[Any, Any, Awaited]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncHandle[Awaited]: ...
+
+    @overload
+    async def submit_async(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncHandle[Result]: ...
+
+    async def submit_async(self, /, *args: Any, **kwargs: Any) -> AsyncHandle:
         """`submit` for asyncio code."""
-        spec = self.spec(*args, **kwargs)
-        return await self._app.submit_spec_async(spec, self._arguments)
+        hooks, pending = self._app.hooks.around_submit, PendingSubmit(self, args, kwargs)
+        handle: AsyncHandle = await around_async(hooks, pending, self._send_async)
+        return handle
 
-    def spec(self, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
+    def spec(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
         """The task as `App.submit_many` takes it. Raises TypeError as `submit` does."""
+        pending = PendingSubmit(self, args, kwargs)
+        spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
+        return spec
+
+    def bare_spec(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
+        """`spec` without hooks and carried variables."""
         payload = self._arguments.pack(args, kwargs)
         return self._settings.spec(self._name, payload, self._arguments.headers)
 
+    def _spec(self, pending: PendingSubmit) -> TaskSpec:
+        spec = pending._submission.bare_spec(pending.args, pending.kwargs)
+        carry = self._app.hooks.carry
+        if carry.by_header:
+            spec.headers = {**carry.headers(), **(spec.headers or {})}
+        return spec
 
-class Task(Submission[P], Generic[P, R]):
+    def _send(self, pending: PendingSubmit) -> Handle:
+        return self._app.submit_spec(self._spec(pending), self._arguments)
+
+    async def _send_async(self, pending: PendingSubmit) -> AsyncHandle:
+        return await self._app.submit_spec_async(self._spec(pending), self._arguments)
+
+
+class PendingSubmit:
+    """A submit on its way through the `around_submit` hooks, with its `args` and `kwargs`."""
+
+    __slots__ = ("_submission", "args", "kwargs")
+
+    def __init__(
+        self, submission: Submission[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> None:
+        self._submission = submission
+        self.args = args
+        self.kwargs = kwargs
+
+    def __repr__(self) -> str:
+        return f"<PendingSubmit of {self.name}>"
+
+    @property
+    def name(self) -> str:
+        """The name of the task."""
+        return self._submission._name
+
+    @property
+    def queue(self) -> str:
+        """Where it goes."""
+        return self._submission._settings.queue
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        """The headers that the caller and earlier hooks have given."""
+        return dict(self._submission._settings.headers or {})
+
+    def options(self, **options: Any) -> PendingSubmit:
+        """As `Submission.options`, but `headers` are added to those that are there."""
+        if options.get("headers") is not None:
+            options["headers"] = {**self.headers, **options["headers"]}
+        return PendingSubmit(self._submission.options(**options), self.args, self.kwargs)
+
+
+class Task(Submission[P, R]):
     """A task of an app. Made by `App.task`."""
 
     def __init__(
@@ -175,7 +194,9 @@ class Task(Submission[P], Generic[P, R]):
         rules: Rules,
     ) -> None:
         settings.check(name)
-        super().__init__(app, name, Arguments(name, function, codec), settings)
+        super().__init__(
+            app, name, Arguments(name, rules.types, codec, raw=is_raw(function)), settings
+        )
         self.function = function
         self.rules = rules
         functools.update_wrapper(self, function)
@@ -190,7 +211,7 @@ class Task(Submission[P], Generic[P, R]):
         """Where it goes unless `options` says otherwise."""
         return self._settings.queue
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here."""
         return self.function(*args, **kwargs)
 

@@ -40,6 +40,7 @@ from taskq.worker.broker.held import OUTCOMES_AHEAD_MAX, Held, Phase
 from taskq.worker.broker.link import PAUSE_SECS, TRANSIENT, Link
 from taskq.worker.broker.outcomes import Outcomes
 from taskq.worker.broker.releases import Releases
+from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.pace import AHEAD_MAX
@@ -128,7 +129,7 @@ class Worker:
         if prefetch is not None and not 0 <= prefetch <= CONCURRENCY_MAX - concurrency:
             raise WorkerError(f"prefetch is {prefetch}; allowed are 0 to {CONCURRENCY_MAX} slots.")
         renewal = Renewal(tasks_max=max_tasks_per_child, memory_max=max_memory_per_child)
-        if min(max_tasks_per_child or 1, max_memory_per_child or 1) < 1:
+        if any(limit is not None and limit < 1 for limit in renewal):
             raise WorkerError("max_tasks_per_child and max_memory_per_child must be at least 1.")
         work = Work(tasks)
         self.queues = [queues] if isinstance(queues, str) else list(queues) or work.load.queues
@@ -148,6 +149,8 @@ class Worker:
         self._executor = make_executor(
             work, executor, concurrency, prefetch, cancel_grace, renewal, self._replay
         )
+        if work.load.has_batches:
+            self._executor = Batches(self._executor, work.load)
         # By token: when RunStopped is due in a run.
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link
@@ -284,7 +287,9 @@ class Worker:
                 _log.exception("Bug in the worker: the loop of %s stopped.", name)
                 self._end(Ending.REFUSED, TaskqError(f"Bug in the worker: {error!r}"))
 
-        return asyncio.create_task(guarded(), name=name)
+        task = asyncio.create_task(guarded(), name=name)
+        task.add_done_callback(lambda _: duty.close())  # it may be cancelled before it begins
+        return task
 
     # --- claiming and running ---------------------------------------------------------------------
 
@@ -383,10 +388,20 @@ class Worker:
             self._releases.put(Nack(task.task_id, token, ended.again_ms))
         else:
             telemetry.run_ended(task, ended, secs)
+            if ended.died:
+                self._tell_death(task, ended.error)
             self._outcomes.put(
                 TaskResult(task.task_id, token, ended.ok, ended.result, ended.error, ended.retry)
             )
         self._changed.set()
+
+    def _tell_death(self, task: ClaimedTask, reason: str) -> None:
+        """Tells the hooks in place of a pool process that has died."""
+        arguments = Run(task, 0.0, None).context(None), ChildProcessError(reason)
+        hooks = self._workload.hooks
+        threading.Thread(
+            target=hooks.failed, args=arguments, name="taskq-hook", daemon=True
+        ).start()
 
     def run_given_back(self, token: int) -> None:
         """See `Runs`."""

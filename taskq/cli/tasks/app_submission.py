@@ -54,11 +54,12 @@ def app_spec(
 
 
 def _app(target: str) -> App:
-    # Last, not first: a file of the user may have the same name as a package.
-    if os.getcwd() not in sys.path and "" not in sys.path:
-        sys.path.append(os.getcwd())
+    # As for a worker: the working folder comes first.
+    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
     try:
         found = load(parse_target(target))
+        if isinstance(found, App):
+            found.worker_functions()  # also the tasks of `include`
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
     if not isinstance(found, App):

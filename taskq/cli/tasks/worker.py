@@ -13,8 +13,9 @@ from click.core import ParameterSource
 
 from taskq.cli import exits
 from taskq.cli.command import DURATION, URL_VARIABLE, url_option
+from taskq.cli.local.reloader import run_reloading
 from taskq.cli.tasks.size import SIZE
-from taskq.cli.tasks.worker_environment import WorkerCommand
+from taskq.cli.tasks.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.cli.terminal.output import json_text, note, print_json_line
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.functions.target import WorkerError
@@ -53,6 +54,8 @@ from taskq.worker.worker import Worker
 @click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
               help="Replace a process that holds more after a task, as 500MB.")  # fmt: skip
+@click.option("--reload", is_flag=True,
+              help="Start anew when a source file changes. For development.")  # fmt: skip
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]),
               default="info", show_default=True)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True,
@@ -67,6 +70,7 @@ def worker_command(
     url: str | None,
     log_level: str,
     as_json: bool,
+    reload: bool,
     **options: Any,
 ) -> None:
     """Run the tasks of an app, or one function for each task of a queue.
@@ -80,6 +84,9 @@ def worker_command(
     taskq worker shop:app --concurrency 8
     taskq worker tasks:send_mail --queue mails
     """
+    if reload:
+        arguments = [word for word in ctx.meta[ARGUMENTS] if word != "--reload"]
+        raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
     _prepare(ctx, url)
     try:
         worker = Worker(_url_of(ctx, url), tasks, queues, **options)

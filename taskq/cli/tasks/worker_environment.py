@@ -13,6 +13,8 @@ from taskq.cli.terminal.output import note
 from taskq.spelling import plain
 
 PREFIX = "TASKQ_WORKER__"
+# The key in `ctx.meta` of the arguments as they were typed.
+ARGUMENTS = "taskq.worker.arguments"
 
 
 class WorkerCommand(Command):
@@ -21,6 +23,7 @@ class WorkerCommand(Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Reads the environment, then the command line."""
+        ctx.meta[ARGUMENTS] = list(args)
         known: list[Any] = [param.envvar for param in self.params if param.envvar]
         for written, value in tuple(os.environ.items()):
             name = plain(written).upper().replace("-", "_")

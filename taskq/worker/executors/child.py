@@ -28,9 +28,9 @@ from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
 from taskq.worker.executors.parent import KILL, end_with_parent
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
-from taskq.worker.functions import sentry
 from taskq.worker.functions.context import TaskContext, enter
 from taskq.worker.functions.function import Ended, failed
+from taskq.worker.functions.hooks import sentry
 from taskq.worker.functions.interruption import MainThreadInterruption
 from taskq.worker.functions.target import Target, WorkerError
 from taskq.worker.functions.workload import Workload, load_workload
@@ -56,14 +56,16 @@ def main(parent_pid: int, path: list[str]) -> None:
     if not first:
         return
     _, module, name, script, levels = first[0]
+    shared = SharedLoop()
     try:
         workload = load_workload(Target(module, name, script))
+        send_records(lambda fields: parent.send([pipe.LOG, fields]), levels)
+        workload.start(shared.loop)
     except WorkerError as error:
         parent.send([pipe.BROKEN, str(error)])
         return
-    send_records(lambda fields: parent.send([pipe.LOG, fields]), levels)
     parent.send([pipe.READY, sentry.is_active()])
-    PoolChild(workload, parent, signals).serve(first[1:])
+    PoolChild(workload, parent, signals, shared).serve(first[1:])
 
 
 class Signals:
@@ -142,7 +144,9 @@ class Parent:
 class PoolChild:
     """The loops of a pool process."""
 
-    def __init__(self, workload: Workload, parent: Parent, signals: Signals) -> None:
+    def __init__(
+        self, workload: Workload, parent: Parent, signals: Signals, shared: SharedLoop
+    ) -> None:
         self._workload = workload
         self._parent = parent
         self._signals = signals
@@ -153,7 +157,7 @@ class PoolChild:
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
         self._extensions: dict[int, Future[int]] = {}
-        self._shared: SharedLoop | None = None
+        self._shared = shared
 
     def serve(self, first: list[list[Any]]) -> None:
         """Runs tasks until the parent closes its end."""
@@ -211,8 +215,6 @@ class PoolChild:
         if not found.is_async:
             return found.run(payload, context.headers, interruption)
         interruption.close()  # a coroutine is cancelled instead
-        if self._shared is None:
-            self._shared = SharedLoop()
 
         async def body() -> Ended:
             self._coroutine = asyncio.current_task()
@@ -221,15 +223,15 @@ class PoolChild:
             return await found.run_async(payload, context.headers, lambda: context.stop_reason)
 
         try:
-            return asyncio.run_coroutine_threadsafe(body(), self._shared.loop).result()
+            return asyncio.run_coroutine_threadsafe(body(), self._shared.loop()).result()
         finally:
             self._coroutine = None
 
     def _end(self) -> None:
         """Lets end what functions have left in the background; names what does not."""
         name_at = time.monotonic() + BACKGROUND_SECS
-        if self._shared is not None:
-            self._shared.close()
+        self._workload.stop()
+        self._shared.close()
         # Python waits for the threads as soon as the main thread has returned.
         arguments = (max(name_at - time.monotonic(), 0.1),)
         threading.Thread(

@@ -17,9 +17,10 @@ from taskq.worker.executors.shared_loop import SharedLoop
 from taskq.worker.executors.started_programs import MARK_VARIABLE, Guard, worker_mark
 from taskq.worker.executors.threads import Threads
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions import sentry
 from taskq.worker.functions.context import TaskContext, enter
 from taskq.worker.functions.function import Ended, failed
+from taskq.worker.functions.hooks import sentry
+from taskq.worker.functions.target import WorkerError
 from taskq.worker.functions.workload import Workload
 
 # How long cancelled runs may take to end when the worker does.
@@ -39,11 +40,16 @@ class Coroutines:
         self._waits = Waits(concurrency, self._tell_stuck)
         self._threads = Threads(workload, concurrency, self._pace, self._waits, grace_secs)
         self._tasks: dict[int, asyncio.Task[Ended]] = {}
-        self._shared: SharedLoop | None = None
+        self._shared = SharedLoop()
         self._filling = False
 
     async def start(self, runs: Runs) -> None:
         """See `Executor`."""
+        try:
+            await asyncio.to_thread(self._workload.start, self._shared.loop)
+        except WorkerError:
+            await asyncio.to_thread(self._shared.close)
+            raise
         self._threads.start(runs)
         self._line = Line(runs, self._pace, self._waits, self._cancel_soon)
         sentry.ignore_log()
@@ -59,11 +65,9 @@ class Coroutines:
             self._threads.run(run)
             return
         self._line.put(run)
-        if self._shared is None:
-            self._shared = SharedLoop()
         if not self._filling:
             self._filling = True
-            self._shared.loop.call_soon_threadsafe(self._fill)
+            self._shared.loop().call_soon_threadsafe(self._fill)
 
     def _tell_stuck(self, token: int, stuck: bool) -> None:
         self._line.set_stuck(token, stuck)
@@ -111,8 +115,7 @@ class Coroutines:
     # --- on the worker's loop -------------------------------------------------------------------
 
     def _cancel_soon(self, token: int, _: bool) -> None:
-        assert self._shared is not None, "a coroutine runs"
-        self._shared.loop.call_soon_threadsafe(self._cancel, token)
+        self._shared.loop().call_soon_threadsafe(self._cancel, token)
 
     def claimable(self) -> int:
         """See `Executor`. Plain functions and coroutines share the worker's slots."""
@@ -147,8 +150,8 @@ class Coroutines:
         while self._tasks and time.monotonic() < deadline:  # noqa: ASYNC110 - of another loop
             await asyncio.sleep(0.01)
         self._threads.close()
-        if self._shared is not None:
-            await asyncio.to_thread(self._shared.close)
+        await asyncio.to_thread(self._workload.stop)
+        await asyncio.to_thread(self._shared.close)
         self._guard.close(all_ended=not (self._line.held or self._threads.line.held))
         if self._mark_before is None:
             os.environ.pop(MARK_VARIABLE, None)

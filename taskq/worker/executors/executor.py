@@ -14,12 +14,9 @@ from typing import NamedTuple, Protocol
 from taskq.results import ClaimedTask
 from taskq.worker.functions.context import Extend, TaskContext, Waits
 from taskq.worker.functions.function import Ended
+from taskq.worker.functions.interruption import CANCELLED_REASON
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
-
-# Why a run is stopped, in the words of the exception that it gets.
-CANCELLED_REASON = "cancelled while it was running"
-STOPPING_REASON = "its worker stops"
 
 CANCELLED = Ended(ok=False, error=CANCELLED_REASON)
 CANCELLED_IN_LINE = Ended(ok=False, error="cancelled before it was started")

@@ -13,8 +13,6 @@ from collections.abc import Callable
 
 from taskq.worker.executors.executor import (
     CANCELLED_IN_LINE,
-    CANCELLED_REASON,
-    STOPPING_REASON,
     Run,
     Runs,
     extender,
@@ -23,6 +21,7 @@ from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.waits import Waits
 from taskq.worker.functions.context import Extend, TaskContext
 from taskq.worker.functions.function import Ended
+from taskq.worker.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 
 
 class Line:

@@ -19,8 +19,6 @@ from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import (
     CANCELLED,
     CANCELLED_IN_LINE,
-    CANCELLED_REASON,
-    STOPPING_REASON,
     Run,
     Runs,
 )
@@ -30,8 +28,9 @@ from taskq.worker.executors.shared_loop import BACKGROUND_SECS
 from taskq.worker.executors.started_programs import Guard, kill_marked
 from taskq.worker.executors.usage import resident_size
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions import sentry
 from taskq.worker.functions.function import Ended
+from taskq.worker.functions.hooks import sentry
+from taskq.worker.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 from taskq.worker.functions.target import Target, WorkerError
 from taskq.worker.logs.off_loop import replay
 
@@ -392,7 +391,8 @@ class ProcessPool:
             self._progress_at = self._loop.time()
             secs = self._progress_at - process.since
             process_died(line[0].task, reason, secs)
-            self._end(token, CANCELLED if stopped else Ended(ok=False, error=reason), secs)
+            died = Ended(ok=False, error=reason, died=True)
+            self._end(token, CANCELLED if stopped else died, secs)
             self._take_back(line[1:])
         if self._closed:
             return

@@ -21,36 +21,46 @@ CANCELLED_SECS = 1.0
 
 
 class SharedLoop:
-    """A running loop. Its thread is a daemon: it never keeps the process from ending."""
+    """A loop that starts when it is first needed. Its thread is a daemon: it never keeps the
+    process from ending."""
 
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
         self._closing = False
+        self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._serve, name="taskq-coroutines", daemon=True)
-        self._thread.start()
+
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The running loop. For any thread."""
+        with self._lock:
+            if self._thread.ident is None:
+                self._loop = asyncio.new_event_loop()
+                self._thread.start()
+        return self._loop
 
     def _serve(self) -> None:
-        asyncio.set_event_loop(self.loop)
+        asyncio.set_event_loop(self._loop)
         # What one task raises or stops must not end the loop of all others.
         while not self._closing:
             try:
-                self.loop.run_forever()
+                self._loop.run_forever()
             except BaseException:  # noqa: BLE001 - asyncio lets SystemExit out, for instance
                 _log.exception("Something in the background ended the event loop; it goes on.")
 
     def close(self) -> None:
         """Lets what is left end; cancels what does not, and names it in the log. Blocks."""
-        ending = asyncio.run_coroutine_threadsafe(self._end_all(), self.loop)
+        if self._thread.ident is None:
+            return
+        ending = asyncio.run_coroutine_threadsafe(self._end_all(), self._loop)
         try:
             ending.result(BACKGROUND_SECS + 2 * CANCELLED_SECS)
         except TimeoutError:
             _log.warning("A coroutine blocks the event loop; what was on it is left behind.")
             return
         self._closing = True
-        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(CANCELLED_SECS)
         if not self._thread.is_alive():
-            self.loop.close()
+            self._loop.close()
 
     async def _end_all(self) -> None:
         deadline = time.monotonic() + BACKGROUND_SECS
@@ -61,10 +71,10 @@ class SharedLoop:
             task.cancel()
         if left:
             await asyncio.wait(left, timeout=CANCELLED_SECS)
-        await self.loop.shutdown_asyncgens()
+        await self._loop.shutdown_asyncgens()
 
     def _others(self) -> set[asyncio.Task[Any]]:
-        return asyncio.all_tasks(self.loop) - {asyncio.current_task()}
+        return asyncio.all_tasks(self._loop) - {asyncio.current_task()}
 
 
 def _title(task: asyncio.Task[Any]) -> str:

@@ -15,9 +15,9 @@ import asyncio
 import concurrent.futures
 import logging
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import cast
+from typing import Any, cast
 
 from taskq.client.current_run import current_run
 from taskq.client.moment import Duration, duration_ms
@@ -37,6 +37,9 @@ class TaskContext:
 
     A write to another system that carries `token`, and is refused there once a larger one has
     been seen, stays right even if this run has lost its lease without knowing.
+
+    `args` and `kwargs` are what the function is called with. In the run of a batch, `batch` has a
+    TaskContext for each member of the function's list; the other attributes are those of the first.
     """
 
     __slots__ = (
@@ -44,9 +47,12 @@ class TaskContext:
         "_extend",
         "_id",
         "_waits",
+        "args",
         "attempt",
+        "batch",
         "headers",
         "is_stuck",
+        "kwargs",
         "name",
         "queue",
         "stop_reason",
@@ -78,6 +84,9 @@ class TaskContext:
         self.name = name
         self.attempt = attempt
         self.headers = headers
+        self.args: Sequence[Any] = ()
+        self.kwargs: Mapping[str, Any] = {}
+        self.batch: Sequence[TaskContext] = ()
 
     def __repr__(self) -> str:
         return f"<TaskContext {self.id} {self.name or self.queue!r} attempt {self.attempt}>"

@@ -25,6 +25,7 @@ from taskq.limits import ERROR_SIZE_MAX
 
 # Frames of this folder and of its neighbours say nothing about the user's function.
 _OURS = str(Path(__file__).parents[1])
+_STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
 _TRACEBACK = "Traceback (most recent call last):"
 _MARK = b"\n[...]\n"
 # One line of source may be a whole minified file.
@@ -35,12 +36,9 @@ _RELATED_MAX = 10
 _HEADLINE_LENGTH_MAX = 250
 
 
-def describe(error: BaseException, title: str = "") -> str:
-    """The text of an exception, at most ERROR_SIZE_MAX bytes. If it is too long, the middle goes.
-
-    `title` stands in place of the type and the message.
-    """
-    headline = title or _headline(error)
+def describe(error: BaseException) -> str:
+    """The text of an exception, at most ERROR_SIZE_MAX bytes. If it is longer, the middle goes."""
+    headline = _headline(error)
     parts = [headline, *_related(error)]
     summary = first_line(headline)
     if frames := _frames(error.__traceback__):
@@ -141,7 +139,13 @@ def _user_frames(trace: TracebackType | None) -> list[traceback.FrameSummary]:
     return [frame for frame in found if not frame.filename.startswith(_OURS)]
 
 
+def _is_library(file: str) -> bool:
+    installed = "site-packages" in file or "dist-packages" in file
+    return installed or file.startswith((_STANDARD_LIBRARY, "<"))
+
+
 def _place(trace: TracebackType | None) -> str:
-    """The last frame, in one line."""
-    frame = _user_frames(trace)[-1]
+    """The last frame of the program's own code, in one line: a place in a library says little."""
+    frames = _user_frames(trace)
+    frame = ([one for one in frames if not _is_library(one.filename)] or frames)[-1]
     return f"{Path(frame.filename).name}, line {frame.lineno}, in {frame.name}"

@@ -18,18 +18,27 @@ Knows neither processes nor the network; the parent and the pool processes both 
 from __future__ import annotations
 
 import asyncio
-import inspect
+import functools
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 from taskq.client.current_run import current_run
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.telemetry.points import running
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec, codec_of
+from taskq.typed.shape import Mismatch
+from taskq.worker.functions.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
+from taskq.worker.functions.context import TaskContext
 from taskq.worker.functions.failure import describe
-from taskq.worker.functions.interruption import Interruption, RunStopped
+from taskq.worker.functions.hooks.around import around, around_async
+from taskq.worker.functions.hooks.sentry import own_scope
+from taskq.worker.functions.interruption import (
+    CANCELLED_REASON,
+    STOPPING_REASON,
+    Interruption,
+    RunStopped,
+)
 from taskq.worker.functions.rules import Retry, Rules
-from taskq.worker.functions.sentry import report
+from taskq.worker.functions.soft_limit import await_within, call_within, soft_limit_ms
 
 # A larger result fits no frame, whatever the broker's `result_size_max` allows.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -48,6 +57,8 @@ class Ended(NamedTuple):
     retry: bool = True
     # The run counts as nothing, and the task starts again after this time.
     again_ms: int | None = None
+    # The process of the run has died, and could tell no hook.
+    died: bool = False
 
 
 def raw(function: Function) -> Function:
@@ -61,16 +72,8 @@ def is_raw(function: Callable[..., Any]) -> bool:
     return getattr(function, _RAW_MARK, False)
 
 
-def is_coroutine(function: Callable[..., Any]) -> bool:
-    """True where calling `function` gives something to await."""
-    return inspect.iscoroutinefunction(function) or (
-        not inspect.isfunction(function)
-        and inspect.iscoroutinefunction(getattr(function, "__call__", None))  # noqa: B004
-    )
-
-
 class PayloadError(Exception):
-    """The payload is outside the convention; the message says how."""
+    """The payload or the result is outside the convention; the message says how."""
 
 
 def arguments(
@@ -106,25 +109,84 @@ def _codec(headers: Mapping[str, str]) -> Codec:
     return codec
 
 
-def pack_result(function: Callable[..., Any], value: Any, headers: Mapping[str, str]) -> Ended:
-    """The outcome of a run that returned `value`."""
-    if is_raw(function):
-        if value is not None and not isinstance(value, bytes | bytearray | memoryview):
-            kind = type(value).__name__
-            return Ended(False, None, f"A raw function must return bytes or None, not {kind}.")
-        packed = None if value is None else bytes(value)
-    else:
-        # The headers of a task without a payload may name a type that we never had to read.
-        codec = codec_of(headers.get(CONTENT_TYPE_HEADER)) or JSON
-        if flaw := codec.flaw(value, "the result"):
-            text = f"The result cannot be written as {codec.name.upper()}: {flaw}."
-            return Ended(False, None, text, False)
-        packed = codec.encode(value)
-    if packed is not None and len(packed) > RESULT_SIZE_MAX:
-        size = len(packed)
-        text = f"The result has {size:,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
-        return Ended(False, None, text, False)
-    return Ended(True, packed)
+class Call:
+    """One call of a function: from a task's payload to the outcome.
+
+    `run` is the task, by default the current one. `failures` is what the hooks are to be told.
+    """
+
+    __slots__ = ("_codec", "failures", "function", "headers", "payload", "rules", "run")
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        payload: bytes,
+        headers: Mapping[str, str],
+        rules: Rules,
+        run: TaskContext | None = None,
+    ) -> None:
+        self.function = function
+        self.payload = payload
+        self.headers = headers
+        self.rules = rules
+        run = run or cast("TaskContext | None", current_run.get(None))
+        self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
+        self.failures: list[tuple[TaskContext, BaseException]] = []
+        # The headers of a task without a payload may name a type that we never have to read.
+        self._codec = (codec_of(headers.get(CONTENT_TYPE_HEADER)) or JSON) if headers else JSON
+
+    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """What the function is called with. Raises PayloadError."""
+        found = arguments(self.function, self.payload, self.headers)
+        if self.payload and not is_raw(self.function):
+            try:
+                found = self.rules.types.shape(self._codec.key_types).read(*found)
+            except Mismatch as mismatch:
+                raise PayloadError(f"TypeError: argument {mismatch}") from None
+        self.run.args, self.run.kwargs = found
+        return found
+
+    def returned(self, value: Any) -> Ended:
+        """The outcome of a run that returned `value`. Raises PayloadError."""
+        if not is_raw(self.function):
+            if value is None:
+                return _RETURNED_NONE[self._codec.name]
+            packed = self._write(value)
+        elif value is None:
+            return Ended(True)
+        elif isinstance(value, bytes | bytearray | memoryview):
+            packed = bytes(value)
+        else:
+            text = f"A raw function must return bytes or None, not {type(value).__name__}."
+            return self.raised(PayloadError(text))._replace(retry=True)
+        if len(packed) > RESULT_SIZE_MAX:
+            text = f"The result has {len(packed):,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
+            raise PayloadError(text)
+        return Ended(True, packed)
+
+    def _write(self, value: Any) -> bytes:
+        codec = self._codec
+        shape = self.rules.types.shape(codec.key_types)
+        if shape.result.converts or codec.flaw(value, ""):
+            try:
+                value = shape.write_result(value)
+                flaw = codec.flaw(value, "the result")
+            except Mismatch as mismatch:
+                flaw = str(mismatch)
+            if flaw:
+                raise PayloadError(f"The result cannot be written as {codec.name.upper()}: {flaw}.")
+        return codec.encode(value)
+
+    def raised(self, error: BaseException) -> Ended:
+        """The outcome of a run that ended with an exception."""
+        ended = failed(error, self.rules)
+        is_unwanted = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
+        if ended.again_ms is None and not is_unwanted:
+            self.failures.append((self.run, error))
+        return ended
+
+
+_RETURNED_NONE = {name: Ended(True, codec.encode(None)) for name, codec in CODECS.items()}
 
 
 def run(
@@ -133,33 +195,50 @@ def run(
     headers: Mapping[str, str],
     interruption: Interruption | None = None,
     rules: Rules = Rules(),  # noqa: B008 - immutable
+    kind: type[Call] = Call,
 ) -> Ended:
     """Calls a plain function for a task. Whatever it raises is a failure, SystemExit and
     KeyboardInterrupt too: a library that calls `sys.exit` must not end the worker.
 
     `interruption` may raise RunStopped in the function, and is closed when that has ended.
     """
-    with running(current_run.get(None)) as told:
-        return told(_run(function, payload, headers, interruption, rules))
-
-
-def _run(
-    function: Callable[..., Any],
-    payload: bytes,
-    headers: Mapping[str, str],
-    interruption: Interruption | None,
-    rules: Rules,
-) -> Ended:
-    try:
+    call = kind(function, payload, headers, rules)
+    with running(current_run.get(None)) as told, own_scope():
         try:
-            positional, named = arguments(function, payload, headers)
-            value = function(*positional, **named)
-        finally:
-            if interruption is not None:
-                interruption.close()
-        return pack_result(function, value, headers)
-    except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
-        return failed(error, rules)
+            try:
+                value = _call(call, interruption)
+            finally:
+                if interruption is not None:
+                    interruption.close()
+            ended = call.returned(value)
+        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+            ended = call.raised(error)
+        while call.failures:
+            rules.hooks.failed(*call.failures.pop(0))
+        return told(ended)
+
+
+def _call(call: Call, interruption: Interruption | None) -> Any:
+    hooks, limit_ms = call.rules.hooks, _begin(call)
+    args, kwargs = call.arguments()
+    if not (limit_ms or hooks.around_run):
+        return call.function(*args, **kwargs)
+
+    def innermost(_: object) -> Any:
+        bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
+        if limit_ms and interruption is not None:
+            return call_within(limit_ms, bound, interruption)
+        return bound()
+
+    return around(hooks.around_run, call.run, innermost, hooks.loop)
+
+
+def _begin(call: Call) -> int:
+    """Heeds the headers of the task; returns its soft time limit."""
+    if not call.headers:
+        return call.rules.soft_timeout_ms
+    call.rules.hooks.carry.restore(call.headers)
+    return soft_limit_ms(call.headers, call.rules.soft_timeout_ms)
 
 
 async def run_coroutine(
@@ -168,35 +247,39 @@ async def run_coroutine(
     headers: Mapping[str, str],
     stop_reason: Callable[[], str] = str,
     rules: Rules = Rules(),  # noqa: B008 - immutable
+    kind: type[Call] = Call,
 ) -> Ended:
     """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
-    with running(current_run.get(None)) as told:
-        return told(await _run_coroutine(function, payload, headers, stop_reason, rules))
+    call = kind(function, payload, headers, rules)
+    with running(current_run.get(None)) as told, own_scope():
+        try:
+            ended = call.returned(await _awaitable(call))
+        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+            if isinstance(error, asyncio.CancelledError) and stop_reason():
+                error = RunStopped(stop_reason()).with_traceback(error.__traceback__)
+            ended = call.raised(error)
+        while call.failures:
+            await rules.hooks.failed_async(*call.failures.pop(0))
+        return told(ended)
 
 
-async def _run_coroutine(
-    function: Callable[..., Any],
-    payload: bytes,
-    headers: Mapping[str, str],
-    stop_reason: Callable[[], str],
-    rules: Rules,
-) -> Ended:
-    try:
-        positional, named = arguments(function, payload, headers)
-        return pack_result(function, await function(*positional, **named), headers)
-    except asyncio.CancelledError as error:
-        reason = stop_reason()
-        title = f"{RunStopped.__module__}.{RunStopped.__name__}: {reason}" if reason else ""
-        return Ended(ok=False, error=describe(error, title))
-    except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
-        return failed(error, rules)
+def _awaitable(call: Call) -> Any:
+    hooks, limit_ms = call.rules.hooks, _begin(call)
+    args, kwargs = call.arguments()
+    if not (limit_ms or hooks.around_run):
+        return call.function(*args, **kwargs)
+
+    def innermost(_: object) -> Any:
+        coroutine = call.function(*call.run.args, **call.run.kwargs)
+        return await_within(limit_ms, coroutine) if limit_ms else coroutine
+
+    return around_async(hooks.around_run, call.run, innermost)
 
 
 def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable
     """The failure that an exception of the function stands for."""
     if isinstance(error, Retry) and error.after_ms is not None:
         return Ended(ok=False, error=describe(error), again_ms=error.after_ms)
-    report(error)
     if isinstance(error, PayloadError):
         return Ended(ok=False, error=str(error), retry=False)
     return Ended(ok=False, error=describe(error), retry=rules.retries(error))

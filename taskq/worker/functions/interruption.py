@@ -15,6 +15,10 @@ import signal
 import sys
 import threading
 
+# Why a run is stopped without a fault of its own, in the words of the exception that it gets.
+CANCELLED_REASON = "cancelled while it was running"
+STOPPING_REASON = "its worker stops"
+
 
 class RunStopped(BaseException):
     """Raised inside a task's function that must end now: its time is over, or it was cancelled.
@@ -42,6 +46,10 @@ class Interruption:
         """Raises RunStopped in the run, with this reason."""
         raise NotImplementedError
 
+    def warn(self, kind: type[Exception], text: str) -> None:
+        """Raises an exception in the run, which may go on after it."""
+        raise NotImplementedError
+
     def close(self) -> None:
         """The function has ended. Called in its thread."""
         self._open = False
@@ -53,32 +61,51 @@ class MainThreadInterruption(Interruption):
     A signal also ends a call that blocks, such as `time.sleep`.
     """
 
-    __slots__ = ()
+    __slots__ = ("_warning",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._warning: Exception | None = None
 
     def reopen(self) -> None:
         """The next function begins."""
         self.reason = ""
         self.stopped = False
+        self._warning = None
         self._open = True
 
     def stop(self, reason: str) -> None:
         """See `Interruption`."""
         if self._open:
             self.reason = reason
-            if sys.platform == "win32":
-                import _thread
+            _signal_main_thread()
 
-                _thread.interrupt_main(signal.SIGTERM)
-            else:
-                main = threading.main_thread().ident
-                assert main is not None, "the main thread runs"
-                signal.pthread_kill(main, signal.SIGTERM)
+    def warn(self, kind: type[Exception], text: str) -> None:
+        """See `Interruption`."""
+        if self._open:
+            self._warning = kind(text)
+            _signal_main_thread()
 
     def on_signal(self) -> None:
-        """The signal has arrived: raises RunStopped if it came from `stop`."""
-        if self._open and self.reason and not self.stopped:
-            self.stopped = True
-            raise RunStopped(self.reason)
+        """The signal has arrived: raises the exception if it came from `stop` or `warn`."""
+        warning, self._warning = self._warning, None
+        if self._open and not self.stopped:
+            if self.reason:
+                self.stopped = True
+                raise RunStopped(self.reason)
+            if warning is not None:
+                raise warning
+
+
+def _signal_main_thread() -> None:
+    if sys.platform == "win32":
+        import _thread
+
+        _thread.interrupt_main(signal.SIGTERM)
+    else:
+        main = threading.main_thread().ident
+        assert main is not None, "the main thread runs"
+        signal.pthread_kill(main, signal.SIGTERM)
 
 
 class ThreadInterruption(Interruption):
@@ -98,7 +125,13 @@ class ThreadInterruption(Interruption):
             if self._open and not self.stopped:
                 self.stopped = True
                 self.reason = reason
-                _raise_in(self._thread_id, _stopped_because(reason))
+                _raise_in(self._thread_id, _with_text(RunStopped, reason))
+
+    def warn(self, kind: type[Exception], text: str) -> None:
+        """See `Interruption`."""
+        with self._lock:
+            if self._open and not self.stopped:
+                _raise_in(self._thread_id, _with_text(kind, text))
 
     def close(self) -> None:
         """See `Interruption`. Takes back what was not raised yet."""
@@ -108,16 +141,9 @@ class ThreadInterruption(Interruption):
                 _raise_in(self._thread_id, None)
 
 
-def _stopped_because(reason: str) -> type[RunStopped]:
+def _with_text(kind: type[BaseException], text: str) -> type[BaseException]:
     """Python raises a class in another thread, without arguments: so this one knows its text."""
-
-    class Stopped(RunStopped):
-        def __str__(self) -> str:
-            return reason
-
-    Stopped.__name__ = Stopped.__qualname__ = RunStopped.__name__
-    Stopped.__module__ = RunStopped.__module__
-    return Stopped
+    return type(kind.__name__, (kind,), {"__module__": kind.__module__, "__str__": lambda _: text})
 
 
 def _raise_in(thread_id: int, kind: type[BaseException] | None) -> None:

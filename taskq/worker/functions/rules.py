@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from taskq.client.moment import Duration, duration_ms
+from taskq.typed.signature import Types
+from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
 
 Exceptions = tuple[type[BaseException], ...]
 
@@ -42,12 +44,20 @@ class Retry(Exception):
 
 
 class Rules(NamedTuple):
-    """What a task says about failures."""
+    """What a task says about its runs."""
 
     # Only these exceptions are retried; None: all.
     retry_on: Exceptions | None = None
     # These are not, even if `retry_on` has a base class of theirs.
     give_up_on: Exceptions = ()
+    # For tasks that bring none; 0: no limit.
+    soft_timeout_ms: int = 0
+    # Tasks in one run at most; 0: the function takes no list.
+    batch: int = 0
+    # How long the first task of a batch waits for others.
+    batch_wait_ms: int = 0
+    types: Types = Types(None)
+    hooks: ProcessHooks = ProcessHooks(Hooks())
 
     def retries(self, error: BaseException) -> bool:
         """Whether a run that ended with this exception may be tried again."""

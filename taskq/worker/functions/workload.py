@@ -9,8 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
+from taskq.typed.signature import Types
+from taskq.worker.functions.batch import BatchCall
 from taskq.worker.functions.clean_context import CleanContext
-from taskq.worker.functions.function import Ended, is_coroutine, run, run_coroutine
+from taskq.worker.functions.function import Call, Ended, run, run_coroutine
+from taskq.worker.functions.hooks.around import FindLoop, is_coroutine
+from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
 from taskq.worker.functions.interruption import Interruption
 from taskq.worker.functions.rules import Rules
 from taskq.worker.functions.target import (
@@ -25,13 +29,20 @@ from taskq.worker.functions.target import (
 
 @runtime_checkable
 class TaskSource(Protocol):
-    """Something that has functions by task name: `taskq.App`."""
+    """Something that has functions by task name: `taskq.App`.
+
+    It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
+    its functions. True says that it has such a function now.
+    """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
         """All functions; loads what it was told to include."""
 
     def worker_rules(self, name: str) -> Rules:
-        """What the task of this name says about failures."""
+        """What the task of this name says about its runs."""
+
+    def worker_hooks(self) -> Hooks:
+        """The hooks of all tasks."""
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name."""
@@ -45,19 +56,22 @@ class Runnable(NamedTuple):
 
     function: Callable[..., Any]
     is_async: bool
-    rules: Rules = Rules()
+    rules: Rules
+    kind: type[Call] = Call
 
     def run(
         self, payload: bytes, headers: Mapping[str, str], interruption: Interruption | None
     ) -> Ended:
         """Calls a plain function for a task."""
-        return run(self.function, payload, headers, interruption, self.rules)
+        return run(self.function, payload, headers, interruption, self.rules, self.kind)
 
     async def run_async(
         self, payload: bytes, headers: Mapping[str, str], stop_reason: Callable[[], str]
     ) -> Ended:
         """Awaits a coroutine function for a task."""
-        return await run_coroutine(self.function, payload, headers, stop_reason, self.rules)
+        return await run_coroutine(
+            self.function, payload, headers, stop_reason, self.rules, self.kind
+        )
 
 
 class Workload:
@@ -71,26 +85,55 @@ class Workload:
         self.url: str | None = None
         self._only: Runnable | None = None
         self._by_name: dict[str, Runnable] = {}
-        if isinstance(thing, TaskSource):
-            functions = thing.worker_functions()
-            self.queues, self.url = thing.worker_queues(), thing.worker_url()
-            self._by_name = {
-                name: Runnable(function, is_coroutine(function), thing.worker_rules(name))
-                for name, function in functions.items()
-            }
-            if not functions:
+        self._source = thing if isinstance(thing, TaskSource) else None
+        self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
+        self.hooks = ProcessHooks(Hooks())
+        if self._source is not None:
+            functions = self._source.worker_functions()
+            self.queues, self.url = self._source.worker_queues(), self._source.worker_url()
+            self.hooks = ProcessHooks(self._source.worker_hooks())
+            for name, function in functions.items():
+                self._add(self._source, name, function)
+            if not functions and self._discover is None:
                 raise WorkerError(f"{title} has no tasks; does it include the modules with them?")
         elif callable(thing):
-            self._only = Runnable(thing, is_coroutine(thing))
+            self._only = Runnable(thing, is_coroutine(thing), Rules(types=Types(thing)))
         else:
             kind = type(thing).__name__
             raise WorkerError(f"Cannot load {title}: it is no function but {kind}.")
         self._former = _former_names(self._by_name)
         self.clean = CleanContext()
 
+    def _add(self, source: TaskSource, name: str, function: Callable[..., Any]) -> Runnable:
+        rules = source.worker_rules(name)._replace(hooks=self.hooks)
+        kind = BatchCall if rules.batch else Call
+        self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
+        return self._by_name[name]
+
+    def start(self, loop: FindLoop) -> None:
+        """Prepares the process that runs the functions. Blocks. Raises WorkerError."""
+
+        def start() -> CleanContext:
+            self.hooks.start(loop)
+            return CleanContext()
+
+        self.clean = self.clean.run(start)
+
+    def stop(self) -> None:
+        """That process runs nothing more. Blocks."""
+        self.clean.run(self.hooks.stop)
+
     def find(self, name: str) -> Runnable | None:
         """What runs a task of this name; None for a name that is not registered."""
-        return self._only or self._by_name.get(name) or self._former.get(name)
+        found = self._only or self._by_name.get(name) or self._former.get(name)
+        if found is None and self._source is not None and self._discover and self._discover(name):
+            return self._add(self._source, name, self._source.worker_functions()[name])
+        return found
+
+    @property
+    def has_batches(self) -> bool:
+        """Whether any function takes many tasks at once."""
+        return any(one.rules.batch for one in self._by_name.values())
 
     @property
     def names(self) -> list[str]:
@@ -102,7 +145,7 @@ class Workload:
         """Whether every function is a coroutine function."""
         if self._only is not None:
             return self._only.is_async
-        return all(one.is_async for one in self._by_name.values())
+        return bool(self._by_name) and all(one.is_async for one in self._by_name.values())
 
 
 def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:

@@ -14,7 +14,8 @@ import pytest
 
 import taskq
 from taskq import App, InvalidRequest, TaskSpec, raw
-from taskq.app.task import Submission, SubmitOptions
+from taskq.app.options import SubmitOptions
+from taskq.app.task import Submission
 from taskq.worker.functions.function import run
 from taskq.worker.functions.workload import TaskSource, Workload
 
@@ -58,7 +59,7 @@ def test_what_is_left_out_takes_no_bytes(app: App) -> None:
     [
         ((), {}, "missing a required argument: 'a'"),
         ((1,), {"a": 2}, "multiple values for argument 'a'"),
-        (({1},), {}, "argument a is a set, which json cannot carry"),
+        (({1},), {}, "argument a is a set, not an int"),
         ((1, 2, 3, {"k": [b"x"]}), {}, "argument rest[1]['k'][0] is bytes"),
         ((1,), {"other": object()}, "argument other is a object"),
         ((1,), {"flag": float("nan")}, "argument flag is nan"),

@@ -135,3 +135,11 @@ def test_one_line_says_what_happened(error: str, line: str | None) -> None:
     assert shown.startswith("ValueError: no tea left" if line is None else line)
     assert "\n" not in shown
     assert len(shown) <= 250
+
+
+def test_the_place_is_not_in_a_library() -> None:
+    import json
+
+    with pytest.raises(ValueError, match="Expecting") as caught:
+        json.loads("")
+    assert describe(caught.value).endswith("in test_the_place_is_not_in_a_library)")

@@ -16,11 +16,11 @@ from taskq.worker.functions.function import (
     Ended,
     PayloadError,
     arguments,
-    is_coroutine,
     raw,
     run,
     run_coroutine,
 )
+from taskq.worker.functions.hooks.around import is_coroutine
 
 
 def both(*args: Any, **kwargs: Any) -> list[Any]:

@@ -6,14 +6,14 @@ worker's process only, it hears of dead letters as errors in the log.
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import logging
 import sys
 from typing import Any
 
-from taskq.client.current_run import current_run
-
 _log = logging.getLogger("taskq.worker")
+_NO_SCOPE = contextlib.nullcontext()
 
 
 def is_active() -> bool:
@@ -26,14 +26,19 @@ def is_active() -> bool:
     return sdk.Hub.current.client is not None  # before version 2
 
 
-def report(error: BaseException) -> None:
+def own_scope() -> Any:
+    """A context manager for a run: the user, tags and breadcrumbs that it sets end with it."""
+    scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
+    return scope() if scope is not None and is_active() else _NO_SCOPE
+
+
+def report(run: Any, error: BaseException) -> None:
     """Sends the exception of a run. Its task's name and id are tags."""
     try:
         if not is_active():
             return
         sdk: Any = sys.modules["sentry_sdk"]
-        run: Any = current_run.get(None)
-        if run is None or not hasattr(sdk, "new_scope"):
+        if not hasattr(sdk, "new_scope"):
             sdk.capture_exception(error)
             return
         with sdk.new_scope() as scope:

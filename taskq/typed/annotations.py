@@ -1,0 +1,176 @@
+"""Finds the shape of an annotation."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import sys
+import typing
+from collections import Counter, OrderedDict, abc, deque
+from collections.abc import Mapping
+from enum import Enum
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Any, get_args, get_origin
+
+from taskq.typed.containers import Either, Many, Nullable, Row, Table
+from taskq.typed.models import is_model, model
+from taskq.typed.records import Dataclass, KeyedDict, NamedRow, Record
+from taskq.typed.scalars import Base64, Choice, Plain, Scalar, enumeration, textual
+from taskq.typed.shape import Shape
+from taskq.typed.untyped import UNTYPED, Unresolved
+
+# What is annotated -> what the function gets.
+_COLLECTIONS: dict[type, type] = {
+    **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
+    **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
+    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+}
+_TABLES: dict[type, type] = {
+    **{kind: kind for kind in (dict, OrderedDict, Counter)},
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
+}
+# They say nothing about the value. By name, as `typing_extensions` has some of its own.
+_WRAPPERS = {"Annotated", "Final", "Required", "NotRequired", "ReadOnly"}
+
+# The shapes of the type variables of a generic class.
+_Variables = Mapping[Any, Shape]
+
+
+def evaluate(annotation: Any, names: dict[str, Any], inner: dict[str, Any] | None = None) -> Any:
+    """An annotation whose parts in quotes are looked up in `inner` and `names`. If that fails, a
+    shape that says why."""
+    holder = SimpleNamespace(__annotations__={"it": annotation})
+    try:
+        return typing.get_type_hints(holder, names, inner or {}, include_extras=True)["it"]
+    except Exception as error:  # noqa: BLE001 - an annotation may be any expression
+        return Unresolved(str(error))
+
+
+class Shapes:
+    """Makes shapes for a codec whose dicts have keys of `key_types`. If `bytes` is among them, the
+    codec carries bytes as they are."""
+
+    def __init__(self, key_types: tuple[type, ...]) -> None:
+        self._key_types = key_types
+        # Classes and aliases by their type arguments, also unfinished ones: they may hold
+        # themselves.
+        self._named: dict[tuple[Any, ...], Shape] = {}
+
+    def of(self, annotation: Any, variables: _Variables | None = None) -> Shape:
+        """The shape of an evaluated annotation. One that is not known counts as none."""
+        variables = variables or {}
+        if isinstance(annotation, Shape):
+            return annotation
+        if isinstance(annotation, typing.TypeVar):
+            return variables.get(annotation) or self.of(annotation.__bound__ or Any)
+        if hasattr(annotation, "__supertype__"):  # NewType
+            return self.of(annotation.__supertype__)
+        kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        if arguments and getattr(kind, "__name__", "") in _WRAPPERS:
+            return self.of(arguments[0], variables)
+        if kind is typing.Literal:
+            return Choice(arguments, UNTYPED.write)
+        if kind in (typing.Union, UnionType):
+            members = [self.of(one, variables) for one in arguments if one is not NoneType]
+            shape = members[0] if len(members) == 1 else Either(members)
+            return Nullable(shape) if NoneType in arguments else shape
+        members = [self.of(one, variables) for one in arguments if one is not ...]
+        if type(kind).__name__ == "TypeAliasType":
+            return self._alias(kind, members)
+        if not isinstance(kind, type):
+            return UNTYPED
+        if is_model(kind):
+            return model(kind, annotation)
+        return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
+
+    def _scalar(self, kind: type) -> Shape | None:
+        if kind in (NoneType, bool, int, float, str):
+            return Plain(kind)
+        if kind in (bytes, bytearray):
+            if bytes not in self._key_types:
+                return Base64(kind)
+            return Plain(kind) if kind is bytes else Scalar(kind, bytes, kind, (bytes,))
+        return enumeration(kind, UNTYPED.write) if issubclass(kind, Enum) else textual(kind)
+
+    def _container(self, kind: type, members: list[Shape]) -> Shape | None:
+        first, second, *_ = *members, UNTYPED, UNTYPED
+        # `tuple[int]` is often written for `tuple[int, ...]`.
+        if kind is tuple and len(members) > 1:
+            return Row(members)
+        if kind in _COLLECTIONS:
+            return Many(_COLLECTIONS[kind], first)
+        return Table(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
+
+    def _alias(self, alias: Any, members: list[Shape]) -> Shape:
+        key = (alias, *members)
+        if key not in self._named:
+            self._named[key] = itself = _Itself()
+            variables = dict(zip(alias.__type_params__, members, strict=False))
+            try:
+                value = evaluate(alias.__value__, _names_of(alias))
+            except NameError as error:
+                value = Unresolved(str(error))
+            self._named[key] = itself.shape = self.of(value, variables)
+        return self._named[key]
+
+    def _record(self, kind: type, members: list[Shape]) -> Shape:
+        key = (kind, *members)
+        if key in self._named:
+            return self._named[key]
+        record = _empty_record(kind)
+        if record is None:
+            return UNTYPED
+        self._named[key] = record
+        variables = dict(zip(getattr(kind, "__parameters__", ()), members, strict=False))
+        for owner in kind.__mro__:
+            for base in vars(owner).get("__orig_bases__", ()):
+                parameters = getattr(get_origin(base), "__parameters__", ())
+                for variable, given in zip(parameters, get_args(base), strict=False):
+                    variables.setdefault(variable, self.of(given, variables))
+        annotations, fields = _fields_of(kind), {}
+        for name in record.names():
+            shape = self.of(annotations.get(name, Any), variables)
+            fields[name] = Nullable(shape) if getattr(kind, name, ...) is None else shape
+        record.define(fields)
+        return record
+
+
+class _Itself(Shape):
+    """An alias inside its own definition."""
+
+    shape: Shape
+
+    def write(self, value: Any) -> Any:
+        return self.shape.write(value)
+
+    def read(self, data: Any) -> Any:
+        return self.shape.read(data)
+
+
+def _empty_record(kind: Any) -> Record | None:
+    if hasattr(kind, "__required_keys__"):
+        # The class itself does not see NotRequired in an annotation that is text.
+        optional = {
+            name
+            for name, annotation in _fields_of(kind).items()
+            if get_origin(annotation) is typing.NotRequired or isinstance(annotation, Unresolved)
+        }
+        return KeyedDict(kind, kind.__required_keys__ - optional)
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return NamedRow(kind)
+    return Dataclass(kind) if dataclasses.is_dataclass(kind) else None
+
+
+def _fields_of(kind: type) -> dict[str, Any]:
+    """The evaluated annotations of a class and its bases."""
+    found = {}
+    for owner in reversed(kind.__mro__):
+        inner = {name: one for name, one in vars(owner).items() if isinstance(one, type)}
+        inner |= {one.__name__: one for one in (owner, *getattr(owner, "__type_params__", ()))}
+        for name, annotation in inspect.get_annotations(owner).items():
+            found[name] = evaluate(annotation, _names_of(owner), inner)
+    return found
+
+
+def _names_of(thing: Any) -> dict[str, Any]:
+    return getattr(sys.modules.get(thing.__module__), "__dict__", {})

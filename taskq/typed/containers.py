@@ -1,0 +1,195 @@
+"""Shapes that hold other shapes: lists, sets, tuples, dicts and unions."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesView
+from typing import Any
+
+from taskq.typed.shape import Mismatch, Shape, at, kind_of
+from taskq.typed.untyped import Untyped
+
+_COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
+
+
+class Many(Shape):
+    """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
+
+    def __init__(self, kind: type, member: Shape) -> None:
+        self.title = kind.__name__
+        self.converts = kind is not list or member.converts
+        self._kind = kind
+        self._member = member
+
+    def owns(self, value: Any) -> bool:
+        return isinstance(value, self._kind)
+
+    def write(self, value: Any) -> Any:
+        data = self._each(self._member.write, value)
+        # Sorted, so that equal sets are equal data in every process.
+        return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
+
+    def read(self, data: Any) -> Any:
+        members = self._each(self._member.read, data)
+        if self._kind not in (set, frozenset):
+            return self._kind(members)
+        try:
+            return self._kind(map(_hashable, members))
+        except TypeError as error:
+            raise Mismatch(f"is not a valid {self.title}: {error}") from None
+
+    def _each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
+        if not isinstance(members, _COLLECTIONS):
+            raise self.other(members)
+        return [at(f"[{index}]", convert, one) for index, one in enumerate(members)]
+
+
+def _hashable(member: Any) -> Any:
+    """A list in a set was a tuple."""
+    return tuple(map(_hashable, member)) if isinstance(member, list) else member
+
+
+class Row(Shape):
+    """A tuple with a shape for each place. It travels as a list."""
+
+    title = "tuple"
+
+    def __init__(self, members: Sequence[Shape]) -> None:
+        self._members = members
+
+    def owns(self, value: Any) -> bool:
+        return isinstance(value, tuple)
+
+    def write(self, value: Any) -> Any:
+        return [at(f"[{index}]", shape.write, value[index]) for index, shape in self._places(value)]
+
+    def read(self, data: Any) -> Any:
+        places = self._places(data)
+        return tuple(at(f"[{index}]", shape.read, data[index]) for index, shape in places)
+
+    def _places(self, row: Any) -> Iterable[tuple[int, Shape]]:
+        if not isinstance(row, list | tuple):
+            raise self.other(row)
+        if len(row) != len(self._members):
+            raise Mismatch(f"has {len(row)} members, not {len(self._members)}")
+        return enumerate(self._members)
+
+
+class Table(Shape):
+    """A dict. A key whose data is not of one of the codec's `key_types` travels as JSON text."""
+
+    title = "dict"
+
+    def __init__(self, kind: type, key: Shape, member: Shape, key_types: tuple[type, ...]) -> None:
+        native = {one.__name__ for one in key_types}
+        self._keeps_keys = isinstance(key, Untyped) or key.title in native
+        self.converts = kind is not dict or member.converts or not self._keeps_keys
+        self._kind = kind
+        self._key = key
+        self._member = member
+        self._key_types = key_types
+
+    def owns(self, value: Any) -> bool:
+        return isinstance(value, Mapping)
+
+    def write(self, value: Any) -> Any:
+        return self._each(self._write_key, self._member.write, value)
+
+    def read(self, data: Any) -> Any:
+        return self._kind(self._each(self._read_key, self._member.read, data))
+
+    def _each(
+        self, of_key: Callable[[Any], Any], of_member: Callable[[Any], Any], table: Any
+    ) -> dict[Any, Any]:
+        if not isinstance(table, Mapping):
+            raise self.other(table)
+        return {
+            at(" has a key that", of_key, key): at(f"[{key!r:.60}]", of_member, one)
+            for key, one in table.items()
+        }
+
+    def _write_key(self, key: Any) -> Any:
+        if self._keeps_keys:
+            return key
+        data = self._key.write(self._read_key(key) if type(key) is str else key)
+        if isinstance(data, self._key_types) and not isinstance(data, bool):
+            return data
+        text = json.dumps(data, default=repr)
+        if self._read_key(text) != self._key.read(data):
+            raise Mismatch(f"is {kind_of(key)}, and would arrive as text")
+        return text
+
+    def _read_key(self, data: Any) -> Any:
+        try:
+            return self._key.read(data)
+        except Mismatch as mismatch:
+            try:
+                return self._key.read(json.loads(data))
+            except (ValueError, TypeError):
+                raise mismatch from None
+
+
+class Nullable(Shape):
+    """A shape, or None."""
+
+    def __init__(self, shape: Shape) -> None:
+        self.title = f"{shape.title} or None"
+        self.converts = shape.converts
+        self._shape = shape
+
+    def write(self, value: Any) -> Any:
+        return None if value is None else self._shape.write(value)
+
+    def read(self, data: Any) -> Any:
+        return None if data is None else self._shape.read(data)
+
+
+class Either(Shape):
+    """A union. The data does not say which member it is of, so the first that fits reads it.
+
+    A value that would come back as another one is refused. The exception is text: with
+    `UUID | str` a function says that it takes an id as text, too.
+    """
+
+    def __init__(self, members: Sequence[Shape]) -> None:
+        self.title = " or ".join(member.title for member in members)
+        self.converts = any(member.converts for member in members)
+        # Data that fits as it is stays so. A datetime would also read the text of a date.
+        self._members = sorted(members, key=lambda one: (one.converts, one.title != "date"))
+
+    def write(self, value: Any) -> Any:
+        owners = [member for member in self._members if member.owns(value)]
+        others = [member for member in self._members if member not in owners]
+        writer, data = self._first(owners, others, value, lambda member: member.write(value))
+        if writer.converts and writer in owners:
+            reader, back = self._reading(data)
+            as_text = type(back) is str and not isinstance(value, bytes | bytearray)
+            as_list = type(back) is list and isinstance(value, tuple) and back == list(value)
+            if reader is not writer and back != value and not (as_text or as_list):
+                raise Mismatch(
+                    f"is {kind_of(value)}, but would arrive as {kind_of(back)}: their data looks "
+                    "the same (classes can differ by a field with a Literal)"
+                )
+        return data
+
+    def read(self, data: Any) -> Any:
+        return self._reading(data)[1]
+
+    def _reading(self, data: Any) -> tuple[Shape, Any]:
+        is_dict = isinstance(data, dict)
+        likely = [member for member in self._members if is_dict and member.keys == data.keys()]
+        others = [member for member in self._members if member not in likely]
+        return self._first(likely, others, data, lambda member: member.read(data))
+
+    def _first(
+        self, likely: list[Shape], others: list[Shape], value: Any, convert: Callable[[Shape], Any]
+    ) -> tuple[Shape, Any]:
+        """The first member that converts the value, and what it made."""
+        mismatches = []
+        for member in (*likely, *others):
+            try:
+                return member, convert(member)
+            except Mismatch as mismatch:
+                mismatches.append(mismatch)
+        raise mismatches[0] if likely else self.other(value)

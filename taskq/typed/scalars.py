@@ -1,0 +1,156 @@
+"""Shapes of single values: numbers and text, dates, ids, decimals, enumerations, bytes."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from typing import Any
+from uuid import UUID
+
+from taskq.typed.shape import Mismatch, Shape, kind_of
+
+# ISO 8601, without months and years, which have no fixed length.
+_DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
+
+
+class Plain(Shape):
+    """None, bool, int, float or str: checked, and left as it is."""
+
+    converts = False
+
+    def __init__(self, kind: type) -> None:
+        self.title = "None" if kind is type(None) else kind.__name__
+        self._kinds = (int, float) if kind is float else (kind,)
+
+    def owns(self, value: Any) -> bool:
+        return type(value) in self._kinds
+
+    def read(self, data: Any) -> Any:
+        if not isinstance(data, self._kinds):
+            raise self.other(data)
+        return data
+
+    def write(self, value: Any) -> Any:
+        return self.read(value)
+
+
+class Scalar(Shape):
+    """A class whose values `show` turns into data of one of the types `forms`, and `parse` back."""
+
+    def __init__(
+        self,
+        kind: type,
+        show: Callable[[Any], Any],
+        parse: Callable[[Any], Any],
+        forms: tuple[type, ...] = (str,),
+    ) -> None:
+        self.title = kind.__name__
+        self._kind = kind
+        self._show = show
+        self._parse = parse
+        self._forms = forms
+
+    def owns(self, value: Any) -> bool:
+        # For Python a datetime is a date. Here it would lose its time.
+        loses = self._kind is date and isinstance(value, datetime)
+        return isinstance(value, self._kind) and not loses
+
+    def write(self, value: Any) -> Any:
+        return self._show(value if self.owns(value) else self.read(value))
+
+    def read(self, data: Any) -> Any:
+        if type(data) not in self._forms:
+            raise self.other(data)
+        try:
+            return self._parse(data)
+        except (ValueError, TypeError, ArithmeticError):
+            raise Mismatch(f"is {kind_of(data)} that is not a valid {self.title}") from None
+
+
+class Base64(Scalar):
+    """Bytes in a codec that has none."""
+
+    def __init__(self, kind: type) -> None:
+        super().__init__(
+            kind,
+            show=lambda value: base64.b64encode(value).decode(),
+            parse=lambda text: kind(base64.b64decode(text, validate=True)),
+        )
+
+    def owns(self, value: Any) -> bool:
+        return isinstance(value, bytes | bytearray | memoryview)
+
+    def write(self, value: Any) -> Any:
+        if not self.owns(value):  # much text is valid base64 by chance
+            raise Mismatch(f"is {kind_of(value)}, not bytes")
+        return super().write(value)
+
+
+class Choice(Shape):
+    """A `Literal`. `show` gives the data of each of its values."""
+
+    def __init__(self, values: Sequence[Any], show: Callable[[Any], Any]) -> None:
+        self.title = " or ".join(map(repr, values))
+        self.converts = any(isinstance(value, Enum) for value in values)
+        self._pairs = [(show(value), value) for value in values]
+        self._show = show
+
+    def write(self, value: Any) -> Any:
+        return self._show(self.read(self._show(value)))
+
+    def read(self, data: Any) -> Any:
+        for form, value in self._pairs:
+            if type(form) is type(data) and form == data:
+                return value
+        raise Mismatch(f"is not {self.title}")
+
+
+def enumeration(kind: type[Enum], show: Callable[[Any], Any]) -> Scalar:
+    """An Enum travels as its value. `show` gives the data of a member."""
+
+    def parse(data: Any) -> Enum:
+        try:
+            return kind(data)
+        except ValueError:
+            for member in kind:  # its values may be tuples or dates
+                if show(member) == data:
+                    return member
+            raise
+
+    return Scalar(kind, show, parse, (str, int, float, bool, bytes, list, dict, type(None)))
+
+
+def textual(kind: type) -> Scalar | None:
+    """The shape of a class that has a usual form as text; None for other classes."""
+    if issubclass(kind, date | time):
+        return Scalar(kind, kind.isoformat, kind.fromisoformat)
+    if issubclass(kind, timedelta):
+        return Scalar(kind, _show_duration, _parse_duration, (str, int, float))
+    if issubclass(kind, Decimal):
+        return Scalar(kind, str, lambda data: kind(str(data)), (str, int, float))
+    if issubclass(kind, UUID | PurePath):
+        return Scalar(kind, str, kind)
+    return None
+
+
+def _show_duration(value: timedelta) -> str:
+    length = abs(value)
+    days = f"{length.days}D" if length.days else ""
+    fraction = f".{length.microseconds:06}".rstrip("0") if length.microseconds else ""
+    return f"{'-' if value.days < 0 else ''}P{days}T{length.seconds}{fraction}S"
+
+
+def _parse_duration(data: str | float) -> timedelta:
+    if not isinstance(data, str):
+        return timedelta(seconds=data)
+    found = _DURATION.fullmatch(data)
+    if found is None:
+        raise ValueError(data)
+    days, hours, minutes, seconds = (float(part or 0) for part in found.groups()[1:])
+    length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
+    return -length if found[1] else length

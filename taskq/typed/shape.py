@@ -1,0 +1,64 @@
+"""A shape: how the values of one annotation become plain data, and come back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+
+class Mismatch(Exception):
+    """A value does not fit its shape. The text is the place and the problem, such as
+    `order.lines[2] is a str, not a Line`. It has no values: arguments may be secret."""
+
+    def __init__(self, problem: str, place: str = "") -> None:
+        super().__init__(problem)
+        self.problem = problem
+        self.place = place
+
+    def __str__(self) -> str:
+        return f"{self.place} {self.problem}"
+
+
+class Shape:
+    """The values of one annotation. Both methods raise Mismatch."""
+
+    # The annotation, for messages.
+    title = "value"
+    # Whether `read` returns something else than it is given.
+    converts = True
+    # The keys of the data, if that is a dict of fields. A union tells its members apart by them.
+    keys: frozenset[str] | None = None
+
+    def owns(self, value: Any) -> bool:
+        """Whether the value is of the annotated class, whatever it holds."""
+        return False
+
+    def write(self, value: Any) -> Any:
+        """The plain data of a value. Data that `read` takes is accepted as well."""
+        raise NotImplementedError
+
+    def read(self, data: Any) -> Any:
+        """The value of plain data."""
+        raise NotImplementedError
+
+    def other(self, value: Any) -> Mismatch:
+        """The error for a value of another type."""
+        return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
+
+
+def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
+    """Converts a part of a value. A Mismatch learns the place of that part."""
+    try:
+        return convert(value)
+    except Mismatch as mismatch:
+        mismatch.place = place + mismatch.place
+        raise
+
+
+def kind_of(value: Any) -> str:
+    """The type of a value in words: "an int"."""
+    return "None" if value is None else _with_article(type(value).__name__)
+
+
+def _with_article(title: str) -> str:
+    return f"an {title}" if title[0] in "aeioAEIO" else f"a {title}"

@@ -1,0 +1,77 @@
+"""Values without an annotation that says how to make them again. They arrive as plain data."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from enum import Enum
+from typing import Any
+
+from taskq.typed.models import is_model
+from taskq.typed.scalars import textual
+from taskq.typed.shape import Mismatch, Shape, at, kind_of
+
+_PLAIN = frozenset({type(None), bool, int, float, str})
+
+
+class Untyped(Shape):
+    """Dates, ids and decimals become text, an Enum its value. What is not known here is left for
+    the codec, which refuses it."""
+
+    converts = False
+
+    def write(self, value: Any) -> Any:
+        if type(value) in _PLAIN:
+            return value
+        if isinstance(value, dict):
+            return {key: at(f"[{key!r:.60}]", self.write, one) for key, one in value.items()}
+        if isinstance(value, list | tuple):
+            return [at(f"[{index}]", self.write, one) for index, one in enumerate(value)]
+        return self._write_object(value)
+
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, Enum):
+            return self.write(value.value)
+        if shape := textual(type(value)):
+            return shape.write(value)
+        if _has_fields(value):
+            raise Mismatch(f"is {kind_of(value)}, which travels only if an annotation names it")
+        return value
+
+    def read(self, data: Any) -> Any:
+        return data
+
+
+class Unresolved(Untyped):
+    """The annotation cannot be evaluated. Only plain data travels: the function would get text
+    where it expects a date."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, str | int | float | bytes):
+            return value
+        raise Mismatch(
+            f"is {kind_of(value)}, but its annotation cannot be evaluated ({self._reason}); define "
+            "or import the type at the top of the module, outside of `if TYPE_CHECKING`"
+        )
+
+
+class ByClass(Untyped):
+    """The function is in another program. Each value is written as if its class were annotated."""
+
+    def __init__(self, shape_of: Callable[[Any], Shape]) -> None:
+        self._shape_of = shape_of
+
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, set | frozenset):
+            return sorted(self.write(list(value)), key=repr)
+        return self._shape_of(type(value)).write(value)
+
+
+def _has_fields(value: Any) -> bool:
+    return dataclasses.is_dataclass(type(value)) or is_model(type(value))
+
+
+UNTYPED = Untyped()

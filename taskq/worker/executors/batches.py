@@ -1,0 +1,145 @@
+"""Gathers tasks whose function takes many at once, and gives each batch to an executor as one run.
+
+    task --> gathering --full, or its wait is over--> one run --> an outcome for each task
+
+It stands between the worker and its executor: an `Executor` for the one, `Runs` for the other.
+Other tasks pass through. A worker without batch functions has none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX
+from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Runs
+from taskq.worker.functions.batch import as_one, outcomes_of
+from taskq.worker.functions.function import Ended
+from taskq.worker.functions.workload import Workload
+
+# Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.
+HELD_MAX = LEASES_PER_WORKER_MAX // 2
+# A batch starts once its payloads have this many bytes, however few tasks that are.
+PAYLOADS_SIZE_MAX = FRAME_SIZE_MAX
+
+
+@dataclass(slots=True)
+class _Batch:
+    name: str
+    count_max: int
+    # Starts it before it is full.
+    timer: asyncio.TimerHandle
+    # By token. The first token is that of the run.
+    runs: dict[int, Run] = field(default_factory=dict)
+    size: int = 0
+    # Tokens of tasks that were to stop after the batch had started.
+    unwanted: set[int] = field(default_factory=set)
+
+
+class Batches:
+    """`executor` with batches for those functions of `workload` that want them."""
+
+    def __init__(self, executor: Executor, workload: Workload) -> None:
+        self._executor = executor
+        self._workload = workload
+        self._gathering: dict[str, _Batch] = {}
+        self._by_token: dict[int, _Batch] = {}
+        # How many tasks for batches have come since the last other task.
+        self._streak = 0
+        self.waiting_since = executor.waiting_since
+        self.kill = executor.kill
+        self.close = executor.close
+        self.child_pids = executor.child_pids
+
+    async def start(self, runs: Runs) -> None:
+        """See `Executor`."""
+        self._runs = runs
+        await self._executor.start(self)
+
+    def run(self, run: Run) -> None:
+        """See `Executor`."""
+        name = run.task.name
+        found = self._workload.find(name)
+        if found is None or not found.rules.batch:
+            self._streak = 0
+            self._executor.run(run)
+            return
+        self._streak += 1
+        batch = self._gathering.get(name)
+        if batch is None:
+            wait_secs = found.rules.batch_wait_ms / 1000
+            timer = asyncio.get_running_loop().call_later(wait_secs, self._begin, name)
+            batch = self._gathering[name] = _Batch(name, found.rules.batch, timer)
+        batch.runs[run.task.token] = run
+        batch.size += len(run.task.payload)
+        self._by_token[run.task.token] = batch
+        if len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
+            self._begin(name)
+
+    def _begin(self, name: str) -> None:
+        batch = self._gathering.pop(name)
+        batch.timer.cancel()
+        if runs := list(batch.runs.values()):
+            deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
+            now = asyncio.get_running_loop().time()
+            self._executor.run(Run(as_one([run.task for run in runs]), now, deadline))
+
+    def claimable(self) -> int:
+        """See `Executor`. While a slot is free, what the batches lack. A claim cannot ask for a
+        name, so that number grows only as long as no other tasks come."""
+        free = self._executor.claimable()
+        lacking = sum(one.count_max - len(one.runs) for one in self._gathering.values())
+        wanted = max(free, min(lacking, self._streak)) if free else 0
+        return max(0, min(wanted, HELD_MAX - len(self._by_token)))
+
+    def give_back(self) -> None:
+        """See `Executor`."""
+        while self._gathering:
+            _, batch = self._gathering.popitem()
+            batch.timer.cancel()
+            if batch.runs:
+                self.run_given_back(next(iter(batch.runs)))
+        self._executor.give_back()
+
+    def stop(self, token: int, reason: str = "") -> None:
+        """See `Executor`. A batch that has started goes on while any of its tasks is wanted, but
+        not beyond a time limit."""
+        batch = self._by_token.get(token)
+        if batch is None:
+            self._executor.stop(token, reason)
+        elif self._gathering.get(batch.name) is batch:
+            del self._by_token[token]
+            batch.size -= len(batch.runs.pop(token).task.payload)
+            self._runs.run_ended(token, Ended(False, None, reason) if reason else CANCELLED_IN_LINE)
+        else:
+            batch.unwanted.add(token)
+            if reason or len(batch.unwanted) == len(batch.runs):
+                self._executor.stop(next(iter(batch.runs)), reason)
+
+    def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
+        """See `Runs`."""
+        tokens = self._tokens(token)
+        outcomes = outcomes_of(ended, len(tokens)) if token in self._by_token else [ended]
+        for member, outcome in zip(tokens, outcomes, strict=True):
+            self._by_token.pop(member, None)
+            self._runs.run_ended(member, outcome, secs)
+
+    def run_given_back(self, token: int) -> None:
+        """See `Runs`."""
+        for member in self._tokens(token):
+            self._by_token.pop(member, None)
+            self._runs.run_given_back(member)
+
+    def room_made(self) -> None:
+        """See `Runs`."""
+        self._runs.room_made()
+
+    async def extend(self, token: int, lease_ms: int | None) -> int:
+        """See `Runs`."""
+        asked = [self._runs.extend(member, lease_ms) for member in self._tokens(token)]
+        return min(await asyncio.gather(*asked))
+
+    def _tokens(self, token: int) -> list[int]:
+        """The tasks that a run stands for."""
+        batch = self._by_token.get(token)
+        return [token] if batch is None else list(batch.runs)

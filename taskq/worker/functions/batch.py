@@ -1,0 +1,115 @@
+"""One call of a function for many tasks.
+
+An executor sees a batch as one run. Its payload holds the tasks, and its result their outcomes.
+`executors/batches.py` makes such runs; the cluster knows only the single tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgpack
+
+from taskq.results import ClaimedTask
+from taskq.typed.shape import kind_of
+from taskq.worker.functions.context import TaskContext
+from taskq.worker.functions.function import Call, Ended, PayloadError
+
+
+def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
+    """The task that stands for a batch: its first one, with the headers that all have in common."""
+    members = [
+        (task.task_id, task.token, task.queue, task.attempt, task.headers, task.payload)
+        for task in tasks
+    ]
+    headers = {
+        key: value
+        for key, value in tasks[0].headers.items()
+        if all(task.headers.get(key) == value for task in tasks)
+    }
+    return tasks[0]._replace(payload=msgpack.packb(members), headers=headers)
+
+
+def outcomes_of(ended: Ended, count: int) -> list[Ended]:
+    """The outcome of each task of a batch."""
+    if ended.result is None:  # the executor made it: a process has died, for example
+        return [ended] * count
+    return [Ended(*fields) for fields in msgpack.unpackb(ended.result)]
+
+
+class BatchCall(Call):
+    """The function gets a list with the one argument of each task. It returns None, or a list with
+    a result or an exception for each."""
+
+    __slots__ = ("_ended", "_members")
+
+    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """See `Call`. A task with an invalid payload fails alone."""
+        # In the order of the tasks; None for those that the function gets.
+        self._ended: list[Ended | None] = []
+        self._members: list[Call] = []
+        values = []
+        for task_id, token, queue, attempt, headers, payload in msgpack.unpackb(self.payload):
+            run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
+            member = Call(self.function, payload, headers, self.rules, run)
+            member.failures = self.failures
+            try:
+                values.append(self._value_of(member))
+            except Exception as error:  # noqa: BLE001 - also of the classes that it is made of
+                self._ended.append(member.raised(error))
+            else:
+                self._ended.append(None)
+                self._members.append(member)
+        if not values:
+            raise PayloadError("No task of the batch has a valid payload.")
+        self.run.batch = tuple(member.run for member in self._members)
+        self.run.args = [values]
+        return [values], {}
+
+    def _value_of(self, member: Call) -> Any:
+        args, kwargs = member.arguments()
+        values = [*args, *kwargs.values()]
+        if len(values) != 1:
+            raise PayloadError(f"A task of a batch has one argument, not {len(values)}.")
+        return values[0]
+
+    def returned(self, value: Any) -> Ended:
+        """See `Call`."""
+        count = len(self._members)
+        results = [None] * count if value is None else value
+        if not isinstance(results, list | tuple) or len(results) != count:
+            came = f"{len(value)} results" if isinstance(value, list | tuple) else kind_of(value)
+            raise PayloadError(
+                f"A batch function returns None or a list with a result for each task; it got "
+                f"{count} tasks and returned {came}."
+            )
+        pairs = zip(self._members, results, strict=True)
+        return Ended(ok=True, result=self._pack([_end(*pair) for pair in pairs]))
+
+    def raised(self, error: BaseException) -> Ended:
+        """See `Call`."""
+        if not self.run.batch and not isinstance(error, PayloadError):
+            return super().raised(error)  # stopped before all tasks were read
+        outcomes = []
+        for member in self._members:
+            member.run.stop_reason = self.run.stop_reason
+            outcomes.append(member.raised(error))
+        text = outcomes[0].error if outcomes else str(error)
+        return Ended(ok=False, result=self._pack(outcomes), error=text)
+
+    def _pack(self, outcomes: list[Ended]) -> bytes:
+        rest = iter(outcomes)
+        packed: bytes = msgpack.packb(
+            [ended or next(rest) for ended in self._ended], unicode_errors="replace"
+        )
+        return packed
+
+
+def _end(member: Call, result: Any) -> Ended:
+    if isinstance(result, BaseException):
+        return member.raised(result)
+    try:
+        return member.returned(result)
+    except Exception as error:  # noqa: BLE001 - it is the outcome of this task alone
+        return member.raised(error)

@@ -1,0 +1,1 @@
+"""What a program adds to all its runs: hooks, carried context variables, Sentry."""

@@ -1,0 +1,162 @@
+"""Calls `hook(subject, call_next)` around a call. Each of the two may be plain or async.
+
+    hook     call     the hook runs
+    plain    plain    in the caller's thread
+    async    async    in the caller's asyncio task
+    plain    async    in a thread of its own, where `call_next` blocks
+    async    plain    on an event loop in another thread
+
+The call itself always runs where it would without hooks, so that signals and cancellation reach it.
+It sees the context variables that the hook has set.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import queue
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextvars import copy_context
+from typing import Any, NamedTuple
+
+Function = Callable[..., Any]
+FindLoop = Callable[[], asyncio.AbstractEventLoop]
+
+
+def is_coroutine(function: Function) -> bool:
+    """True where calling `function` gives something to await."""
+    return inspect.iscoroutinefunction(function) or (
+        not inspect.isfunction(function)
+        and inspect.iscoroutinefunction(getattr(function, "__call__", None))  # noqa: B004
+    )
+
+
+def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) -> Any:
+    """`call(subject)` inside the hooks, the first one outermost. A hook may give `call_next`
+    another subject. `loop()` is where async hooks run."""
+    if not hooks:
+        return call(subject)
+
+    def call_next(changed: Any = subject) -> Any:
+        return around(hooks[1:], changed, call, loop)
+
+    if is_coroutine(hooks[0]):
+        return on_loop(lambda bridge: hooks[0](subject, bridge), loop(), call_next)
+    return hooks[0](subject, call_next)
+
+
+async def around_async(hooks: list[Function], subject: Any, call: Function) -> Any:
+    """The same for a `call` that is awaited."""
+    if not hooks:
+        return await call(subject)
+
+    async def call_next(changed: Any = subject) -> Any:
+        return await around_async(hooks[1:], changed, call)
+
+    if is_coroutine(hooks[0]):
+        return await hooks[0](subject, call_next)
+    return await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
+
+
+class _Outcome(NamedTuple):
+    """The end of a call as a value: futures treat CancelledError and SystemExit specially."""
+
+    value: Any = None
+    error: BaseException | None = None
+
+    def unwrap(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+
+def _capture(function: Function, *arguments: Any) -> _Outcome:
+    try:
+        return _Outcome(function(*arguments))
+    except BaseException as error:  # noqa: BLE001 - raised again in the other thread
+        return _Outcome(error=error)
+
+
+async def _capture_async(function: Function, *arguments: Any) -> _Outcome:
+    try:
+        return _Outcome(await function(*arguments))
+    except BaseException as error:  # noqa: BLE001 - raised again in the other thread
+        return _Outcome(error=error)
+
+
+class _Request:
+    """A hook in another thread has called `call_next`."""
+
+    def __init__(self, arguments: tuple[Any, ...]) -> None:
+        self._arguments = arguments
+        self._context = copy_context()
+        self.answer: Future[_Outcome] = Future()
+        self.answer.set_running_or_notify_cancel()  # the hook cannot take it back
+
+    def call(self, function: Function) -> Any:
+        # Those that the hook has set. They end with the call.
+        self._tokens = [variable.set(value) for variable, value in self._context.items()]
+        return function(*self._arguments)
+
+    def end(self, outcome: _Outcome) -> None:
+        for token in self._tokens:
+            token.var.reset(token)
+        self.answer.set_result(outcome)
+
+
+def on_loop(
+    hook: Callable[[Function], Awaitable[Any]],
+    loop: asyncio.AbstractEventLoop,
+    call_next: Function = lambda: None,
+) -> Any:
+    """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
+    events: queue.SimpleQueue[_Request | _Outcome] = queue.SimpleQueue()
+
+    async def bridge(*arguments: Any) -> Any:
+        request = _Request(arguments)
+        events.put(request)
+        return (await asyncio.wrap_future(request.answer)).unwrap()
+
+    async def run() -> None:
+        events.put(await _capture_async(hook, bridge))
+
+    running = asyncio.run_coroutine_threadsafe(run(), loop)
+    try:
+        while isinstance(event := events.get(), _Request):
+            event.end(_capture(event.call, call_next))
+    finally:
+        running.cancel()
+    return event.unwrap()
+
+
+async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> Any:
+    """Runs a plain hook in a thread, and its `call_next` in this asyncio task."""
+    loop = asyncio.get_running_loop()
+    events: asyncio.Queue[_Request | _Outcome] = asyncio.Queue()
+    abandoned: Future[_Outcome] = Future()
+
+    def send(event: _Request | _Outcome) -> None:
+        if not abandoned.done():
+            loop.call_soon_threadsafe(events.put_nowait, event)
+
+    def bridge(*arguments: Any) -> Any:
+        request = _Request(arguments)
+        send(request)
+        wait([request.answer, abandoned], return_when=FIRST_COMPLETED)
+        return (request.answer if request.answer.done() else abandoned).result().unwrap()
+
+    # Not of a pool: its size would limit how many coroutines run at a time.
+    threading.Thread(
+        target=copy_context().run,
+        args=(lambda: send(_capture(hook, bridge)),),
+        name="taskq-hook",
+        daemon=True,
+    ).start()
+    try:
+        while isinstance(event := await events.get(), _Request):
+            event.end(await _capture_async(event.call, call_next))
+    finally:
+        abandoned.set_result(_Outcome(error=asyncio.CancelledError()))
+    return event.unwrap()
