@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from cluster.monitors import leases, queues, retention, time_mark
 from cluster.monitors.runner import Duty
+from cluster.monitors.schedules import ScheduleMonitor
 
 
 def standard_duties() -> list[Duty]:
     """The duties of every leader."""
+    schedules = ScheduleMonitor()
     return [
         Duty("leases", leases.propose, leases.wake_ms),
+        Duty(
+            "schedules",
+            schedules.propose,
+            schedules.wake_ms,
+            begin=schedules.planner.review,
+            submits=True,
+        ),
         Duty("retention", retention.propose, retention.wake_ms, retention.warning),
         Duty("time mark", time_mark.propose, time_mark.wake_ms),
         Duty("queues", queues.propose, queues.wake_ms, queues.warning),

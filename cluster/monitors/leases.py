@@ -1,4 +1,4 @@
-"""All deadlines: leases, dead workers, schedules, retry delays and TTLs.
+"""All deadlines: leases, dead workers, delayed tasks, retry delays and TTLs.
 
 They are one duty, because one `Advance` acts on all of them in a fixed order. A lease and its
 worker that end together must count as one expiry.

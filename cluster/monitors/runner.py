@@ -24,6 +24,8 @@ log = structlog.get_logger(__name__)
 
 # The pause after a refusal, or after a proposal that changed nothing.
 REST_MS = 50
+# The pause of a duty that may not make tasks now.
+HELD_MS = 500
 # The shortest time between two checks: timers and cluster time use different clocks.
 LOOK_MIN_MS = 1
 # How often the warnings of the duties are checked.
@@ -39,6 +41,8 @@ class Log(Protocol):
     def propose(self, command: Any, sink: Any, tag: Any) -> None: ...
     def cluster_time_ms(self) -> int: ...
     def wall_ms(self) -> int: ...
+    def growth_refused(self) -> Refusal | None: ...
+    def clocks_jumped(self) -> bool: ...
     def subscribe(self, listener: Callable[[Applied], None]) -> None: ...
     def on_leadership(self, listener: Callable[[bool], None]) -> None: ...
 
@@ -54,6 +58,11 @@ class Duty:
     wake_ms: Callable[[Machine, int, int], int]
     # A text that is logged when it changes, and before a proposal.
     warning: Callable[[Machine], str] | None = None
+    # Called when this node begins to lead, and after a refused proposal.
+    begin: Callable[[], None] = lambda: None
+    # Whether it makes tasks. Then it pauses while the disk is nearly full, and while wall time
+    # has yet to follow the clocks: after an outage it would take old due times for new ones.
+    submits: bool = False
 
 
 class Runner:
@@ -102,6 +111,8 @@ class Runner:
         self._rests.clear()
         self._disarm()
         if leads:
+            for duty in self._duties.values():
+                duty.begin()
             # Other listeners of this change come first, so nothing is proposed here.
             self._arm(0)
 
@@ -174,12 +185,18 @@ class Runner:
         for name, duty in self._duties.items():
             if name in self._in_flight or self._rests.get(name, 0.0) > now:
                 continue
+            if duty.submits and not duty.wake_ms(machine, elapsed, wall) and self._is_held():
+                self._rests[name] = now + HELD_MS / 1000
+                continue
             command = duty.propose(machine, elapsed, wall)
             if command is not None:
                 self._warn(duty)
                 self._in_flight[name] = _due(machine)
                 self.proposed[name] += 1
                 replica.propose(command, self, (self._epoch, name))
+
+    def _is_held(self) -> bool:
+        return self._replica.growth_refused() is not None or self._replica.clocks_jumped()
 
     def deliver(self, tag: tuple[int, str], value: Any) -> None:
         """A proposal was carried out or refused."""
@@ -198,6 +215,7 @@ class Runner:
         if refused or was_due == _due(self._replica.machine):
             self._rests[name] = self._loop.time() + REST_MS / 1000
         if refused:
+            self._duties[name].begin()
             self._arm(REST_MS)  # no entry will wake it
 
     # --- warnings ---------------------------------------------------------------------------------
@@ -219,6 +237,7 @@ class Runner:
 
 
 def _due(machine: Machine) -> Any:
-    """Values that a useful proposal changes: the next deadlines, and the counts of tasks."""
+    """Values that a useful proposal changes: the next deadlines, and counts."""
     stats = machine.ask(GetStats())
-    return machine.next_due(), machine.next_retention(), stats.states, stats.totals
+    fired = machine.state.schedules.fired
+    return machine.next_due(), machine.next_retention(), stats.states, stats.totals, fired

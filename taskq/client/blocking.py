@@ -124,9 +124,9 @@ class Client:
     ping = blocking(AsyncClient.ping)
 
     @property
-    def schedules(self) -> Schedules:
+    def schedules(self) -> Schedules[TaskHandle]:
         """The schedules of the cluster: tasks that it submits again and again."""
-        return Schedules(self.core.schedules)
+        return Schedules(self.core.schedules, self.task)
 
     @property
     def maps(self) -> Maps:

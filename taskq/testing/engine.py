@@ -19,9 +19,14 @@ from taskq.levels import LEVEL_MAX
 from taskq.machine.claim import why_no_claim
 from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Applied, Machine
+from taskq.machine.maps.questions import awaited
+from taskq.machine.schedules.admission import uncomputable
+from taskq.machine.schedules.planner import Planner
 from taskq.machine.settings import Settings
 from taskq.machine.state import CancelWanted
 from taskq.machine.view import MemoryView
+from taskq.messages.maps import GetKeys, ListKeys
+from taskq.messages.schedules import DeclareSchedules, PutSchedule
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
     Claimed,
@@ -66,6 +71,7 @@ class Engine:
         self.entry_count = 0
         self._start_wall_ms = start_wall_ms
         self._on_cancel = on_cancel
+        self._planner = Planner()
         # By arrival: first come, first served.
         self._claims: dict[Waiting, None] = {}
         self._queries: dict[Waiting, None] = {}
@@ -92,7 +98,7 @@ class Engine:
         shape = type(command)
         if shape is commands.ClaimTask:
             return self._claim(command, patience_ms, answer)
-        if shape is commands.QueryStatus:
+        if shape in (commands.QueryStatus, GetKeys, ListKeys):
             return self._query(command, patience_ms, answer)
         if shape is commands.GetCluster:
             answer(self._status())
@@ -111,10 +117,13 @@ class Engine:
             answer(refuse(ErrorCode.WRONG_STATE, "the broker in memory has no members to change"))
         elif MESSAGE_OF[shape].sort is Sort.READ:
             answer(self._read(command))
+        elif shape in (PutSchedule, DeclareSchedules) and (refusal := uncomputable(command)):
+            answer(refusal)
         else:
             if shape is commands.DeregisterWorker:
                 self._withdraw(command.worker_id)
             self._carry_out(_with_ids(command), answer)
+            self._fire()
         return None
 
     def drop(self, waiting: Waiting) -> None:
@@ -159,12 +168,17 @@ class Engine:
             waiting.answer(Claimed([], min(waiting.command.max_tasks, count_max)))
 
     def _query(
-        self, command: commands.QueryStatus, patience_ms: int, answer: Callable[[Any], None]
+        self, command: Any, patience_ms: int, answer: Callable[[Any], None]
     ) -> Waiting | None:
-        if not command.wait_ms or self.machine.is_final(command.task_id) is not False:
+        if not command.wait_ms or self._has_answer(command):
             answer(self._read(command))
             return None
         return self._wait(self._queries, command, patience_ms, answer)
+
+    def _has_answer(self, question: Any) -> bool:
+        if type(question) is commands.QueryStatus:
+            return self.machine.is_final(question.task_id) is not False
+        return not awaited(self.machine.state, question)
 
     def _wait(
         self,
@@ -243,8 +257,8 @@ class Engine:
             one = done.pop()
             for wanted in one.cancels:
                 self._on_cancel(wanted)
-            ended = set(one.ended)
-            for waiting in [w for w in self._queries if w.command.task_id in ended]:
+            queries = self._queries if one.ended or one.written else ()
+            for waiting in [w for w in queries if self._has_answer(w.command)]:
                 self.drop(waiting)
                 waiting.answer(self._read(waiting.command))
             for waiting in list(self._claims):
@@ -282,6 +296,7 @@ class Engine:
         kept_until, _ = self.machine.next_retention()
         moments = [by_elapsed, by_wall - self._start_wall_ms]
         moments.append(self.elapsed_ms + kept_until - self._age_ms())
+        moments.append(self.machine.state.schedules.next_wake() - self._start_wall_ms)
         moments += [waiting.until_ms for waiting in (*self._claims, *self._queries)]
         return max(min(moments), self.elapsed_ms + 1)
 
@@ -294,7 +309,15 @@ class Engine:
                 self._carry_out(commands.Advance(), _nobody)
             if over or kept_until <= self._age_ms():
                 self._carry_out(commands.Retain(), _nobody)
+            self._fire()
             before, now = now, self._account()
+
+    def _fire(self) -> None:
+        """Moves on the schedules that are due."""
+        state = self.machine.state
+        while self._planner.next_wake(state, self.wall_ms) <= self.wall_ms:
+            if (command := self._planner.plan(state, self.wall_ms)) is not None:
+                self._carry_out(command, _nobody)
 
     def _age_ms(self) -> int:
         """The time that counts for the retention of finished and dead tasks."""
@@ -316,7 +339,7 @@ def _with_ids(command: Any) -> Any:
     """Adds ids to tasks that came without one."""
     if type(command) is commands.SubmitTask and command.id is None:
         return command._replace(id=new_task_id())
-    if type(command) is commands.SubmitTasks:
+    if command._fields[:1] == ("tasks",):  # the commands that submit many
         members: list[Any] = command.tasks  # lists of fields, as they came
         for fields in members:
             if fields[0] is None:

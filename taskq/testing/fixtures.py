@@ -28,6 +28,7 @@ def taskq_broker() -> Iterator[Broker]:
 @pytest.fixture
 def taskq_url(taskq_broker: Broker, monkeypatch: pytest.MonkeyPatch) -> str:
     """The url of `taskq_broker`, for code that makes its own client. During the test it is also in
-    `TASKQ_URL`."""
+    `TASKQ_URL`, and apps use it in place of the url in their code."""
     monkeypatch.setenv("TASKQ_URL", taskq_broker.url)
+    monkeypatch.setenv("TASKQ_APP_URL", taskq_broker.url)
     return taskq_broker.url

@@ -11,6 +11,7 @@ from taskq.limits import ENTRY_SIZE_MAX
 from taskq.machine.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.messages.maps import ClearMap
+from taskq.messages.schedules import BackfillSchedule, DeclareSchedules, Fire
 
 # About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
 # out while the next entry is applied. A single batch may be larger.
@@ -40,6 +41,9 @@ _WEIGHTS: dict[type, Callable[[Any], int]] = {
     commands.DeleteDead: lambda command: len(command.task_ids),
     commands.PurgeQueue: lambda command: command.limit,
     ClearMap: lambda command: ENTRY_WEIGHT,
+    Fire: lambda command: len(command.firings),
+    BackfillSchedule: lambda command: len(command.due_wall_ms),
+    DeclareSchedules: lambda command: 1 + len(command.schedules),
     commands.Advance: lambda command: command.limit,
     commands.Retain: lambda command: command.limit,
     commands.RaiseLevel: lambda command: ENTRY_WEIGHT,  # an entry of its own

@@ -6,7 +6,7 @@ there `Forwarding` passes it to the leader, or holds it until there is one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import structlog
@@ -32,7 +32,10 @@ from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
 from taskq.machine.machine import QUESTIONS, Applied
+from taskq.machine.schedules.admission import puts_in, uncomputable
 from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.maps import GetKeys
+from taskq.messages.schedules import DeclareSchedules, PutSchedule
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
@@ -104,6 +107,7 @@ class Dispatcher:
             commands.EndBackup: self.backups.end,
         }
         self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
+        self.handlers |= _by_code(dict.fromkeys((PutSchedule, DeclareSchedules), self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
@@ -242,11 +246,26 @@ class Dispatcher:
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
         for fields in tag[1].command.tasks:
-            url = terms_in(fields).get("notify")
-            if url and (why := self.why_not_notify(url)):
-                session.deliver(tag, refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}"))
+            if refusal := self._may_not_notify(terms_in(fields)):
+                session.deliver(tag, refusal)
                 return
         self._submit_many(session, tag)
+
+    def _schedule(self, session: Requester, tag: Tag) -> None:
+        """The leader checks, because its tables of time zones are those that count."""
+        command, refusal = tag[1].command, None
+        if self.replica.is_leader():
+            refusals = (self._may_not_notify(put.terms) for put in puts_in(command))
+            refusal = next(filter(None, refusals), None) or uncomputable(command)
+        if refusal is None:
+            self._command(session, tag)
+        else:
+            session.deliver(tag, refusal)
+
+    def _may_not_notify(self, terms: Mapping[str, str]) -> Refusal | None:
+        url = terms.get("notify")
+        why = self.why_not_notify(url) if url else None
+        return refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}") if why else None
 
     def _register(self, session: Requester, tag: Tag) -> None:
         self._links.note(tag[1].command.worker_id, session)

@@ -1,22 +1,235 @@
-"""`client.schedules`."""
+"""`client.schedules` and `app.schedules`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING, Generic, TypeVar, Unpack
+from uuid import UUID
+
+from taskq.client.batch import batch_answers
+from taskq.client.blocking_methods import blocking
+from taskq.client.features.schedule_options import (
+    ScheduleOptions,
+    WithoutArguments,
+    put_command,
+    spec_of,
+)
+from taskq.client.features.schedule_status import ScheduleStatus, schedule_status
+from taskq.client.handle import AsyncTaskHandle
+from taskq.client.identifier import new_task_id
+from taskq.client.loop_thread import loop_thread
+from taskq.client.moment import wall_ms
+from taskq.client.submission import TaskSpec
+from taskq.commands import ExplainTasks
+from taskq.errors import NotFound, TaskqError
+from taskq.limits import WALL_MS_MAX
+from taskq.messages.schedules import (
+    TIME_COUNT_MAX,
+    BackfillSchedule,
+    DeleteSchedule,
+    GetSchedule,
+    ListSchedules,
+    PauseSchedule,
+    ResumeSchedule,
+    TriggerSchedule,
+)
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient
 
+H = TypeVar("H")
+# A backfill of more due times is more likely a wrong date than a wish.
+BACKFILL_COUNT = 1_000
+
+
+class AsyncSchedule:
+    """A schedule, for asyncio code."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self._client = client
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<AsyncSchedule {self.name}>"
+
+    async def status(self, count: int = 3) -> ScheduleStatus:
+        """Its settings, its last runs, and its next `count` due times (at most 100)."""
+        return schedule_status(await self._client.send(GetSchedule(self.name, count)))
+
+    async def next(self, count: int = 1) -> list[datetime]:
+        """Its next due times, at most 100. There are none during a pause."""
+        return (await self.status(count)).next
+
+    async def pause(self, note: str = "") -> None:
+        """It has no due times until it is resumed. `note` tells others why."""
+        await self._client.send(PauseSchedule(self.name, note))
+
+    async def resume(self) -> None:
+        """It goes on with its first due time after now."""
+        await self._client.send(ResumeSchedule(self.name))
+
+    async def delete(self) -> bool:
+        """Deletes it; tasks that it made stay. Returns False if it was not there any more."""
+        try:
+            await self._client.send(DeleteSchedule(self.name))
+        except NotFound:
+            return False
+        return True
+
+    async def trigger(self) -> AsyncTaskHandle:
+        """See `Schedule.trigger`."""
+        reply = await self._client.send(TriggerSchedule(self.name, new_task_id()))
+        return self._client.task(reply.task_id)
+
+    async def backfill(
+        self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
+    ) -> list[AsyncTaskHandle]:
+        """See `Schedule.backfill`."""
+        first = max(wall_ms(since, "since"), 1)
+        last = WALL_MS_MAX if until is None else wall_ms(until, "until")
+        if last < first:
+            raise ValueError("until: must not be before since")
+        times = await self._times(first, min(last, await self._now()), limit)
+        handles = []
+        for start in range(0, len(times), TIME_COUNT_MAX):
+            command = BackfillSchedule(self.name, times[start : start + TIME_COUNT_MAX])
+            for answer in batch_answers(command, await self._client.send(command)):
+                if isinstance(answer, TaskqError):
+                    raise answer
+                handles.append(self._client.task(answer.task_id))
+        return handles
+
+    async def _now(self) -> int:
+        """The cluster's wall time, which every explanation has. This machine's clock may differ."""
+        return int((await self._client.send(ExplainTasks([bytes(16)]))).wall_ms)
+
+    async def _times(self, first: int, last: int, limit: int) -> list[int]:
+        times: list[int] = []
+        while True:
+            view = await self._client.send(GetSchedule(self.name, TIME_COUNT_MAX, first))
+            found = [due for due in view.next_wall_ms if due <= last]
+            times += found
+            if len(times) > limit:
+                text = f"{self.name} has more than {limit} due times since then"
+                raise ValueError(f"limit: {text}. Choose a later date, or raise the limit")
+            if len(found) < TIME_COUNT_MAX:
+                return times
+            first = found[-1] + 1
+
 
 class AsyncSchedules:
-    """For asyncio code."""
+    """The schedules of a cluster, for asyncio code."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
 
+    def __getitem__(self, name: str) -> AsyncSchedule:
+        return AsyncSchedule(self._client, name)
 
-class Schedules:
-    """For programs without an event loop."""
+    # Without this, Python would ask for the schedules 0, 1, 2 ... for ever.
+    __iter__ = None
 
-    def __init__(self, core: AsyncSchedules) -> None:
+    async def put(
+        self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
+    ) -> AsyncSchedule:
+        """See `Schedules.put`."""
+        await self._client.send(put_command(name, spec_of(task), options))
+        return self[name]
+
+    async def delete(self, name: str) -> bool:
+        """Deletes a schedule; see `Schedule.delete`."""
+        return await self[name].delete()
+
+    async def list(
+        self, *, queue: str | None = None, limit: int | None = None
+    ) -> list[ScheduleStatus]:
+        """All schedules by name, or those of a queue; at most `limit`."""
+        pages = self._client.pages(ListSchedules(queue), limit)
+        return [schedule_status(view) async for page in pages for view in page]
+
+
+class Schedule(Generic[H]):
+    """A schedule, made by `schedules[name]`. Its methods raise NotFound if there is none."""
+
+    def __init__(self, core: AsyncSchedule, handle: Callable[[UUID], H]) -> None:
         self.core = core
+        self.name = core.name
+        self._handle = handle
+
+    def __repr__(self) -> str:
+        return f"<Schedule {self.name}>"
+
+    status = blocking(AsyncSchedule.status)
+    next = blocking(AsyncSchedule.next)
+    pause = blocking(AsyncSchedule.pause)
+    resume = blocking(AsyncSchedule.resume)
+    delete = blocking(AsyncSchedule.delete)
+
+    def trigger(self) -> H:
+        """Submits its task now, also during a pause and whatever `overlap` says. Returns the
+        task's handle."""
+        return self._handle(loop_thread().run(self.core.trigger()).id)
+
+    def backfill(
+        self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
+    ) -> list[H]:
+        """Submits its task for each due time from `since` to `until` (default: now), both included,
+        whatever `overlap` says. Returns a handle for each due time.
+
+        A due time whose task is still kept gets no second one. So after an error such as QueueFull,
+        call it again. Raises ValueError, and submits nothing, for more than `limit` due times.
+        """
+        made = loop_thread().run(self.core.backfill(since, until, limit=limit))
+        return [self._handle(one.id) for one in made]
+
+
+class Schedules(Generic[H]):
+    """The schedules of a cluster: `app.schedules` and `client.schedules`.
+
+    `schedules[name]` is a `Schedule`, and sends no request. `name in schedules`,
+    `del schedules[name]` and loops over the names work as with a dictionary.
+    """
+
+    def __init__(self, core: AsyncSchedules, handle: Callable[[UUID], H]) -> None:
+        self.core = core
+        self._handle = handle
+
+    def __getitem__(self, name: str) -> Schedule[H]:
+        return Schedule(self.core[name], self._handle)
+
+    def __delitem__(self, name: str) -> None:
+        self.delete(name)
+
+    def __contains__(self, name: str) -> bool:
+        try:
+            self[name].status(0)
+        except NotFound:
+            return False
+        return True
+
+    def __iter__(self) -> Iterator[str]:
+        return (one.name for one in self.list())
+
+    def put(
+        self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
+    ) -> Schedule[H]:
+        """Makes or changes a schedule. The same again changes nothing, and a pause stays.
+
+        `task` is a task of an app, `task.s(arguments)`, or a `TaskSpec`. The options:
+
+        - `cron`, read in `timezone` (default UTC), or `every`: when it is due.
+        - `start`, `end`: no due time before or after. `every` counts from `start`, else from now.
+        - `jitter`: each run is submitted up to this much later.
+        - `overlap`, if the run before has not ended: "all" (default) submits, "skip" does not,
+          "queue" waits for that run, "cancel" cancels it.
+        - `catch_up`: which due times run if they passed more than `grace` (default 10 s) ago: the
+          "last" (default), "all" or "none".
+
+        Raises TypeError or ValueError, naming the option.
+        """
+        loop_thread().run(self.core.put(name, spec_of(task), **options))
+        return self[name]
+
+    delete = blocking(AsyncSchedules.delete)
+    list = blocking(AsyncSchedules.list)

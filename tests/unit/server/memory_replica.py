@@ -36,6 +36,7 @@ class MemoryReplica:
         self.applied_index = 0
         self.commit_index = 0
         self.full: Refusal | None = None
+        self.jumped = False
         self.closed: Refusal | None = None
         self.entries: list[list[Any]] = []  # the commands of each entry
         self.keep_entries = True
@@ -173,6 +174,9 @@ class MemoryReplica:
 
     def change_members(self, change: Any) -> MemberChange | Refusal:
         return refuse(ErrorCode.WRONG_STATE, "a group of one")
+
+    def clocks_jumped(self) -> bool:
+        return self.jumped
 
     def growth_refused(self) -> Refusal | None:
         return self.full

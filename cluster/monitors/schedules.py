@@ -1,0 +1,40 @@
+"""Schedules: proposes a `Fire` when some are due. The planning is in `taskq/machine/schedules`."""
+
+from __future__ import annotations
+
+import structlog
+
+from taskq.due_times import zone_of
+from taskq.machine.machine import Machine
+from taskq.machine.schedules.planner import Planner
+from taskq.messages.schedules import Fire
+
+log = structlog.get_logger(__name__)
+
+# The longest time between two checks while there are schedules: wall time can move without an
+# entry. And the same while there are none.
+LOOK_MS, IDLE_LOOK_MS = 1_000, 60_000
+
+
+class ScheduleMonitor:
+    """The functions of the duty."""
+
+    def __init__(self) -> None:
+        self.planner = Planner()
+        try:
+            zone_of("Europe/London")
+        except ValueError:
+            log.warning(
+                "this machine has no tables of time zones: while this node leads, only schedules in"
+                " UTC run. Install the package tzdata"
+            )
+
+    def propose(self, machine: Machine, _: int, wall_ms: int) -> Fire | None:
+        """A `Fire` if schedules have to be moved on."""
+        return self.planner.plan(machine.state, wall_ms)
+
+    def wake_ms(self, machine: Machine, _: int, wall_ms: int) -> int:
+        """How long until a schedule is due."""
+        if not machine.state.schedules.names:
+            return IDLE_LOOK_MS
+        return max(0, min(self.planner.next_wake(machine.state, wall_ms) - wall_ms, LOOK_MS))

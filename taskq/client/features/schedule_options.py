@@ -1,0 +1,109 @@
+"""Makes the `PutSchedule` that goes on the wire from the arguments of a caller."""
+
+from __future__ import annotations
+
+from datetime import datetime, tzinfo
+from typing import Literal, Protocol, TypedDict
+
+from taskq.client.moment import Duration, duration_ms, wall_ms
+from taskq.client.submission import TaskSpec
+from taskq.due_times import check_cron, zone_of
+from taskq.duration import parse_duration
+from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
+from taskq.registry import MESSAGE_OF
+from taskq.spelling import plain
+
+
+class ScheduleOptions(TypedDict, total=False):
+    """When a schedule is due; see `Schedules.put`."""
+
+    cron: str | None
+    every: Duration | str | None
+    timezone: str | tzinfo
+    start: datetime | None
+    end: datetime | None
+    jitter: Duration | str
+    overlap: Literal["all", "skip", "queue", "cancel"]
+    catch_up: Literal["last", "all", "none"]
+    grace: Duration | str
+
+
+class WithoutArguments(Protocol):
+    """A task of an app whose function needs no arguments."""
+
+    def s(self) -> TaskSpec:
+        """What is submitted."""
+
+
+def spec_of(task: TaskSpec | WithoutArguments) -> TaskSpec:
+    """What a schedule submits. Raises TypeError."""
+    if isinstance(task, TaskSpec):
+        return task
+    if not hasattr(task, "s"):
+        raise TypeError(f"task: a task of an app, task.s(arguments) or a TaskSpec, not {task!r}")
+    return task.s()
+
+
+def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSchedule:
+    """Raises TypeError or ValueError, naming the schedule and the option; InvalidRequest for the
+    task."""
+    try:
+        command = _with_options(_with_task(name, spec), options)
+        MESSAGE_OF[PutSchedule].parse(list(command))
+        check_schedule(command)
+        check_cron(command.cron, command.timezone)
+    except TypeError as error:
+        raise TypeError(f"schedule {name}: {error}") from None
+    except ValueError as error:
+        raise ValueError(f"schedule {name}: {error}") from None
+    return command
+
+
+def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
+    if spec.delay or spec.run_at is not None or spec.task_id is not None:
+        raise ValueError("its task cannot have a delay, a date or an id: the schedule gives these")
+    submit = spec.command()._asdict()
+    shared = {field: submit[field] for field in submit.keys() & PutSchedule._fields}
+    return PutSchedule(**{**shared, "name": name, "task": spec.name})
+
+
+def _with_options(command: PutSchedule, options: ScheduleOptions) -> PutSchedule:
+    known = ScheduleOptions.__annotations__
+    if unknown := sorted(options.keys() - known):
+        raise TypeError(f"{unknown[0]}: there is no such option, only {', '.join(known)}")
+    cron, every = options.get("cron") or "", options.get("every")
+    start, end = options.get("start"), options.get("end")
+    if not isinstance(cron, str):
+        raise TypeError(f"cron: a text such as '30 2 * * *', not {cron!r}")
+    return command._replace(
+        cron=" ".join(plain(cron).split()),
+        every_ms=None if every is None else _ms(every, "every"),
+        timezone=zone_name(options.get("timezone", command.timezone)),
+        start_wall_ms=None if start is None else wall_ms(start, "start"),
+        end_wall_ms=None if end is None else wall_ms(end, "end"),
+        jitter_ms=_ms(options.get("jitter", 0), "jitter"),
+        overlap=options.get("overlap", command.overlap),
+        catch_up=options.get("catch_up", command.catch_up),
+        grace_ms=_ms(options.get("grace", GRACE_MS_DEFAULT / 1000), "grace"),
+    )
+
+
+def _ms(value: Duration | str, name: str) -> int:
+    if isinstance(value, str):
+        try:
+            value = parse_duration(plain(value))
+        except ValueError as error:
+            raise ValueError(f"{name}: {error}") from None
+    return duration_ms(value, name)
+
+
+def zone_name(zone: str | tzinfo) -> str:
+    """The name as the tables spell it: "america/new york" is America/New_York."""
+    name = plain(str(zone)).replace(" ", "_")
+    try:
+        zone_of(name)
+    except ValueError:
+        from zoneinfo import available_timezones
+
+        return {one.lower(): one for one in available_timezones()}.get(name.lower(), name)
+    return name

@@ -1,0 +1,183 @@
+"""How a schedule makes tasks: at a due time, by a trigger, in a backfill."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+from taskq.commands import CancelTask
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine import keys
+from taskq.machine.cancel import cancel_task
+from taskq.machine.due import NEVER
+from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.record import unpack
+from taskq.machine.schedules.changes import not_found
+from taskq.machine.schedules.memory import RUN_SIZE, TEMPLATE, Schedule
+from taskq.machine.submit import is_known
+from taskq.machine.task import COMPLETED, load_task, shown
+from taskq.messages.schedules import (
+    DUE_HEADER,
+    RECENT_COUNT,
+    SCHEDULE_HEADER,
+    BackfillSchedule,
+    Fire,
+    Firing,
+    Triggered,
+    TriggerSchedule,
+)
+from taskq.results import BatchReply, Done
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# A due time that found no room, or could not be computed, is tried again after this.
+RETRY_MS = 2_000
+# Refusals that may pass: no room, or a missing limit. After any other the due time is skipped.
+_PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def fire(state: State, command: Fire) -> Done:
+    """Carries out the firings that still fit their schedules."""
+    schedules = state.schedules
+    for fields in command.firings:
+        firing = Firing(*fields)
+        schedule = schedules.by_name.get(firing.name)
+        if schedule is not None and fits(schedule, firing):
+            _step(state, schedule, firing)
+            schedules.save(schedule)
+            schedules.fired += 1
+    return Done()
+
+
+def fits(schedule: Schedule, firing: Firing) -> bool:
+    """Whether the schedule is still as the leader saw it."""
+    return schedule.revision == firing.revision and schedule.due == firing.due_wall_ms
+
+
+def _step(state: State, schedule: Schedule, firing: Firing) -> None:
+    schedule.rests_until, schedule.waits = 0, firing.problem
+    if firing.problem:
+        schedule.rests_until = state.wall + RETRY_MS
+    elif firing.run_wall_ms > state.wall:
+        return  # wall time was set back after the leader had computed it
+    elif firing.run_wall_ms:
+        _run(state, schedule, firing.run_wall_ms)
+    if not schedule.rests_until:
+        schedule.since, schedule.offset_ms = firing.since_wall_ms, firing.offset_ms
+        schedule.due, schedule.jitter_ms = firing.following_wall_ms, firing.jitter_ms
+        schedule.missed += firing.missed
+        schedule.planned = True
+
+
+def _run(state: State, schedule: Schedule, due: int) -> None:
+    """Submits the task of a due time, skips it, or sets `rests_until` to come back to it."""
+    previous = schedule.previous
+    overlaps = schedule.overlap != "all" and _is_under_way(state, previous)
+    if overlaps and schedule.overlap == "queue":
+        schedule.rests_until = NEVER
+        schedule.waits = f"waits for the run before, task {shown(previous)}"
+        state.schedules.awaited[previous] = schedule.name
+        return
+    if overlaps and schedule.overlap == "skip":
+        _skip(schedule, f"the run before, task {shown(previous)}, had not ended")
+        return
+    task_id = run_id(schedule.name, due)
+    if overlaps and not is_known(state, task_id):
+        cancel_task(state, CancelTask(previous))
+    answer = _submit(state, schedule, task_id, due)
+    if isinstance(answer, Triggered):
+        if answer.made:
+            schedule.previous = task_id
+        else:
+            _skip(schedule, f"task {shown(answer.task_id)} was there already")
+    elif answer.code in _PASSING:
+        schedule.rests_until = state.wall + RETRY_MS
+        schedule.waits = f"waits: {answer.message}"
+    else:
+        _skip(schedule, answer.message)
+
+
+def _skip(schedule: Schedule, why: str) -> None:
+    schedule.skipped += 1
+    schedule.waits = f"skipped: {why}"
+
+
+def _is_under_way(state: State, task_id: bytes) -> bool:
+    task = load_task(state, task_id) if task_id else None
+    return task is not None and task.state < COMPLETED
+
+
+def wake_waiting(state: State) -> None:
+    """After each entry: schedules that waited for a task which has ended go on."""
+    schedules = state.schedules
+    if not schedules.awaited:
+        return
+    for task_id in state.ended:
+        schedule = schedules.by_name.get(schedules.awaited.pop(task_id, ""))
+        if schedule is not None and (schedule.rests_until, schedule.previous) == (NEVER, task_id):
+            schedule.rests_until = 0
+            schedules.save(schedule)
+
+
+def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refusal:
+    """Refused: NOT_FOUND, and as a submit."""
+    schedule = state.schedules.by_name.get(command.name)
+    if schedule is None:
+        return not_found(command.name)
+    # No name has a space, so this is not the id of a due time.
+    task_id = command.id or run_id(f"{schedule.name} {state.sequence}", state.wall)
+    answer = _submit(state, schedule, task_id, state.wall)
+    if isinstance(answer, Triggered) and answer.made:
+        schedule.previous, schedule.rests_until = task_id, 0
+        state.schedules.save(schedule)
+    return answer
+
+
+def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | Refusal:
+    """Refused: NOT_FOUND. Each due time: WRONG_STATE, and as a submit."""
+    schedule = state.schedules.by_name.get(command.name)
+    if schedule is None:
+        return not_found(command.name)
+    answers = [
+        _submit(state, schedule, run_id(schedule.name, due), due)
+        if due <= state.wall
+        else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} has not come")
+        for due in command.due_wall_ms
+    ]
+    state.schedules.save(schedule)
+    return BatchReply([[type(answer) is Triggered, answer] for answer in answers])
+
+
+def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:
+    """The caller saves the schedule."""
+    record = state.view.get(TEMPLATE + schedule.name.encode())
+    assert record is not None, "a schedule without its task"
+    payload, priority, *times_and_retries, headers, keep_result, terms = unpack(record)
+    headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
+    at_once = (task_id, schedule.queue, schedule.task, payload, priority, 0, None)
+    before = state.counters.submitted
+    answer = enqueue_one(state, (*at_once, *times_and_retries, headers, keep_result), terms)
+    if isinstance(answer, Refusal):
+        return answer
+    made = state.counters.submitted > before
+    if made:
+        schedule.runs += 1
+        schedule.recent = task_id + keys.u64(due) + schedule.recent[: RUN_SIZE * (RECENT_COUNT - 1)]
+    return Triggered(answer.task_id, made)
+
+
+def run_id(name: str, due: int) -> bytes:
+    """The id of the task of a due time: a UUIDv7 of that time, with a hash in place of chance."""
+    time = due.to_bytes(6)
+    rest = bytearray(sha256(time + name.encode()).digest()[:10])
+    rest[0], rest[2] = 0x70 | rest[0] & 0x0F, 0x80 | rest[2] & 0x3F
+    return time + rest
+
+
+@lru_cache(maxsize=16)
+def _date_text(wall: int) -> str:
+    return (_EPOCH + timedelta(milliseconds=wall)).isoformat(timespec="milliseconds")

@@ -1,0 +1,177 @@
+"""The leader's part: computes the `Fire` that moves schedules on. It only reads the state.
+
+A next due time can become wrong while it waits: a zone gets other rules, or wall time is set back.
+So all schedules are reviewed when a node begins to lead, and whenever wall time has moved.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING
+
+from taskq.due_times import Timing
+from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
+from taskq.machine.due import NEVER
+from taskq.machine.schedules.firing import RETRY_MS, run_id
+from taskq.machine.schedules.memory import Schedule
+from taskq.messages.schedules import Fire, Firing
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# If wall time goes back by less, schedules wait for it. Otherwise they begin anew.
+SET_BACK_MS = 60_000
+# Missed due times of a cron expression are counted one by one: at most this many of one outage.
+MISSED_COUNT_MAX = 1_000
+# Schedules that are reviewed at once: about 10 ms if no two are alike.
+REVIEW_COUNT = 200
+# About how many due times are computed to find the last one of an outage.
+_SEARCH_COST = 30
+
+
+class Planner:
+    """Plans for one leader."""
+
+    def __init__(self) -> None:
+        # The name up to which the review has come; None: it is done.
+        self._reviewed: str | None = ""
+        # Wall time at the last look, and its last move that the log knows.
+        self._wall = 0
+        self._wall_moved: tuple[int, int] | None = None
+
+    def review(self) -> None:
+        """Begins a review of all schedules."""
+        self._reviewed = ""
+
+    def next_wake(self, state: State, wall: int) -> int:
+        """The wall time at which `plan` has something to do, or NEVER."""
+        if wall < self._wall or state.wall_moved != self._wall_moved:
+            self.review()
+        self._wall, self._wall_moved = wall, state.wall_moved
+        if not state.schedules.names:
+            self._reviewed = None
+        return state.schedules.next_wake() if self._reviewed is None else wall
+
+    def plan(self, state: State, wall: int) -> Fire | None:
+        """What has to be proposed now, at most as much as one entry should do."""
+        if self.next_wake(state, wall) > wall:
+            return None
+        batch = _Batch(wall)
+        if self._reviewed is not None:
+            self._review_some(state, self._reviewed, batch)
+        for schedule in state.schedules.awake(wall):
+            if batch.is_full:
+                break
+            batch.add(schedule)
+        return Fire(batch.firings) if batch.firings else None
+
+    def _review_some(self, state: State, after: str, batch: _Batch) -> None:
+        first = bisect_right(state.schedules.names, after)
+        names = state.schedules.names[first : first + REVIEW_COUNT]
+        for name in names:
+            schedule = state.schedules.by_name[name]
+            if not schedule.paused and schedule.wake > batch.wall:
+                batch.add(schedule)
+        self._reviewed = names[-1] if len(names) == REVIEW_COUNT else None
+
+
+class _Batch:
+    """The firings of one entry."""
+
+    def __init__(self, wall: int) -> None:
+        self.wall = wall
+        self.firings: list[Firing] = []
+        self._size = 0  # bytes of the tasks
+        self._cost = 0  # firings, and due times that were computed for outages
+        self._outages: dict[tuple[Timing, int, int], tuple[int, int]] = {}
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.firings) >= BATCH_COUNT_MAX or (
+            self._cost >= 2 * MISSED_COUNT_MAX or self._size >= ENTRY_SIZE_MAX
+        )
+
+    def add(self, schedule: Schedule) -> None:
+        """Adds the next step of a schedule, if it needs one."""
+        try:
+            firing = _correction(schedule, self.wall)
+            if firing is None and schedule.wake <= self.wall:
+                firing = self._next_run(schedule)
+        except ValueError as error:
+            problem = f"the leader cannot compute its due times: {error}"
+            firing = Firing(schedule.name, schedule.revision, schedule.due, problem=problem)
+        if firing is not None:
+            self.firings.append(firing)
+            self._cost += 1
+            self._size += schedule.size
+
+    def _next_run(self, schedule: Schedule) -> Firing:
+        due, wall = schedule.due, self.wall
+        if schedule.catch_up == "all" or schedule.late_ms(wall) <= schedule.grace_ms:
+            return _firing(schedule, since=due, run=due)
+        if schedule.catch_up == "last":
+            last, count = self._outage(schedule.timing, due, wall)
+            return _firing(schedule, since=last, run=last, missed=count - 1)
+        last, count = self._outage(schedule.timing, due, wall - schedule.grace_ms - 1)
+        return _firing(schedule, since=last, missed=count)
+
+    def _outage(self, timing: Timing, first: int, until: int) -> tuple[int, int]:
+        """The last of the due times from `first` to `until`, and how many they are."""
+        if timing.every_ms is not None:
+            steps = (min(until, timing.end or until) - first) // timing.every_ms
+            return first + steps * timing.every_ms, steps + 1
+        key = timing, first, until
+        if key not in self._outages:
+            passed = takewhile(lambda due: due <= until, timing.times(first))
+            times = list(islice(passed, MISSED_COUNT_MAX))
+            self._outages[key] = timing.latest(times[-1], until), len(times)
+            self._cost += len(times) + _SEARCH_COST
+        return self._outages[key]
+
+
+def _correction(schedule: Schedule, wall: int) -> Firing | None:
+    """A step without a run, if the next due time is missing or wrong."""
+    if schedule.since > wall + SET_BACK_MS:
+        return _firing(schedule, since=wall)
+    timing, since = schedule.timing, schedule.since
+    if not schedule.planned:
+        return _firing(schedule, since=since)
+    # If the zone's rules have changed, `since` stays the same time of day. Otherwise the 02:30 that
+    # ran by the old rules would run again by the new.
+    following = timing.following(since + schedule.offset_ms - timing.offset_ms(since))
+    if 0 < following <= since:
+        following = since + 1  # each run needs a due time of its own
+    rests_too_long = wall + RETRY_MS + SET_BACK_MS < schedule.rests_until < NEVER
+    # A schedule has a reason to wait before its due time only if a leader could not compute it.
+    computable_again = schedule.rests_until and not schedule.late_ms(wall + 1)
+    if following == schedule.due and not rests_too_long and not computable_again:
+        return None
+    return _firing(schedule, since=since)._replace(
+        offset_ms=schedule.offset_ms,
+        following_wall_ms=following,
+        jitter_ms=_jitter_ms(schedule, following),
+    )
+
+
+def _firing(schedule: Schedule, *, since: int, run: int = 0, missed: int = 0) -> Firing:
+    following = schedule.timing.following(since)
+    return Firing(
+        name=schedule.name,
+        revision=schedule.revision,
+        due_wall_ms=schedule.due,
+        run_wall_ms=run,
+        since_wall_ms=since,
+        offset_ms=schedule.timing.offset_ms(since),
+        following_wall_ms=following,
+        jitter_ms=_jitter_ms(schedule, following),
+        missed=missed,
+    )
+
+
+def _jitter_ms(schedule: Schedule, due: int) -> int:
+    """The same on every leader. It ends before the due time after this one."""
+    if not (due and schedule.jitter_max_ms):
+        return 0
+    span = min(schedule.jitter_max_ms, (schedule.timing.following(due) or NEVER) - due)
+    return int.from_bytes(run_id(schedule.name, due)[-7:]) % span

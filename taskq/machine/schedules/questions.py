@@ -1,0 +1,105 @@
+"""What is told of schedules. Due times after the next are computed by the node that answers."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine import keys
+from taskq.machine.schedules.changes import not_found
+from taskq.machine.schedules.memory import RUN_SIZE, Schedule
+from taskq.machine.task import load_task
+from taskq.messages.schedules import (
+    GetSchedule,
+    ListSchedules,
+    SchedulePage,
+    ScheduleRun,
+    ScheduleView,
+)
+
+if TYPE_CHECKING:
+    from taskq.machine.queries import Limit
+    from taskq.machine.state import State
+
+# Ten tasks are read for each schedule of a page: about 15 ms in all.
+PAGE_COUNT_MAX = 100
+LISTED_TIME_COUNT = 3
+
+
+def list_schedules(state: State, command: ListSchedules, limit: Limit | None) -> SchedulePage:
+    """Schedules in the order of their names."""
+    names, by_name = state.schedules.names, state.schedules.by_name
+    after = (command.after or b"").decode("utf-8", "replace")
+    queues: dict[str, bool] = {}
+
+    def is_wanted(schedule: Schedule) -> bool:
+        queue = schedule.queue
+        if queue not in queues:
+            queues[queue] = command.queue in (None, queue) and (not limit or limit.covers(queue))
+        return queues[queue]
+
+    rest = (by_name[name] for name in islice(names, bisect_right(names, after), None))
+    count = min(command.limit, PAGE_COUNT_MAX)
+    found = list(islice(filter(is_wanted, rest), count + 1))
+    views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT)) for one in found[:count]]
+    return SchedulePage(views, views[-1].name.encode() if len(found) > count else None)
+
+
+def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> ScheduleView | Refusal:
+    """Refused: NOT_FOUND; WRONG_STATE if this node cannot compute the due times of a backfill."""
+    schedule = state.schedules.by_name.get(command.name)
+    if schedule is None:
+        return not_found(command.name)
+    if command.since_wall_ms is None:
+        return _view(state, schedule, _next_times(schedule, command.time_count))
+    try:
+        times = schedule.timing.times(schedule.timing.following(command.since_wall_ms - 1))
+        return _view(state, schedule, list(islice(times, command.time_count)))
+    except ValueError as error:
+        return refuse(ErrorCode.WRONG_STATE, str(error))
+
+
+def _next_times(schedule: Schedule, count: int) -> list[int]:
+    if schedule.paused:
+        return []
+    try:
+        first = schedule.due if schedule.planned else schedule.timing.following(schedule.since)
+        return list(islice(schedule.timing.times(first), count))
+    except ValueError:  # this node lacks the zone
+        return [schedule.due][:count] if schedule.due else []
+
+
+def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
+    timing, recent = schedule.timing, schedule.recent
+    return ScheduleView(
+        name=schedule.name,
+        queue=schedule.queue,
+        task=schedule.task,
+        cron=timing.cron,
+        every_ms=timing.every_ms,
+        timezone=timing.timezone,
+        start_wall_ms=timing.start,
+        end_wall_ms=timing.end,
+        jitter_ms=schedule.jitter_max_ms,
+        overlap=schedule.overlap,
+        catch_up=schedule.catch_up,
+        grace_ms=schedule.grace_ms,
+        app=schedule.app,
+        paused=schedule.paused,
+        note=schedule.note,
+        next_wall_ms=times,
+        late_ms=schedule.late_ms(state.wall),
+        waits=schedule.waits,
+        runs=schedule.runs,
+        skipped=schedule.skipped,
+        missed=schedule.missed,
+        recent=[_run(state, recent[at : at + RUN_SIZE]) for at in range(0, len(recent), RUN_SIZE)],
+    )
+
+
+def _run(state: State, run: bytes) -> ScheduleRun:
+    task_id, due = run[:-8], keys.from_u64(run[-8:])
+    task = load_task(state, task_id)
+    return ScheduleRun(task_id, due, None if task is None else task.state)
