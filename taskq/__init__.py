@@ -19,6 +19,9 @@ from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.task import PendingSubmit, Submission, Task
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, WorkerSession
+from taskq.client.features.blocks import AsyncBlocks, Blocks, BlockStatus
+from taskq.client.features.lanes import AsyncLanes, Lanes, LaneStatus
+from taskq.client.features.limits import AsyncLimits, Limits, LimitStatus
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
@@ -61,10 +64,15 @@ from taskq.worker.worker import Worker
 
 __all__ = [
     "App",
+    "AsyncBlocks",
     "AsyncClient",
     "AsyncHandle",
+    "AsyncLanes",
+    "AsyncLimits",
     "AsyncTaskHandle",
     "AsyncWorkerSession",
+    "BlockStatus",
+    "Blocks",
     "CancelStatus",
     "ClaimedTask",
     "Client",
@@ -75,6 +83,10 @@ __all__ = [
     "Handle",
     "HeartbeatReply",
     "InvalidRequest",
+    "LaneStatus",
+    "Lanes",
+    "LimitStatus",
+    "Limits",
     "NoRetry",
     "NotFound",
     "OutcomeUnknown",

@@ -33,6 +33,9 @@ This page is generated from the docstrings. After a change, run `make docs`.
 
 # Each name that is listed in full, and its counterpart for asyncio, which has the same methods.
 TWINS = {
+    "AsyncLimits": "Limits",
+    "AsyncLanes": "Lanes",
+    "AsyncBlocks": "Blocks",
     "AsyncHandle": "Handle",
     "AsyncClient": "Client",
     "AsyncTaskHandle": "TaskHandle",
@@ -43,6 +46,17 @@ CHAPTERS = {
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "AsyncClient", "TaskSpec", "TaskHandle", "AsyncTaskHandle"],
+    "Flow control": [
+        "Limits",
+        "AsyncLimits",
+        "LimitStatus",
+        "Lanes",
+        "AsyncLanes",
+        "LaneStatus",
+        "Blocks",
+        "AsyncBlocks",
+        "BlockStatus",
+    ],
     "Workers by hand": ["WorkerSession", "AsyncWorkerSession", "ClaimedTask", "HeartbeatReply"],
     "What the cluster says": [
         "TaskStatus",

@@ -33,6 +33,13 @@ SECTIONS: dict[str, dict[str, str]] = {
         "workers": "tasks.workers",
         "dead": "tasks.dead",
     },
+    "Flow control": {
+        "limits": "flow.limits",
+        "lanes": "flow.lanes",
+        "block": "flow.blocks",
+        "unblock": "flow.blocks",
+        "blocks": "flow.blocks",
+    },
     "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "node.backup"},
     "Processes": {
         "worker": "tasks.worker",

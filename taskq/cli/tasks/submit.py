@@ -18,6 +18,7 @@ from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.client.submission import TaskSpec
 from taskq.spelling import plain
+from taskq.terms import JOIN, REFUSE, REPLACE
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 
 BYTES = "application/octet-stream"
@@ -106,6 +107,15 @@ def moment_of(text: str | None) -> datetime | None:
 @click.option("--max-retries", type=click.IntRange(0), default=3, show_default=True)
 @click.option("--header", "header_pairs", multiple=True, metavar="NAME=VALUE", help="Repeatable.")
 @click.option("--id", "task_id", type=click.UUID, help="Task id. Used twice, it makes one task.")
+@click.option("--unique", metavar="KEY", help="Only one task of the queue has this key at a time.")
+@click.option("--unique-for", type=DURATION, help="A completed task keeps its key so long.")
+@click.option("--on-conflict", type=click.Choice([JOIN, REFUSE, REPLACE], case_sensitive=False))
+@click.option("--debounce", type=DURATION, help="Start so long after the last submit of the key.")
+@click.option("--debounce-max", type=DURATION, help="But at most so long after the first.")
+@click.option("--lane", help="The tenant. Lanes share the workers by time worked.")
+@click.option("--lane-concurrency", type=click.IntRange(1), help="Runs of the lane at once.")
+@click.option("--limit", "limits", multiple=True, metavar="NAME", help="Counts against this limit.")
+@click.option("--notify", metavar="URL", help="A webhook that is told when the task ends.")
 @click.option("--wait", is_flag=True, help="Wait for the task to end and write its result.")
 @click.option("--timeout", type=DURATION, help="With --wait: how long to wait at most.")
 @cluster_options
@@ -156,8 +166,11 @@ def submit_command(
             handle = client.submit(queue, payload, name=name, **options)
         else:
             handle = client.submit_spec(spec)
+        joined = {"joined": True} if handle.joined else {}
+        if joined and not as_json:
+            note("An earlier task has this unique key. No new one was made.")
         if not wait:
-            print_json({"id": handle.id}) if as_json else print_text(str(handle.id))
+            print_json({"id": handle.id, **joined}) if as_json else print_text(str(handle.id))
             return
         # Printed in scripts, too: if the wait is interrupted, the id is known.
         note(f"Task {handle.id}: waiting for it to end.")

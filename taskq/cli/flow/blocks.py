@@ -1,0 +1,113 @@
+"""`taskq block`, `taskq unblock` and `taskq blocks`."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, time, timedelta
+
+import click
+
+from taskq.cli.command import Command, cluster_options, connected
+from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.terminal.quantity import count_text, date_text
+from taskq.duration import parse_duration_ms
+from taskq.spelling import plain
+from taskq.waiting_text import block_words
+
+
+def end_of(text: str, now: datetime) -> datetime:
+    """The moment that `--until` means: a time of day, a date, or a duration with a unit. Without a
+    time zone, that of this machine counts. Raises click.BadParameter."""
+    text = plain(text).upper()
+    try:
+        if re.match("[0-9]{1,2}:", text):
+            clock = time.fromisoformat("0" * (text[1] == ":") + text)
+            today = datetime.combine(now.astimezone(clock.tzinfo).date(), clock)
+            return (today if today.astimezone() > now else today + timedelta(days=1)).astimezone()
+        if "-" in text:
+            return datetime.fromisoformat(text).astimezone()
+        return now + timedelta(milliseconds=int(parse_duration_ms(text)))
+    except (ValueError, OverflowError):
+        what = "a time of day, a date or a duration, such as 14:00, 2027-01-31T08:00Z or 2h"
+        raise click.BadParameter(what, param_hint="--until") from None
+
+
+def _named(name: str, lane: str) -> str:
+    if not (name or lane):
+        raise click.UsageError("Give the NAME of a task, --lane, or both. `taskq blocks` lists.")
+    return block_words(name, lane)
+
+
+@click.command("block", cls=Command)
+@click.argument("name", default="")
+@click.option("--lane", default="", help="Only tasks of this lane; without NAME all of them.")
+@click.option("--until", "--for", metavar="WHEN", help="When it ends: 14:00, a date, or e.g. 2h.")
+@click.option("--note", "why", default="", help="Shown with the tasks that wait.")
+@cluster_options
+def block_command(
+    name: str,
+    lane: str,
+    until: str | None,
+    why: str,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
+    """Let a kind of task wait, without a deploy.
+
+    Running tasks go on, and submits are taken.
+
+    \b
+    taskq block shop.charge --until 14:00 --note "refund bug"
+    taskq block --lane acme
+    """
+    words = _named(name, lane)
+    end = None if until is None else end_of(until, datetime.now(UTC)).astimezone(UTC)
+    with connected(url, request_timeout) as client:
+        client.blocks.put(name, lane=lane, until=end, note=why)
+    if as_json:
+        print_json({"name": name, "lane": lane, "blocked": True, "until": end})
+    else:
+        print_text(f"Tasks of {words} wait until {date_text(end) or '`taskq unblock`'}.")
+
+
+@click.command("unblock", cls=Command)
+@click.argument("name", default="")
+@click.option("--lane", default="", help="As it was given to `taskq block`.")
+@cluster_options
+def unblock_command(
+    name: str, lane: str, url: str | None, request_timeout: float, as_json: bool
+) -> None:
+    """Let blocked tasks go on."""
+    words = _named(name, lane)
+    with connected(url, request_timeout) as client:
+        client.blocks.lift(name, lane=lane)
+    if as_json:
+        print_json({"name": name, "lane": lane, "blocked": False, "until": None})
+    else:
+        print_text(f"The block of {words} is lifted.")
+
+
+@click.command("blocks", cls=Command)
+@cluster_options
+def blocks_command(url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Show what is blocked."""
+    from taskq.cli.terminal.table import table
+
+    with connected(url, request_timeout) as client:
+        blocks = client.blocks.list()
+    if as_json:
+        print_json({"blocks": blocks})
+    elif not blocks:
+        note("Nothing is blocked.")
+    else:
+        rows = [
+            (
+                block_words(one.name, one.lane),
+                count_text(one.waiting),
+                date_text(one.until),
+                one.note,
+            )
+            for one in blocks
+        ]
+        show(table("Blocks", ("tasks", "waiting", "until", "note"), rows, numbers=("waiting",)))

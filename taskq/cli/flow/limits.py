@@ -1,0 +1,112 @@
+"""`taskq limits`: list, put, close, open, delete."""
+
+from __future__ import annotations
+
+import click
+
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected
+from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.terminal.quantity import count_text, date_text
+from taskq.duration import duration_text
+from taskq.limits import CONCURRENCY_MAX
+from taskq.rate import parse_rate, rate_text
+from taskq.spelling import plain
+
+
+@click.group("limits", cls=CommandGroup)
+def limits_command() -> None:
+    """Rates and concurrency that hold over all workers."""
+
+
+@limits_command.command("list")
+@cluster_options
+def list_limits(url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Show all limits, and what each holds back."""
+    from taskq.cli.terminal.table import table
+
+    with connected(url, request_timeout) as client:
+        limits = client.limits.list()
+    if as_json:
+        print_json({"limits": limits})
+    elif not limits:
+        note("No limits. To make one: taskq limits put NAME --rate 10/s --concurrency 5")
+    else:
+        rows = [
+            (
+                one.name,
+                f"{one.started:,} of {one.rate}" if one.rate else "",
+                f"{one.running:,}" + (f" of {one.concurrency:,}" if one.concurrency else ""),
+                count_text(one.waiting),
+                one.holding.removeprefix("limit_").replace("_", " ") or "open",
+                date_text(one.until),
+                one.note,
+            )
+            for one in limits
+        ]
+        numbers = ("started", "running", "waiting")
+        columns = ("limit", *numbers, "state", "until", "note")
+        show(table("Limits", columns, rows, numbers=numbers, spare=("note", "until")))
+
+
+@limits_command.command("put")
+@click.argument("name")
+@click.option("--rate", metavar="RATE", help="Runs that may start, e.g. 10/s, 500/m or 3/10s.")
+@click.option("--concurrency", type=click.IntRange(1, CONCURRENCY_MAX), help="Runs at once.")
+@cluster_options
+def put_limit(
+    name: str,
+    rate: str | None,
+    concurrency: int | None,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
+    """Make a limit, or set it anew. An option that is left out means no bound."""
+    try:
+        rate = None if rate is None else rate_text(*parse_rate(plain(rate)))
+    except ValueError as error:
+        raise click.BadParameter(str(error).removeprefix("rate: "), param_hint="--rate") from None
+    with connected(url, request_timeout) as client:
+        client.limits.put(name, rate=rate, concurrency=concurrency)
+    _done(as_json, name, "put", f"{rate or 'any rate'}, {concurrency or 'any number'} at once")
+
+
+@limits_command.command("close")
+@click.argument("name")
+@click.option("--for", "secs", type=DURATION, required=True, help="How long, e.g. 10m.")
+@click.option("--note", "why", default="", help="Shown with the tasks that wait.")
+@cluster_options
+def close_limit(
+    name: str, secs: float, why: str, url: str | None, request_timeout: float, as_json: bool
+) -> None:
+    """Start no task of a limit for a time. Running tasks go on."""
+    with connected(url, request_timeout) as client:
+        client.limits.close(name, secs, note=why)
+    _done(as_json, name, "closed", f"closed for {duration_text(secs)}")
+
+
+@limits_command.command("open")
+@click.argument("name")
+@cluster_options
+def open_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Open a closed limit before its time."""
+    with connected(url, request_timeout) as client:
+        client.limits.open(name)
+    _done(as_json, name, "opened", "open")
+
+
+@limits_command.command("delete")
+@click.argument("name")
+@cluster_options
+def delete_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Delete a limit. Its tasks go on; new ones that name it are refused."""
+    with connected(url, request_timeout) as client:
+        client.limits.delete(name)
+    _done(as_json, name, "deleted", "deleted; new tasks that name it are refused")
+
+
+def _done(as_json: bool, name: str, act: str, words: str) -> None:
+    if as_json:
+        print_json({"limit": name, "done": act})
+    else:
+        print_text(f"Limit {name}: {words}.")

@@ -1,0 +1,96 @@
+"""Unique keys, limits and their commands on three real nodes."""
+
+import asyncio
+import json
+from contextlib import AsyncExitStack
+from datetime import timedelta
+
+import pytest
+
+from taskq import AsyncClient, TaskSpec
+from taskq.cli.main import run
+from tests.integration.serving import whole_cluster
+from tests.unit.cli.documented import check
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with whole_cluster(tmp_path_factory.mktemp("cluster")) as made:
+        yield made
+
+
+async def test_a_thousand_submits_make_one_task_while_the_leader_dies(cluster):
+    leader = await cluster.leader()
+    async with AsyncExitStack() as stack:
+        urls = [f"taskq://{node.host}:{node.port}" for node in cluster.nodes.values()]
+        clients = [await stack.enter_async_context(AsyncClient(url)) for url in urls]
+        await asyncio.gather(*(client.ping() for client in clients))
+        submits = []
+        for number in range(1_000):
+            submits.append(asyncio.create_task(clients[number % 3].submit("one", unique="k")))
+            await asyncio.sleep(0)
+            if number == 300:
+                cluster.kill(leader)
+        handles = await asyncio.gather(*submits)
+        (task,) = [one async for one in clients[0].tasks(queue="one")]
+    assert {handle.id for handle in handles} == {task.id}
+    assert sum(handle.joined for handle in handles) == 999
+    cluster.start([leader])
+    await cluster.whole()
+
+
+async def test_three_workers_keep_a_limit_while_the_leader_dies(cluster):
+    leader = await cluster.leader()
+    running, at_once = set(), []
+
+    async def work(worker):
+        while len(at_once) < 60:
+            for task in await worker.claim(["limited"], wait=0.5):
+                running.add(task.task_id)
+                at_once.append(len(running))
+                if len(at_once) == 25:
+                    cluster.kill(leader)
+                await asyncio.sleep(0.005)
+                running.remove(task.task_id)
+                await worker.complete(task)
+
+    async with AsyncClient(cluster.url) as client:
+        await client.limits.put("api", rate="10/400ms", concurrency=2)
+        specs = [TaskSpec(queue="limited", limits=["api"], lane=n % 4) for n in range(60)]
+        await client.submit_atomic(specs)
+        await asyncio.gather(*(work(client.worker()) for _ in range(3)))
+        tasks = [one async for one in client.tasks(queue="limited", state="completed")]
+    starts = sorted(task.started_at for task in tasks)
+    assert (len(starts), max(at_once)) == (60, 2)
+    # Limits go by cluster time. A task shows wall time, which may be slewed by a tenth.
+    shortest = min(b - a for a, b in zip(starts, starts[10:], strict=False))
+    assert shortest >= timedelta(milliseconds=360)
+    cluster.start([leader])
+    await cluster.whole()
+
+
+def test_the_commands_print_what_their_page_says(cluster, capsys):
+    def taskq(command, rest=""):
+        words = [*command.split(), *rest.split(), "--url", cluster.url]
+        if command.endswith(("list", "blocks")):
+            assert run(words) == 0
+            assert "waiting" in capsys.readouterr().out
+        assert run([*words, "--json"]) == 0
+        return check(command, json.loads(capsys.readouterr().out))
+
+    taskq("limits put", "db --rate 5/MIN")
+    taskq("limits close", "db --for 1h")
+    taskq("lanes weight", "acme 3")
+    task = taskq("submit", "cli charge --limit db --lane acme --lane-concurrency 1 --unique k")
+    assert run(["submit", "cli", "--unique", "k", "--json", "--url", cluster.url]) == 0
+    assert json.loads(capsys.readouterr().out) == {"id": task["id"], "joined": True}
+    assert taskq("status", task["id"])["waits"]["held_by"] == "db"
+    assert taskq("limits list")["limits"][-1]["rate"] == "5/m"
+    taskq("limits open", "db")
+    taskq("block", "charge --for 1h")
+    assert taskq("blocks")["blocks"][0]["waiting"] == 1
+    assert taskq("lanes list", "--queue cli")["lanes"][0]["holding"] == "blocked"
+    taskq("unblock", "charge")
+    taskq("limits delete", "db")
+    assert taskq("status", task["id"])["waits"]["code"] == "no_worker"
+    assert run(["submit", "cli", "--debounce", "5", "--url", cluster.url]) == 2

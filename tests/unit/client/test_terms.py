@@ -1,0 +1,38 @@
+import pytest
+
+from taskq import TaskSpec
+from taskq.commands import SubmitTask
+from taskq.fields import kinds_of
+from taskq.messages.flow import NewTask
+
+
+def test_a_new_task_is_a_submit_with_terms():
+    assert list(kinds_of(NewTask).items())[:-1] == list(kinds_of(SubmitTask).items())
+    assert NewTask(None, "q")[:-1] == SubmitTask(None, "q")
+
+
+def test_only_terms_need_the_new_command():
+    assert type(TaskSpec(queue="q", limits=[]).command()) is SubmitTask
+    spec = TaskSpec(queue="q", lane=0, limits="api", unique="k", debounce=0.5)
+    assert spec.command().terms == {
+        "lane": "0",
+        "limits": "api",
+        "unique": "k",
+        "debounce_ms": "500",
+    }
+
+
+def test_an_invalid_term_is_named():
+    for name, value in [
+        ("unique", ""),
+        ("unique", True),
+        ("lane", "x" * 201),
+        ("lane_concurrency", 0),
+        ("lane_concurrency", 1),
+        ("limits", ["open ai"]),
+        ("on_conflict", "ignore"),
+        ("debounce", 5),
+        ("unique_for", -1),
+    ]:
+        with pytest.raises((TypeError, ValueError), match=f"^{name}: "):
+            TaskSpec(queue="q", **{name: value}).command()
