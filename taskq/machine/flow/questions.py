@@ -174,7 +174,7 @@ def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> Bloc
     rest = [(place, key) for place, key in places if place > after]
     page = rest[: question.limit]
     held = _blocked_counts(state) if page else Counter()
-    views = [BlockView(*key, *blocks[key], held[key]) for _, key in page]
+    views = [BlockView(key[0], key[1], *blocks[key], held[key]) for _, key in page]
     return BlockPage(views, page[-1][0] if len(rest) > len(page) else None)
 
 

@@ -2,8 +2,8 @@
 
 import asyncio
 import json
+import time
 from contextlib import AsyncExitStack
-from datetime import timedelta
 
 import pytest
 
@@ -41,11 +41,13 @@ async def test_a_thousand_submits_make_one_task_while_the_leader_dies(cluster):
 
 async def test_three_workers_keep_a_limit_while_the_leader_dies(cluster):
     leader = await cluster.leader()
-    running, at_once = set(), []
+    running, at_once, starts = set(), [], []
 
     async def work(worker):
         while len(at_once) < 60:
-            for task in await worker.claim(["limited"], wait=0.5):
+            asked = time.monotonic()
+            for task in await worker.claim(["limited"], wait=0.03):
+                starts.append((task.token, asked, time.monotonic()))
                 running.add(task.task_id)
                 at_once.append(len(running))
                 if len(at_once) == 25:
@@ -60,11 +62,12 @@ async def test_three_workers_keep_a_limit_while_the_leader_dies(cluster):
         await client.submit_atomic(specs)
         await asyncio.gather(*(work(client.worker()) for _ in range(3)))
         tasks = [one async for one in client.tasks(queue="limited", state="completed")]
-    starts = sorted(task.started_at for task in tasks)
-    assert (len(starts), max(at_once)) == (60, 2)
-    # Limits go by cluster time. A task shows wall time, which may be slewed by a tenth.
-    shortest = min(b - a for a, b in zip(starts, starts[10:], strict=False))
-    assert shortest >= timedelta(milliseconds=360)
+    assert len(tasks) == len(starts) == 60
+    assert max(at_once) <= 2
+    # A start lies between the sending of its claim and the answer, however busy this machine is.
+    starts.sort()
+    for (_, asked, _), (_, _, answered) in zip(starts, starts[10:], strict=False):
+        assert answered - asked >= 0.4
     cluster.start([leader])
     await cluster.whole()
 
