@@ -20,7 +20,6 @@ from taskq.errors import (
     as_exception,
 )
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
-from taskq.protocol.revive import revive
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Submitted
 
@@ -51,7 +50,7 @@ def batch_answers(command: Any, reply: BatchReply) -> list[Any]:
     if len(reply.answers) != len(command[0]):
         raise ProtocolError(f"{len(reply.answers)} answers to a batch of {len(command[0])}")
     return [
-        revive(shape, fields) if accepted else as_exception(revive(Refusal, fields))
+        shape(*fields) if accepted else as_exception(Refusal(*fields))
         for accepted, fields in reply.answers
     ]
 

@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 
 from taskq.client.address import Address
 from taskq.client.call import Call
+from taskq.client.joining import join, split
 from taskq.client.outbox import Outbox
 from taskq.client.tls import TLS_ALERT, UNHEARD, WANTS_TLS, TlsRefused, failure
 from taskq.commands import Ping
@@ -52,6 +53,9 @@ SUSPECT_SECONDS = 0.6
 LOOK_SECONDS = 0.15
 LIVELY_SECONDS = 1.0
 
+# Raised for fields that no frame can carry.
+_UNPACKABLE = (ProtocolError, TypeError, ValueError, OverflowError)
+
 
 class Owner(Protocol):
     """Gets the events of a connection."""
@@ -87,7 +91,7 @@ class Connection(asyncio.Protocol):
         self._key = key
         self._wire = ClientConnection()
         self._transport: asyncio.Transport | None = None
-        self._in_flight: dict[int, Call | None] = {}  # None: a ping
+        self._in_flight: dict[int, list[Call]] = {}  # the calls of each request; a ping has none
         self._in_flight_max = 1
         self._parked = 0
         self._paused = False
@@ -118,10 +122,10 @@ class Connection(asyncio.Protocol):
 
     def ping(self) -> None:
         """Asks whether the node is there, and who leads, unless a ping is under way."""
-        if not self._ended and None not in self._in_flight.values() and self._transport:
+        if not self._ended and all(self._in_flight.values()) and self._transport:
             self._pinged = self._loop.time()
             request_id, frame = self._wire.request(Ping())
-            self._enter(request_id, None)
+            self._enter(request_id, [])
             self._transport.write(frame)
 
     def abort(self, error: TaskqError) -> None:
@@ -134,7 +138,7 @@ class Connection(asyncio.Protocol):
                 handle.cancel()
         if self._transport is not None:
             self._transport.abort()
-        calls = [call for call in self._in_flight.values() if call is not None]
+        calls = [call for some in self._in_flight.values() for call in some]
         self._in_flight.clear()
         if not self.opened.done():
             self.opened.set_exception(error)
@@ -201,25 +205,26 @@ class Connection(asyncio.Protocol):
 
     def _answered(self, reply: Reply) -> None:
         request_id, value = reply
-        shape = type(value)
         if self.hello is None:
             self._greeted(value)
             return
         if request_id == NO_REQUEST:
             self._told(value)
             return
-        try:
-            call = self._in_flight.pop(request_id)
-        except KeyError:
-            raise ProtocolError(f"an answer to request {request_id}, which is not open") from None
-        if call is None:
-            if shape is PingReply:
-                self._owner.leader_seen(self, value.leader)
-            return
+        calls = self._in_flight.get(request_id)
+        if calls is None:
+            raise ProtocolError(f"an answer to request {request_id}, which is not open")
+        # If this raises, `abort` gives the calls back to the owner.
+        answers = split(calls, value) if calls else []
+        del self._in_flight[request_id]
+        if not calls and type(value) is PingReply:
+            self._owner.leader_seen(self, value.leader)
+        for position, call in enumerate(calls):
+            self._settle(call, answers[position])
+
+    def _settle(self, call: Call, value: Any) -> None:
+        shape = type(value)
         self._parked -= call.parks
-        if shape is not Refusal and shape is not call.row.reply:
-            self._in_flight[request_id] = call  # `abort` then gives it back to the owner
-            raise ProtocolError(f"{call.row.name} was answered with {shape.__name__}")
         call.connection = None
         self.productive = True
         if call.future.done():
@@ -279,27 +284,48 @@ class Connection(asyncio.Protocol):
         while calls and size < WRITE_SIZE and len(in_flight) < self._in_flight_max:
             if calls[0].parks and self._parked >= self._in_flight_max // 2:
                 break
-            call = calls.popleft()
-            if call.future.done():
-                continue
-            wait_ms = max(1, min(int((call.deadline - now) * 1000), DURATION_MS_MAX))
-            try:
-                command = call.next_attempt(now, cluster_id)
-                request_id, frame = self._wire.request(command, wait_ms)
-            except OutcomeUnknown as error:
-                call.fail(error)
-                continue
-            except (ProtocolError, TypeError, ValueError, OverflowError) as error:
-                call.fail(_cannot_be_sent(call, error))
-                continue
-            self._enter(request_id, call)
-            call.connection = self
-            chunks.append(frame)
-            size += len(frame)
+            frame = self._encode_joined(calls, now, cluster_id) or self._encode_one(
+                calls.popleft(), now, cluster_id
+            )
+            if frame:
+                chunks.append(frame)
+                size += len(frame)
         return chunks
 
-    def _enter(self, request_id: int, call: Call | None) -> None:
-        parks = call is not None and call.parks
+    def _encode_one(self, call: Call, now: float, cluster_id: str) -> bytes:
+        """The frame of a call; empty if the call has ended, or ends here."""
+        if call.future.done():
+            return b""
+        try:
+            return self._request(call.next_attempt(now, cluster_id), [call], now)
+        except OutcomeUnknown as error:
+            call.fail(error)
+        except _UNPACKABLE as error:
+            call.fail(_cannot_be_sent(call, error))
+        return b""
+
+    def _encode_joined(self, waiting: deque[Call], now: float, cluster_id: str) -> bytes:
+        """The frame of the first calls together; empty if the first one has to go alone."""
+        joined = join(waiting)
+        if joined is None:
+            return b""
+        batch, calls = joined
+        for call in calls:
+            call.next_attempt(now, cluster_id)
+        try:
+            return self._request(batch, calls, now)
+        except _UNPACKABLE:
+            waiting.extendleft(reversed(calls))  # as repeats they go alone, and only one fails
+            return b""
+
+    def _request(self, command: Any, calls: list[Call], now: float) -> bytes:
+        wait_ms = max(1, min(int((calls[0].deadline - now) * 1000), DURATION_MS_MAX))
+        request_id, frame = self._wire.request(command, wait_ms)
+        self._enter(request_id, calls)
+        return frame
+
+    def _enter(self, request_id: int, calls: list[Call]) -> None:
+        parks = bool(calls) and calls[0].parks
         if not self._in_flight:
             self._awaiting_since = self._loop.time()
         if not parks and len(self._in_flight) == self._parked and self.hello is not None:
@@ -307,7 +333,9 @@ class Connection(asyncio.Protocol):
             if self._tick_at - now > LOOK_SECONDS:
                 self._tick_in(LOOK_SECONDS)
         self._parked += parks
-        self._in_flight[request_id] = call
+        self._in_flight[request_id] = calls
+        for call in calls:
+            call.connection = self
 
     # --- life --------------------------------------------------------------------------------
 
@@ -339,9 +367,7 @@ class Connection(asyncio.Protocol):
         self._tick_handle = self._loop.call_later(seconds, self._tick)
 
     def _end_if_drained(self) -> None:
-        if not any(
-            call is not None and not call.future.done() for call in self._in_flight.values()
-        ):
+        if all(call.future.done() for calls in self._in_flight.values() for call in calls):
             self.abort(ConnectionFailed("closed"))
 
 

@@ -11,11 +11,16 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from struct import Struct
 from uuid import UUID
 
 # The counter starts in the lower half of its 42 bits: 2^41 ids fit a millisecond before it ends.
 _START_BITS = 41
 _COUNTER_MAX = (1 << 42) - 1
+# Random bytes are drawn for many ids at once, but anew in each millisecond: a copy of a process may
+# not know that it is one, as in a virtual machine that was cloned.
+_DRAWN_SIZE = 128
+_pack = Struct(">QI4s").pack
 
 TaskIdLike = UUID | str | bytes
 
@@ -37,25 +42,28 @@ class IdSource:
         self._lock = threading.Lock()
         self._last_ms = 0
         self._counter = 0
+        self._drawn = b""
 
     def next(self) -> bytes:
         """An id of 16 bytes, greater than every id that this source made before."""
-        tail = int.from_bytes(self._entropy(10))
         with self._lock:
             now_ms = self._milliseconds()
             if now_ms > self._last_ms:
-                self._last_ms = now_ms
-                self._counter = tail >> 32 & ((1 << _START_BITS) - 1)
+                self._last_ms, self._drawn = now_ms, b""
+                self._counter = int.from_bytes(self._random(6)) & ((1 << _START_BITS) - 1)
             else:  # the same millisecond, or the clock was set back
                 self._counter += 1
                 if self._counter > _COUNTER_MAX:
                     self._last_ms += 1
                     self._counter = 0
-            moment_ms, counter = self._last_ms, self._counter
-        high, low = counter >> 30, counter & ((1 << 30) - 1)
-        value = (moment_ms & ((1 << 48) - 1)) << 80 | 0x7 << 76 | high << 64
-        value |= 0b10 << 62 | low << 32 | tail & 0xFFFF_FFFF
-        return value.to_bytes(16)
+            high = (self._last_ms & 0xFFFF_FFFF_FFFF) << 16 | 0x7000 | self._counter >> 30
+            return _pack(high, 0x8000_0000 | self._counter & 0x3FFF_FFFF, self._random(4))
+
+    def _random(self, size: int) -> bytes:
+        if len(self._drawn) < size:
+            self._drawn = self._entropy(_DRAWN_SIZE)
+        some, self._drawn = self._drawn[:size], self._drawn[size:]
+        return some
 
 
 _source = IdSource()

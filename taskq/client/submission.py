@@ -26,7 +26,8 @@ _OVERHEAD_SIZE = 120
 Submit = SubmitTask | NewTask
 
 _row = MESSAGE_OF[SubmitTask]
-_NO_HEADERS: dict[str, str] = {}
+# The very object of the default, which needs no check.
+_NO_HEADERS = SubmitTask(None, "").headers
 
 
 @dataclass(slots=True, kw_only=True)
@@ -59,14 +60,28 @@ class TaskSpec:
 
     def command(self) -> Submit:
         """The command, with an id. Raises what `submit_command` raises."""
-        command = submit_command(**{name: getattr(self, name) for name in _PLAIN_ARGUMENTS})
+        command = submit_command(
+            queue=self.queue,
+            payload=self.payload,
+            name=self.name,
+            priority=self.priority,
+            delay=self.delay,
+            run_at=self.run_at,
+            ttl=self.ttl,
+            run_timeout=self.run_timeout,
+            max_retries=self.max_retries,
+            backoff=self.backoff,
+            backoff_max=self.backoff_max,
+            headers=self.headers,
+            keep_result=self.keep_result,
+            task_id=self.task_id,
+        )
         terms = _terms_of(self)
         if terms == _NO_TERMS:
             return command
         return with_terms(command, dict(zip(TERM_ARGUMENTS, terms, strict=True)))
 
 
-_PLAIN_ARGUMENTS = [name for name in TaskSpec.__slots__ if name not in TERM_ARGUMENTS]
 _terms_of = attrgetter(*TERM_ARGUMENTS)
 _NO_TERMS = (None,) * len(TERM_ARGUMENTS)
 
@@ -97,7 +112,7 @@ def submit_command(
         raise ValueError("delay, run_at: give one of them")
     if type(payload) is not bytes:
         payload = _as_bytes(payload)
-    command = SubmitTask(
+    fields = [
         new_task_id() if task_id is None else task_id_bytes(task_id),
         queue,
         name,
@@ -108,19 +123,20 @@ def submit_command(
         None if ttl is None else duration_ms(ttl, "ttl"),
         None if run_timeout is None else duration_ms(run_timeout, "run_timeout"),
         max_retries,
-        1000 if backoff == 1.0 else duration_ms(backoff, "backoff"),
-        3_600_000 if backoff_max == 3600.0 else duration_ms(backoff_max, "backoff_max"),
+        limits.BACKOFF_MS_DEFAULT if backoff == 1.0 else duration_ms(backoff, "backoff"),
+        limits.BACKOFF_MAX_MS_DEFAULT
+        if backoff_max == 3600.0
+        else duration_ms(backoff_max, "backoff_max"),
         _NO_HEADERS if not headers else dict(headers),
         keep_result,
-    )
+    ]
     # Checked before it is sent: a node refuses the whole frame if one of its tasks is invalid.
-    fields = list(command)
     if not _row.check(fields):
         try:
             _row.parse(fields)
         except ValueError as error:
             raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
-    return command
+    return tuple.__new__(SubmitTask, fields)
 
 
 def _as_bytes(payload: object) -> bytes:
@@ -155,7 +171,8 @@ def in_frames(commands: Iterable[Submit]) -> list[list[Submit]]:
     batch_size = 0
     for command in commands:
         size = _OVERHEAD_SIZE + len(command.payload) + len(command.queue) + len(command.name)
-        size += sum(len(key) + len(value) + 8 for key, value in command.headers.items())
+        for key, value in command.headers.items():
+            size += len(key) + len(value) + 8
         if isinstance(command, NewTask):
             size += sum(len(key) + len(value) + 8 for key, value in command.terms.items())
         full = len(batch) == limits.BATCH_COUNT_MAX or batch_size + size > limits.ENTRY_SIZE_MAX

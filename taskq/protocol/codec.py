@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-import taskq.commands  # noqa: F401  # fills the registry
+from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.explain import explain, shown
 from taskq.fields import compile_check
@@ -55,6 +55,9 @@ _REQUESTS = {
 }
 _SPREAD = {MESSAGE_OF[shape].code: spread for shape, spread in SPREAD.items()}
 _PUSHES = {code: row for code, row in MESSAGES.items() if row.sort is Sort.PUSH}
+# The options of a submit follow its id, queue, name and payload.
+_OPTIONS_AT = 4
+_NO_OPTIONS = SubmitTask(None, "")[_OPTIONS_AT:]
 
 
 class Request(NamedTuple):
@@ -99,6 +102,8 @@ def encode_request(pack: Pack, command: Any, request_id: int, deadline_ms: int =
     """The frame of a request. Raises ProtocolError if it is too large."""
     row = MESSAGE_OF[type(command)]
     fields = command if row.shape not in GROWN else _said(command)
+    if type(command) is SubmitTasks:
+        fields = ([_brief(task) for task in command.tasks],)
     return pack_frame(row.code, pack((FORMAT, request_id, deadline_ms, fields)))
 
 
@@ -111,6 +116,13 @@ def _said(command: Any) -> tuple[Any, ...]:
     ):
         count -= 1
     return tuple(command[:count])
+
+
+def _brief(task: Any) -> Any:
+    """A submit of a batch, without its options if they are the defaults: the leader would check
+    them, and every node unpack them."""
+    is_plain = type(task) is SubmitTask and task[_OPTIONS_AT:] == _NO_OPTIONS
+    return task[:_OPTIONS_AT] if is_plain else task
 
 
 @cache

@@ -65,7 +65,11 @@ def _builder(shape: type) -> Callable[[list[Any]], Any]:
                 body[position] = [build_record(record) for record in body[position]]
         return shape(*body)
 
-    return build if nested else lambda body: shape(*body)
+    if nested:
+        return build
+    count = len(kinds_of(shape))
+    new: Any = tuple.__new__  # a call of the shape takes twice as long
+    return lambda body: new(shape, body) if len(body) == count else shape(*body)
 
 
 def _nested(shape: type) -> list[tuple[int, Callable[[list[Any]], Any]]]:

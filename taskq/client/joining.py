@@ -1,0 +1,90 @@
+"""Sends many single submits or outcomes as one batch, and takes its answer apart again.
+
+A request costs client and leader several times as much as a member of a batch. So calls that wait
+side by side in the outbox share a request. No call waits for others, and their order stays. Each
+keeps its own future, deadline and repeats; a repeat goes alone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any
+
+from taskq.client.call import Call
+from taskq.commands import Ack, SubmitTask, SubmitTasks, TaskResult, TaskResults
+from taskq.errors import ProtocolError, Refusal
+from taskq.limits import KIB
+from taskq.results import BatchReply
+
+# Fewer calls gain little, and a node's metrics then show the requests as the program made them.
+COUNT_MIN = 8
+# Half of what a log entry takes: the first answers leave while the node applies the next batch.
+COUNT_MAX = 128
+# Bytes of payload, result and texts of one call. Larger calls go alone.
+SIZE_MAX = 4 * KIB
+# A batch has one deadline at the node. Those of its calls differ by at most this many seconds.
+DEADLINE_SPREAD = 0.05
+
+_BATCH_OF: dict[type, type] = {
+    SubmitTask: SubmitTasks,
+    TaskResult: TaskResults,
+    Ack: TaskResults,
+}
+
+
+def join(waiting: deque[Call]) -> tuple[Any, list[Call]] | None:
+    """Takes the first calls out of `waiting` if they make a batch. Returns it, and these calls."""
+    if len(waiting) < COUNT_MIN:
+        return None
+    first = waiting[0]
+    shape = _BATCH_OF.get(type(first.command))
+    if shape is None:
+        return None
+    members: list[Any] = []
+    for call in waiting:
+        if (
+            len(members) == COUNT_MAX
+            or _BATCH_OF.get(type(call.command)) is not shape
+            or call.first_sent is not None
+            or call.future.done()
+            or abs(call.deadline - first.deadline) > DEADLINE_SPREAD
+        ):
+            break
+        fields = _member(call)
+        if fields is None:
+            break
+        members.append(fields)
+    if len(members) < COUNT_MIN:
+        return None
+    return shape(members), [waiting.popleft() for _ in members]
+
+
+def _member(call: Call) -> Sequence[Any] | None:
+    """The fields of a call in a batch. None if it is large, or invalid: a node would refuse the
+    whole batch for it."""
+    command = call.command
+    if not call.row.check(list(command)):
+        return None
+    if type(command) is Ack:
+        return (*command, True)
+    if type(command) is TaskResult:
+        return command if len(command.result or b"") + len(command.error) <= SIZE_MAX else None
+    size = len(command.payload)
+    for key, value in command.headers.items():
+        size += len(key) + len(value)
+    return command if size <= SIZE_MAX else None
+
+
+def split(calls: list[Call], value: Any) -> list[Any]:
+    """The reply or refusal for each call of a request that was answered with `value`. Raises
+    ProtocolError if that is no answer to it."""
+    row = calls[0].row
+    reply: Any = row.reply
+    if type(value) is Refusal:
+        return [value] * len(calls)
+    if len(calls) == 1 and type(value) is reply:
+        return [value]
+    if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
+        return [(reply if accepted else Refusal)(*fields) for accepted, fields in value.answers]
+    raise ProtocolError(f"{row.name} was answered with {type(value).__name__}")

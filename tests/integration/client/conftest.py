@@ -1,0 +1,13 @@
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from taskq.client import joining
+
+
+@pytest.fixture(autouse=True)
+def _a_request_for_each_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The scripts of these tests act on single requests. `test_joining.py` is about shared ones."""
+    monkeypatch.setattr(joining, "COUNT_MIN", math.inf)
