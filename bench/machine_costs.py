@@ -87,8 +87,8 @@ class Dictionary:
         return ((key, self.values[key]) for key in keys)
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Nothing that is measured reads backwards."""
-        raise NotImplementedError
+        pairs = [pair for pair in self.iterate(prefix) if before is None or pair[0] < before]
+        return reversed(pairs)
 
     def write(
         self, changes: dict[bytes, bytes | None], index: int, terms: Any, digest: int
@@ -183,6 +183,7 @@ class Node:
             self._index += 1
         start = clock()
         self._store.write(self._overlay.begin_write(), self._index, (1, 1), 0)
+        self._overlay.learn_newest_ids()
         self._overlay.end_write()
         spent["write"] = clock() - start
         return spent

@@ -207,9 +207,13 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             continue  # taken away within the same entry
         payload = payload_of(state, task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
-        fields = (task.id, lease.token, task.queue, task.name, payload, headers)
-        times = (lease.lease_ms, task.timeout_ms or None, task.submitted_wall)
-        tasks.append(ClaimedTask(*fields, task.priority, task.attempt, *times))
+        # fmt: off
+        fields = (
+            task.id, lease.token, task.queue, task.name, payload, headers, task.priority,
+            task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
+        )
+        # fmt: on
+        tasks.append(tuple.__new__(ClaimedTask, fields))  # the call takes twice as long
     return Claimed(tasks, granted.max_tasks)
 
 

@@ -25,13 +25,15 @@ class Counters:
 
     __slots__ = (
         *("states", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
-        *("dead_size", *TOTALS),
+        *("dead_size", "waiting_size_max", *TOTALS),
     )
 
     states: list[int]
     durations: list[int]
     duration_sum_ms: int
     waiting_size: int
+    # No waiting task is larger. Not part of the state: `apply` never depends on it.
+    waiting_size_max: int
     finished_size: int
     dead_size: int
     submitted: int
@@ -59,6 +61,7 @@ class Counters:
             fields = unpack(record)
             self.states, self.durations, self.duration_sum_ms = fields[:3]
             self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:]
+        self.waiting_size_max = self.waiting_size  # their heads are not read
         for position, name in enumerate(TOTALS):
             setattr(self, name, totals[position] if position < len(totals) else 0)
 
@@ -68,6 +71,11 @@ class Counters:
         sizes = (self.waiting_size, self.finished_size, self.dead_size)
         record = pack(self.states, self.durations, self.duration_sum_ms, *sizes, totals)
         view.put(keys.COUNTERS, record)
+
+    def add_waiting(self, growth: int, size: int) -> None:
+        """A task of `size` bytes waits, of which `growth` were not counted before."""
+        self.waiting_size += growth
+        self.waiting_size_max = min(max(self.waiting_size_max, size), self.waiting_size)
 
     def observe(self, duration_ms: int) -> None:
         """Counts the run time of a completed task."""

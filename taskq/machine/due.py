@@ -10,13 +10,13 @@ removed meanwhile is in `_gone` until it comes up.
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from taskq.machine import keys
 from taskq.machine.view import View
 
 # Later than any time: no deadline is known.
-NEVER = (1 << 63) - 1
+NEVER: Final = (1 << 63) - 1
 # Deadlines read ahead at once: about 0.2 MiB.
 REFILL_COUNT = 1_024
 WINDOW_COUNT_MAX = 4 * REFILL_COUNT

@@ -88,5 +88,5 @@ class Finished:
             return
         after = keys.FINISHED + self._edge
         found = self._view.scan(keys.FINISHED, after, REFILL_COUNT)
-        self._next.extend((key[1:], ids) for key, ids in found)
+        self._next.extend([(key[1:], ids) for key, ids in found])
         self._edge = found[-1][0][1:] if len(found) == REFILL_COUNT else None

@@ -27,40 +27,41 @@ Capital letters belong to features: F, J, K to `flow/`, M to P to `maps/`, S to 
 from __future__ import annotations
 
 from struct import Struct
+from typing import Final
 
-SETTINGS = b"g"
-COUNTERS = b"n"
-CLOCKS = b"m"
-LEVEL = b"v"
-WALL_MOVED = b"h"
-QUEUE = b"q"
-TASK = b"t"
-PAYLOAD = b"p"
-RESULT = b"o"
-ATTEMPT = b"a"
-READY = b"r"
-DUE_ELAPSED = b"s"
-DUE_WALL = b"w"
-WAITING = b"u"
-TTL = b"x"
-WORKER = b"k"
-CLAIM = b"c"
-FINISHED = b"f"
-DEAD = b"d"
-FORGOTTEN = b"z"
-FORGET_DUE = b"y"
-MEMBERS = b"e"
-LISTED = b"i"
-NOTED = b"j"
-INDEXED_TO = b"l"
+SETTINGS: Final = b"g"
+COUNTERS: Final = b"n"
+CLOCKS: Final = b"m"
+LEVEL: Final = b"v"
+WALL_MOVED: Final = b"h"
+QUEUE: Final = b"q"
+TASK: Final = b"t"
+PAYLOAD: Final = b"p"
+RESULT: Final = b"o"
+ATTEMPT: Final = b"a"
+READY: Final = b"r"
+DUE_ELAPSED: Final = b"s"
+DUE_WALL: Final = b"w"
+WAITING: Final = b"u"
+TTL: Final = b"x"
+WORKER: Final = b"k"
+CLAIM: Final = b"c"
+FINISHED: Final = b"f"
+DEAD: Final = b"d"
+FORGOTTEN: Final = b"z"
+FORGET_DUE: Final = b"y"
+MEMBERS: Final = b"e"
+LISTED: Final = b"i"
+NOTED: Final = b"j"
+INDEXED_TO: Final = b"l"
 
-FORMAT = 3  # first element of every record
+FORMAT: Final = 3  # first element of every record
 
 _u32 = Struct(">I").pack
 _u64 = Struct(">Q")
 _place = Struct(">QQ")
 
-u64 = _u64.pack
+u64: Final = _u64.pack
 
 
 def from_u64(data: bytes) -> int:
@@ -76,9 +77,9 @@ def ready_prefix(queue: str, line: int = 0) -> bytes:
 
 # The part of a ready key that orders the queue, (rank, sequence), or of a key of tasks that ended,
 # (age time, number): 16 bytes, which compare as the numbers do.
-place = _place.pack
-PLACE_SIZE = _place.size
-FIRST_PLACE = bytes(PLACE_SIZE)
+place: Final = _place.pack
+PLACE_SIZE: Final = _place.size
+FIRST_PLACE: Final = bytes(PLACE_SIZE)
 
 
 def from_place(data: bytes) -> tuple[int, int]:

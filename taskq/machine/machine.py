@@ -267,10 +267,10 @@ class Machine:
         """The time by which finished and dead tasks grow old, at a moment that both clocks tell."""
         return age.age_time(self._state, elapsed_ms, wall_ms)
 
-    @property
-    def waiting_size(self) -> int:
-        """Bytes of all waiting tasks: an upper bound of what a claim can return."""
-        return self._state.counters.waiting_size
+    def claim_size_max(self, count: int) -> int:
+        """An upper bound of the bytes that a claim of `count` waiting tasks returns."""
+        counters = self._state.counters
+        return min(counters.waiting_size, count * counters.waiting_size_max)
 
     @property
     def elapsed_ms(self) -> int:

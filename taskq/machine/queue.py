@@ -9,7 +9,7 @@ so nothing is left below it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import QUEUE_COUNT_MAX
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 # State -> position in `Queue.counts`; READY is counted by tier in the first three. The first seven
 # are part of the state. Behind them is what happened since this node started, for `activity.py`:
 # tasks that were new, each of which counts down by one, and completed ones; then all others.
-_POSITION = [9] * len(MOVES)
+_POSITION: Final = [9] * len(MOVES)
 _POSITION[SCHEDULED], _POSITION[RETRYING], _POSITION[LEASED], _POSITION[DEAD] = 3, 4, 5, 6
 _POSITION[NEW], _POSITION[COMPLETED] = 7, 8
 

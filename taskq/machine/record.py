@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 import msgpack
 
@@ -11,6 +12,29 @@ from taskq.machine.keys import FORMAT
 # Payloads and results are kept as they came, behind one byte that names the format.
 _RAW = bytes((FORMAT,))
 
+# A value of each form that records have, at each size at which its encoding changes.
+_FORMS = (
+    [sign * 2**bits - less for sign in (1, -1) for bits in range(63) for less in (0, 1)],
+    [("x" * size, bytes(size)) for size in (0, 31, 32, 255, 256, 65_535, 65_536)],
+    [([0] * size, {str(-key): "é" for key in range(size)}) for size in (0, 15, 16)],
+    (None, True, False, 2**63),
+)
+
+
+def _fastest_packer() -> Callable[[Any], bytes]:
+    """msgspec comes with a node, and packs a task's head in a quarter of the time. All nodes must
+    write the same bytes, so it is used only if it packs as msgpack does."""
+    usual: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True, autoreset=True).pack
+    try:
+        from msgspec.msgpack import Encoder
+    except ImportError:
+        return usual
+    fast = Encoder().encode
+    return fast if fast(_FORMS) == msgpack.packb(_FORMS) else usual
+
+
+# For values of the forms above only.
+pack_array: Final = _fastest_packer()
 _packer = msgpack.Packer(use_bin_type=True, autoreset=True)
 
 

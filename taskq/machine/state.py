@@ -36,8 +36,8 @@ _INDEXED = (
 
 _NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
 
-# At most about 8 MiB. When it is full it is emptied: what has not been claimed by then waits in a
-# backlog, and the next ones may be claimed soon.
+# At most about 8 MiB. When as many more in a row found no room it is emptied: what has not been
+# claimed by then waits in a backlog, and the next ones may be claimed soon.
 LATELY_COUNT_MAX = 4_096
 
 
@@ -70,7 +70,7 @@ class State:
 
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
-        "wall_moved",
+        *("wall_moved", "_left_out"),
         *("settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "lately", "index"),
         *("flow", "schedules", "maps"),
@@ -100,6 +100,7 @@ class State:
         self.schedules = Schedules(view)
         self.maps = Maps(view)
         self.lately: dict[bytes, Task] = {}
+        self._left_out = 0  # tasks in a row that found no room in `lately`
         self.index: TaskIndex | None = None
         self.open_index()
         self.begin(self.elapsed, self.wall)
@@ -152,7 +153,11 @@ class State:
     def keep_lately(self, task: Task) -> None:
         """A task became ready: it may be claimed soon."""
         if len(self.lately) >= LATELY_COUNT_MAX:
+            self._left_out += 1
+            if self._left_out < LATELY_COUNT_MAX:
+                return
             self.lately.clear()
+        self._left_out = 0
         self.lately[task.id] = task
 
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:

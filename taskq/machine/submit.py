@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -37,11 +36,18 @@ if TYPE_CHECKING:
 
 RETRY_AFTER_MS = 1_000
 # A task that no frame can carry could never be claimed.
-CONTENT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
-_DEFAULTS = tuple(SubmitTask._field_defaults.values())
-_FIELD_COUNT = len(SubmitTask._fields)
+CONTENT_SIZE_MAX: Final[int] = FRAME_SIZE_MAX - FRAME_MARGIN
+_DEFAULTS: Final[tuple[Any, ...]] = tuple(SubmitTask(None, ""))
+# Those of a `SubmitTask`, in order and all of them.
+Fields = tuple[Any, ...]
 # Positions in the fields of a submit.
-_ID, _QUEUE, _NAME, _PAYLOAD, _DELAY, _RUN_AT, _HEADERS = 0, 1, 2, 3, 5, 6, 12
+_ID: Final = 0
+_QUEUE: Final = 1
+_NAME: Final = 2
+_PAYLOAD: Final = 3
+_DELAY: Final = 5
+_RUN_AT: Final = 6
+_HEADERS: Final = 12
 
 
 def submit_task(state: State, command: SubmitTask) -> Submitted | Refusal:
@@ -57,14 +63,12 @@ def submit_tasks(state: State, command: SubmitTasks) -> BatchReply:
     """Many submits; one bad task does not spoil the others."""
     answers: list[list[object]] = []
     for fields in command.tasks:
-        missing = _FIELD_COUNT - len(fields)
-        answer = _submit(state, (*fields, *_DEFAULTS[-missing:]) if missing else fields)
+        answer = _submit(state, tuple(fields) + _DEFAULTS[len(fields) :])
         answers.append([type(answer) is Submitted, answer])
     return BatchReply(answers)
 
 
-def _submit(state: State, fields: Sequence[Any]) -> Submitted | Refusal:
-    """`fields`: those of a `SubmitTask`, in order and all of them."""
+def _submit(state: State, fields: Fields) -> Submitted | Refusal:
     task_id = fields[_ID]
     if task_id is not None and is_known(state, task_id):
         return Submitted(task_id)
@@ -75,10 +79,10 @@ def _submit(state: State, fields: Sequence[Any]) -> Submitted | Refusal:
     if type(found) is Refusal:
         return found
     add_task(state, fields, head_size, None)
-    return Submitted(task_id)
+    return tuple.__new__(Submitted, (task_id,))  # the call takes twice as long
 
 
-def add_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms | None) -> None:
+def add_task(state: State, fields: Fields, head_size: int, terms: Terms | None) -> None:
     """Puts a task that nothing forbids into its queue, which exists."""
     task = new_task(state, fields, head_size, terms)
     delay_ms, run_at_wall_ms = fields[_DELAY], fields[_RUN_AT]
@@ -93,7 +97,7 @@ def add_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms |
     store_task(state, task, fields[_PAYLOAD])
 
 
-def new_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms | None) -> Task:
+def new_task(state: State, fields: Fields, head_size: int, terms: Terms | None) -> Task:
     """A task that is counted as submitted. The caller moves it to its first state and stores it."""
     # fmt: off
     (
@@ -102,7 +106,7 @@ def new_task(state: State, fields: Sequence[Any], head_size: int, terms: Terms |
     ) = fields
     # fmt: on
     payload_size = len(payload)
-    task = Task.__new__(Task)
+    task = Task()
     task.id = task_id
     task.state = NEW
     task.queue, task.name, task.priority = queue, name, priority
@@ -150,7 +154,7 @@ def is_known(state: State, task_id: bytes) -> bool:
     return state.view.get(keys.FORGOTTEN + task_id) is not None
 
 
-def head_size_of(fields: Sequence[Any]) -> int:
+def head_size_of(fields: Fields) -> int:
     """What is counted beside the payload: texts can be large, and stay as long as the record."""
     size = RECORD_SIZE + len(fields[_QUEUE]) + len(fields[_NAME].encode())
     headers = fields[_HEADERS]
@@ -159,7 +163,7 @@ def head_size_of(fields: Sequence[Any]) -> int:
     return size
 
 
-def why_invalid(state: State, fields: Sequence[Any], head_size: int) -> Refusal | None:
+def why_invalid(state: State, fields: Fields, head_size: int) -> Refusal | None:
     """Why a task is refused however much room there is, or None."""
     if fields[_ID] is None:
         return refuse(ErrorCode.INVALID_REQUEST, "id: the node that proposes a task names it")

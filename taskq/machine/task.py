@@ -19,13 +19,13 @@ task is leased its record is the one of before, READY, and what has changed is i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
 from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
-from taskq.machine.record import unpack_raw
+from taskq.machine.record import pack_array, unpack_raw
 from taskq.results import TaskState
 from taskq.terms import Terms
 
@@ -33,10 +33,16 @@ if TYPE_CHECKING:
     from taskq.machine.state import State
     from taskq.machine.view import View
 
-SCHEDULED, READY, LEASED, RETRYING = 1, 2, 3, 4
-COMPLETED, DEAD, CANCELLED, EXPIRED = 5, 6, 7, 8
+SCHEDULED: Final = 1
+READY: Final = 2
+LEASED: Final = 3
+RETRYING: Final = 4
+COMPLETED: Final = 5
+DEAD: Final = 6
+CANCELLED: Final = 7
+EXPIRED: Final = 8
 assert [s.value for s in TaskState] == list(range(SCHEDULED, EXPIRED + 1))
-NEW = 0
+NEW: Final = 0
 
 MOVES: dict[int, frozenset[int]] = {
     NEW: frozenset({SCHEDULED, READY}),
@@ -49,31 +55,36 @@ MOVES: dict[int, frozenset[int]] = {
     CANCELLED: frozenset(),
     EXPIRED: frozenset(),
 }
-WAITING_STATES = frozenset({SCHEDULED, READY, RETRYING})
-ENDED_STATES = frozenset({COMPLETED, CANCELLED, EXPIRED})
+WAITING_STATES: Final = frozenset({SCHEDULED, READY, RETRYING})
+ENDED_STATES: Final = frozenset({COMPLETED, CANCELLED, EXPIRED})
 
 # What a task costs beside its payload, result and texts: head, keys, indices. For limits in bytes.
-RECORD_SIZE = 300
+RECORD_SIZE: Final = 300
 
 # A payload or result up to here stands in the head, so that most tasks have one record.
-CONTENT_SIZE_IN_HEAD = KIB
+CONTENT_SIZE_IN_HEAD: Final[int] = KIB
 
 # Heads read together: with their headers some MiB at most.
 HEADS_AT_ONCE = 128
 
 # How the run under `token` ended; what makes a repeated outcome recognisable.
-RUNNING, DID_COMPLETE, DID_FAIL, DID_RELEASE, WAS_TAKEN = 0, 1, 2, 3, 4
+RUNNING: Final = 0
+DID_COMPLETE: Final = 1
+DID_FAIL: Final = 2
+DID_RELEASE: Final = 3
+WAS_TAKEN: Final = 4
 
 # Which clock `due_ms` belongs to.
-NO_DUE, BY_ELAPSED, BY_WALL = 0, 1, 2
+NO_DUE: Final = 0
+BY_ELAPSED: Final = 1
+BY_WALL: Final = 2
 
-NO_TTL = -1
+NO_TTL: Final = -1
 
 # The head of a task with terms or a line has one field more; others are as at feature level 1.
-_FIELD_COUNT = 37
+_FIELD_COUNT: Final = 37
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
-_pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack
 _unpack = msgpack.unpackb
 
 
@@ -143,7 +154,7 @@ class Task:
     def encode(self) -> bytes:
         """The head record; must list the fields in the order of `decode`."""
         # fmt: off
-        record: bytes = _pack((
+        record = pack_array((
             keys.FORMAT, self.state, self.queue, self.name, self.priority, self.headers,
             self.payload_size, self.result_size, self.content, self.keep_result,
             self.submitted_wall, self.due_clock, self.due_ms, self.due_sequence, self.place,
@@ -156,13 +167,13 @@ class Task:
         ))
         # fmt: on
         if self.terms is not None or self.line:
-            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + _pack((self.line, self.terms))
+            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array((self.line, self.terms))
         return record
 
     @classmethod
     def decode(cls, task_id: bytes, record: bytes) -> Task:
         """The task of a head record."""
-        task = cls.__new__(cls)
+        task = cls()
         task.id = task_id
         fields = _unpack(record)
         task.line, terms = fields.pop() if len(fields) > _FIELD_COUNT else (0, None)
@@ -185,7 +196,8 @@ class Task:
 
 
 # A head is an array of more than 15 elements: 3 bytes, then the format, then the state.
-_FORMAT_AT, _STATE_AT = 3, 4
+_FORMAT_AT: Final = 3
+_STATE_AT: Final = 4
 
 
 def state_in(record: bytes) -> int:
@@ -195,7 +207,7 @@ def state_in(record: bytes) -> int:
 
 
 # Priority -> 0 high, 1 normal, 2 low.
-TIERS = tuple(
+TIERS: Final = tuple(
     0 if priority >= TIER_HIGH_MIN else 1 if priority >= TIER_NORMAL_MIN else 2
     for priority in range(PRIORITY_MAX + 1)
 )
@@ -267,7 +279,7 @@ def move(state: State, task: Task, to: int) -> None:
             counters.dead_size -= size
     states[to] += 1
     if to in WAITING_STATES:
-        counters.waiting_size += size
+        counters.add_waiting(size, size)
     elif to == DEAD:
         counters.dead_size += size
     elif to in ENDED_STATES:

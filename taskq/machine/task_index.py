@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
 from heapq import merge
+from itertools import filterfalse
 from typing import NamedTuple
 
 from taskq.machine import id_sets, keys
@@ -56,8 +57,13 @@ _STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
 # A note on a task that is in the sets: its id and its origin.
 _NOTE_SIZE = ID_SIZE + 1
 
-# (state, queue, name): what a task is listed by.
-Kind = tuple[int, str, str]
+
+class Kind(NamedTuple):
+    """What a task is listed by. Compiled code would copy a plain tuple for each task."""
+
+    state: int
+    queue: str
+    name: str
 
 
 class Wanted(NamedTuple):
@@ -135,8 +141,8 @@ class TaskIndex:
         self._last = Generation(0)
         self._kinds = self._now.kinds
         # What the last new and the last completed task were: mostly the next is the same.
-        self._usual: Kind = (NEW, "", "")
-        self._done: Kind = (COMPLETED, "", "")
+        self._usual = Kind(NEW, "", "")
+        self._done = Kind(COMPLETED, "", "")
         self._fresh: list[bytes] = []  # notes of this entry on new tasks
         self._changed: list[bytes] = []  # notes of this entry on tasks that are in the sets
         self._gone: dict[Kind, list[bytes]] = {}  # removed in this entry, as the sets have them
@@ -188,7 +194,7 @@ class TaskIndex:
         task_id, kind = task.id, self._usual
         state, queue, name = kind
         if task.name != name or task.queue != queue or to != state:
-            kind = self._usual = to, task.queue, task.name
+            kind = self._usual = Kind(to, task.queue, task.name)
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
             self._fresh.append(task_id)
@@ -198,7 +204,7 @@ class TaskIndex:
         task_id, kind = task.id, self._done
         _, queue, name = kind
         if task.name != name or task.queue != queue:
-            kind = self._done = COMPLETED, task.queue, task.name
+            kind = self._done = Kind(COMPLETED, task.queue, task.name)
         if task_id in self._kinds:
             self._kinds[task_id] = kind
         else:
@@ -206,7 +212,7 @@ class TaskIndex:
 
     def moved(self, task: Task, origin: int, to: int) -> None:
         """A task goes from one state to another in any other way. Claims need not be told."""
-        self._move(task.id, _INDEXED_AS[origin], (_INDEXED_AS[to], task.queue, task.name))
+        self._move(task.id, _INDEXED_AS[origin], Kind(_INDEXED_AS[to], task.queue, task.name))
 
     def _move(self, task_id: bytes, origin: int, kind: Kind) -> None:
         """Notes what a task is now; `origin`: what it was before."""
@@ -231,7 +237,7 @@ class TaskIndex:
             note = task.id + bytes((origin,))
             self._changed = [one for one in self._changed if one != note]
         if origin != NEW:
-            self._gone.setdefault((origin, task.queue, task.name), []).append(task.id)
+            self._gone.setdefault(Kind(origin, task.queue, task.name), []).append(task.id)
 
     def _forget(self, task_id: bytes) -> int | None:
         """Nothing is noted of a task any more; its origin, if anything was."""
@@ -267,7 +273,7 @@ class TaskIndex:
             if origin == kind[0]:
                 del kinds[task_id]
             else:
-                gone.setdefault((origin, *kind[1:]), []).append(task_id)
+                gone.setdefault(kind._replace(state=origin), []).append(task_id)
         known: Kind | None = None
         ids: list[bytes] = []
         for task_id, kind in kinds.items():
@@ -325,15 +331,15 @@ class TaskIndex:
         others. Running tasks are among the ready ones. Between entries, once it is `complete`."""
         noted, fitting = self._noted(wanted)
         changed = sorted(task_id for task_id in fitting if task_id > after)
-        sets = (id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted))
-        return merge(changed, (task_id for task_id in merge(*sets) if task_id not in noted))
+        sets = [id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted)]
+        return merge(changed, filterfalse(noted.__contains__, merge(*sets)))
 
     def find_back(self, wanted: Wanted, before: bytes) -> Iterator[bytes]:
         """As `find`: ids less than `before` (empty: all), the greatest first."""
         noted, fitting = self._noted(wanted)
         changed = sorted((one for one in fitting if not before or one < before), reverse=True)
-        sets = (id_sets.ids_before(self._view, name, before) for name in _sets_for(wanted))
-        there = (task_id for task_id in merge(*sets, reverse=True) if task_id not in noted)
+        sets = [id_sets.ids_before(self._view, name, before) for name in _sets_for(wanted)]
+        there = filterfalse(noted.__contains__, merge(*sets, reverse=True))
         return merge(changed, there, reverse=True)
 
     def _noted(self, wanted: Wanted) -> tuple[dict[bytes, Kind], list[bytes]]:
@@ -352,4 +358,4 @@ def _sets_for(wanted: Wanted) -> list[bytes]:
 def kind_of(task_id: bytes, head: bytes) -> Kind:
     """What a task is listed by, from its head."""
     task = Task.decode(task_id, head)
-    return _INDEXED_AS[task.state], task.queue, task.name
+    return Kind(_INDEXED_AS[task.state], task.queue, task.name)

@@ -119,11 +119,16 @@ class Applier:
 
     def begin_write(self) -> Callable[[], None]:
         """Freezes the changes and returns the function that writes them. The function blocks, so
-        run it in the state's executor; it raises StorageFailed. Call `end_write` on the loop when
-        it has returned."""
+        run it in the state's executor; it raises StorageFailed and DataDamaged. Call `end_write` on
+        the loop when it has returned."""
         changes, index, terms = self._overlay.begin_write(), self.index, self._terms
         digest = self.digests.digest
-        return lambda: self._store.write(changes, index, terms, digest)
+
+        def write() -> None:
+            self._store.write(changes, index, terms, digest)
+            self._overlay.learn_newest_ids()
+
+        return write
 
     def end_write(self) -> None:
         """The write returned: the state on disk includes the entries up to its beginning."""

@@ -13,19 +13,22 @@ The applier owns it; the machine sees it as a `View`.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from heapq import nsmallest
-from typing import Protocol, TypeVar
+from typing import Final, Protocol
 from zlib import crc32
 
+from cluster.replication.state.newest_id import NewestId
 from taskq.machine import keys
 
 # Memory of a changed key, roughly: the key, a small value, the dictionary slot and the objects.
-ENTRY_SIZE = 256
+ENTRY_SIZE: Final = 256
 # Values up to here are in `ENTRY_SIZE`; larger ones are counted by their bytes.
-SMALL_SIZE = 128
+SMALL_SIZE: Final = 128
 # The value that the digest uses for a deleted key. No record has it.
-_GONE = b"\0"
+_GONE: Final = b"\0"
+# From so many tasks in one layer on it pays to search the disk for the newest id, once.
+BUSY_COUNT = 500
 
 
 class Store(Protocol):
@@ -45,52 +48,54 @@ class Store(Protocol):
 
 
 Value = bytes | None  # None marks a deleted key
-_Value = TypeVar("_Value", bytes, Value)
 
 
 # A scan reads a whole family. Ready tasks are a family for each queue, because the windows of many
 # queues are refilled often.
 _Family = int | bytes
-_READY = keys.READY[0]
-_QUEUE = -keys.PLACE_SIZE  # the end of the queue's name in a key of a ready task
+_READY: Final[int] = keys.READY[0]
+_QUEUE: Final[int] = -keys.PLACE_SIZE  # the end of the queue's name in a key of a ready task
 
 
-class _Layer(dict[_Family, dict[bytes, _Value]]):
-    """Key family (first byte, or that of a queue's ready tasks) -> key -> value."""
+# Key family (first byte, or that of a queue's ready tasks) -> key -> value. A `defaultdict`.
+_Layer = dict[_Family, dict[bytes, Value]]
 
-    def __missing__(self, family: _Family) -> dict[bytes, _Value]:
-        changed: dict[bytes, _Value] = {}
-        self[family] = changed
-        return changed
 
-    def part(self, prefix: bytes) -> dict[bytes, _Value]:
-        """All keys that may begin with the prefix: one family, or several for a prefix that covers
-        many queues."""
-        if prefix[0] != _READY:
-            return self[prefix[0]]
-        queue, end, _ = prefix.partition(b"\0")
-        if end:
-            return self[queue + end]
-        found: dict[bytes, _Value] = {}
-        for family, pairs in self.items():
-            if isinstance(family, bytes) and family.startswith(prefix):
-                found.update(pairs)
-        return found
+def _family_of(key: bytes) -> _Family:
+    first = key[0]
+    return key[:_QUEUE] if first == _READY else first
+
+
+def _part(layer: _Layer, prefix: bytes) -> dict[bytes, Value]:
+    """All keys of a layer that may begin with the prefix: one family, or several for a prefix that
+    covers many queues."""
+    if prefix[0] != _READY:
+        return layer[prefix[0]]
+    queue, end, _ = prefix.partition(b"\0")
+    if end:
+        return layer[queue + end]
+    found: dict[bytes, Value] = {}
+    for family, pairs in layer.items():
+        if isinstance(family, bytes) and family.startswith(prefix):
+            found.update(pairs)
+    return found
 
 
 class Overlay:
     """A `View` over a store; see the module."""
 
-    __slots__ = ("_changed", "_large", "_made", "_said", "_store", "_writing", "_writing_size")
-
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._made = _Layer[bytes]()
-        self._changed = _Layer[Value]()
-        self._writing = _Layer[Value]()
+        self._made: _Layer = defaultdict(dict)
+        self._changed: _Layer = defaultdict(dict)
+        self._writing: _Layer = defaultdict(dict)
         self._writing_size = 0  # `size` when it was frozen
         self._large = 0  # bytes of large values put into the first layer
         self._said: list[bytes] = []  # keys and values since the last `take_digest`
+        self._newest: dict[_Family, NewestId] = {
+            family[0]: NewestId(family) for family in (keys.TASK, keys.FORGOTTEN)
+        }
+        self._is_busy = False  # whether the frozen layer has many tasks
 
     def take_digest(self) -> int:
         """The digest of everything put, created and deleted since the last call (A14)."""
@@ -109,9 +114,7 @@ class Overlay:
         return self.size + self._writing_size
 
     def get(self, key: bytes) -> bytes | None:
-        family: _Family = key[0]
-        if family == _READY:
-            family = key[:_QUEUE]
+        family = _family_of(key)
         made = self._made[family].get(key)
         if made is not None:
             return made
@@ -119,15 +122,16 @@ class Overlay:
         if key in changed:
             return changed[key]
         writing = self._writing[family]
-        return writing[key] if key in writing else self._store.get(key)
+        if key in writing:
+            return writing[key]
+        newest = self._newest.get(family)
+        return None if newest is not None and newest.rules_out(key) else self._store.get(key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         found: dict[bytes, bytes | None] = {}
         below: list[bytes] = []
         for key in wanted:
-            family: _Family = key[0]
-            if family == _READY:
-                family = key[:_QUEUE]
+            family = _family_of(key)
             for layer in (self._made[family], self._changed[family], self._writing[family]):
                 if key in layer:
                     found[key] = layer[key]
@@ -138,9 +142,7 @@ class Overlay:
         return [found[key] for key in wanted]
 
     def put(self, key: bytes, value: bytes) -> None:
-        family: _Family = key[0]
-        if family == _READY:
-            family = key[:_QUEUE]
+        family = _family_of(key)
         made = self._made[family]
         if key in made:
             made[key] = value
@@ -153,9 +155,7 @@ class Overlay:
             self._large += len(value)
 
     def create(self, key: bytes, value: bytes) -> None:
-        family: _Family = key[0]
-        if family == _READY:
-            family = key[:_QUEUE]
+        family = _family_of(key)
         changed = self._changed[family]
         if key in changed:  # a tombstone, which the store still needs
             changed[key] = value
@@ -171,9 +171,7 @@ class Overlay:
         said = self._said
         said.append(key)
         said.append(_GONE)
-        family: _Family = key[0]
-        if family == _READY:
-            family = key[:_QUEUE]
+        family = _family_of(key)
         value = self._made[family].pop(key, None)
         if value is None:
             self._changed[family][key] = None
@@ -183,7 +181,7 @@ class Overlay:
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         if limit <= 0:
             return []
-        layers = (self._made.part(prefix), self._changed.part(prefix), self._writing.part(prefix))
+        layers = self._parts(prefix)
         made, changed, writing = layers
         mine = self._smallest(layers, prefix, after, limit)
         start = prefix if after is None or after < prefix else after + b"\0"
@@ -202,9 +200,12 @@ class Overlay:
                 return found
         return found + mine[position : position + limit - len(found)]
 
+    def _parts(self, prefix: bytes) -> list[dict[bytes, Value]]:
+        return [_part(layer, prefix) for layer in (self._made, self._changed, self._writing)]
+
     def _smallest(
         self,
-        layers: tuple[dict[bytes, bytes], dict[bytes, Value], dict[bytes, Value]],
+        layers: list[dict[bytes, Value]],
         prefix: bytes,
         after: bytes | None,
         limit: int,
@@ -221,17 +222,15 @@ class Overlay:
             for k, v in writing.items()
             if v is not None and k >= low and k not in changed and k.startswith(prefix)
         ]
-        chosen = nsmallest(limit, keys) if limit < len(keys) else sorted(keys)
-        return [(key, self.get(key) or b"") for key in chosen]
+        keys.sort()  # most were made in their order
+        return [(key, self.get(key) or b"") for key in keys[:limit]]
 
     def scan_back(
         self, prefix: bytes, before: bytes | None, limit: int
     ) -> list[tuple[bytes, bytes]]:
         if limit <= 0:
             return []
-        made, changed, writing = (
-            layer.part(prefix) for layer in (self._made, self._changed, self._writing)
-        )
+        made, changed, writing = self._parts(prefix)
         known = {key for layer in (made, changed, writing) for key in layer}
         mine = sorted(
             key for key in known if key.startswith(prefix) and (before is None or key < before)
@@ -265,14 +264,25 @@ class Overlay:
         self._writing_size = self.size
         for family, made in self._made.items():
             self._changed[family].update(made)
-        self._writing, self._changed, self._made = self._changed, _Layer(), _Layer()
+        self._writing = self._changed
+        self._changed, self._made = defaultdict(dict), defaultdict(dict)
+        self._is_busy = len(self._writing[keys.TASK[0]]) >= BUSY_COUNT
+        for family, newest in self._newest.items():
+            newest.note(self._writing[family])
         self._large = 0
         changes: dict[bytes, Value] = {}
         for layer in self._writing.values():
             changes.update(layer)
         return changes
 
+    def learn_newest_ids(self) -> None:
+        """For the thread that writes, after its write and before `end_write`: the search may pass
+        many deleted keys. Raises what a read of the store raises."""
+        for newest in self._newest.values():
+            if self._is_busy and not newest.is_known:
+                newest.learn(self._store.iterate_back(newest.family, newest.end))
+
     def end_write(self) -> None:
         """The store holds what `begin_write` handed out."""
-        self._writing = _Layer()
+        self._writing = defaultdict(dict)
         self._writing_size = 0

@@ -92,11 +92,11 @@ class ParkedClaims:
         waiter.queue = queue
         if queue:
             self._expected[queue] = self._expected.get(queue, 0) + waiter.want
-        # An answer is at most a frame. Except for a repeat, it is also at most all waiting tasks.
+        # An answer is at most a frame. Except for a repeat, it has only tasks that wait now.
         machine, command = self._replica.machine, waiter.tag[1].command
         size = FRAME_SIZE_MAX
         if not machine.has_claim(command.worker_id, command.claim_number):
-            size = min(size, machine.waiting_size + ANSWER_SIZE)
+            size = min(size, machine.claim_size_max(waiter.want) + ANSWER_SIZE)
         waiter.reserve = min(size, waiter.want * machine.settings.payload_size_max)
         waiter.session.account.reserve(waiter.reserve)
         self._registrations.renew(command.worker_id)

@@ -240,7 +240,7 @@ def _rewrite(state: State, task: Task, new: SubmitTask) -> Refusal | None:
         state.view.delete(keys.PAYLOAD + task.id)
     task.content = new.payload if size <= CONTENT_SIZE_IN_HEAD else b""
     task.headers, task.payload_size, task.head_size = new.headers, size, head_size
-    state.counters.waiting_size += growth
+    state.counters.add_waiting(growth, task.size)
     return None
 
 
