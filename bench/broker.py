@@ -68,7 +68,7 @@ class Broker:
                 raise RuntimeError("the broker did not start; its log is above")
             time.sleep(0.02)
         served = json.loads(self._ready.read_text())
-        self.address, self.rest = served["broker"], served["rest"]
+        self.address, self.rest = served["broker"], served.get("rest", "")
 
     @property
     def pid(self) -> int:

@@ -16,6 +16,10 @@ RESTART_GOAL_SECS = 5
 LISTING_GOAL_MS = 50
 # The rate of the port for clients with an idle gateway, as part of that without one.
 IDLE_GOAL = 0.97
+# Against plain tasks: the rate of tasks in lanes, and the cost beside tasks that are held back.
+LANES_GOAL = 0.7
+HELD_GOAL = 1.2
+BURST_GOAL_SECS = 1
 
 
 def page(found: Mapping[str, str]) -> str:
@@ -27,6 +31,8 @@ def page(found: Mapping[str, str]) -> str:
         *_backlogs(rows["backlog"]),
         "",
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
+        *(line for row in rows.get("flow", ()) for line in _flow(row)),
+        *map(_schedules, rows.get("schedules", ())),
         "",
         *_shares(rows["where"]),
     ]
@@ -141,6 +147,32 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
             rest["commit"],
         ),
     ]
+
+
+def _flow(row: Row) -> list[str]:
+    ratio, cost = row["lanes_ratio"], row["held_cost"]
+    lanes = f"tasks in lanes have {ratio:.2f} x the rate of plain ones ({row['plain_rate']:,.0f}/s)"
+    held = f"beside {row['held']:,} tasks that are held back, others cost {cost:.2f} x as much"
+    command, commit = "`python -m bench.flow`", row["commit"]
+    return [
+        _line(command, lanes, goal(f"{LANES_GOAL} x", ratio >= LANES_GOAL), commit),
+        _line(command, held, goal(f"{HELD_GOAL} x", cost <= HELD_GOAL), commit),
+    ]
+
+
+def _schedules(row: Row) -> str:
+    text = f"{row['schedules']:,} schedules"
+    if row["experiment"] == "burst":
+        secs = max(row["all_submitted_secs"])
+        text += f" due at once: all tasks are submitted after {secs:.2f} s"
+        wanted = goal(f"{BURST_GOAL_SECS} s", secs <= BURST_GOAL_SECS)
+    else:
+        text += (
+            f", {row['kills']} kills, {row['due_times']:,} due times: {row['missed']} missed,"
+            f" {row['doubled']} doubled"
+        )
+        wanted = goal("none", not row["missed"] and not row["doubled"])
+    return _line(f"`python -m bench.schedules {row['experiment']}`", text, wanted, row["commit"])
 
 
 def _by_grpc(row: Row) -> str:

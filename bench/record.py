@@ -18,6 +18,8 @@ PAGE = HERE / "RESULTS.md"
 # A measurement replaces the one before that is alike in these fields; without fields, any.
 SAME = {
     "results": ("load",),
+    "schedules": ("experiment",),
+    "peers": ("part",),
     "where": ("load",),
     "backlog": ("tasks", "size", "queues"),
 }
@@ -51,6 +53,7 @@ def save(name: str, *rows: Mapping[str, Any]) -> None:
     """Puts measurements into `name`.jsonl, in the place of older ones of the same, and makes the
     page anew."""
     path, same = HERE / f"{name}.jsonl", SAME.get(name, ())
+    path.touch()
     kept = {_key(row, same): row for row in map(json.loads, path.read_text().splitlines())}
     kept |= {_key(row, same): row for row in rows}
     path.write_text("".join(json.dumps(row, sort_keys=True) + "\n" for row in kept.values()))
