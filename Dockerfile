@@ -38,7 +38,7 @@ RUN mkdir wheels \
 RUN build/bin/pip --python /opt/taskq/bin/python install \
     --constraint constraints.txt --find-links wheels --requirement needed.txt wheels/*.whl
 
-COPY README.md LICENSE ./
+COPY README.md LICENSE hatch_build.py ./
 COPY taskq taskq
 COPY cluster cluster
 RUN build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir wheels . \

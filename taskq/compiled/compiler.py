@@ -14,11 +14,12 @@ from taskq.compiled.modules import MODULES
 # Types are checked elsewhere. Here mypy reads the compiled modules alone; see `modules.py`.
 _MYPY_OPTIONS = (
     "--config-file=",
-    "--follow-imports=skip",
     "--ignore-missing-imports",
     "--no-site-packages",
     "--explicit-package-bases",
 )
+# The stub of each package: it may have modules that mypy does not see.
+_ANY_NAME = "def __getattr__(name): ..."
 # Most time is spent in the interpreter's own functions, so higher levels only compile longer.
 _OPTIMISATION = "1"
 
@@ -31,6 +32,8 @@ def compile_into(folder: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:
         for source in map(source_of, MODULES):
             Path(work, source).parent.mkdir(parents=True, exist_ok=True)
+            for package in Path(source).parents[:-1]:
+                Path(work, package, "__init__.pyi").write_text(_ANY_NAME)
             shutil.copyfile(Path(ROOT, source), Path(work, source))
         with chdir(work):
             _compile("extension")

@@ -1,8 +1,9 @@
 """The modules that are compiled: those that run for every task.
 
 Compiled code checks its annotations at run time, and calls other compiled code directly. So in
-these modules each annotation must be true, and a test cannot replace their functions. To mypyc, the
-names of all other modules have the type `Any`: the extension depends on no other source.
+these modules each annotation must be true, and a test cannot replace their functions. A generator
+expression becomes a list, so it must not be one that is read only in part. To mypyc, the names of
+all other modules have the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
@@ -10,7 +11,8 @@ _PACKAGES = {
         "claim counters deadline_heap due ending entry finished keys lease outcome queue ready"
         " record state submit task task_index ttl worker"
     ),
-    "cluster.replication.state": "overlay",
+    "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
+    "cluster.replication.state": "newest_id overlay",
 }
 
 MODULES = tuple(

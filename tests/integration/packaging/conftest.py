@@ -81,7 +81,8 @@ def packages(once: Callable[..., Path]) -> Packages:
     def build(folder: Path) -> None:
         made = folder.with_suffix(".part")
         command = [sys.executable, "-m", "hatchling", "build", "-d", str(made)]
-        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+        pure = os.environ | {"TASKQ_BUILD": "pure"}
+        done = subprocess.run(command, cwd=ROOT, env=pure, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         made.rename(folder)
 

@@ -24,7 +24,7 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """What an installer reads of a clone, in a folder with a space, as a repository of git."""
     folder = tmp_path_factory.mktemp("sources") / "my clone"
     folder.mkdir()
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
+    for name in ("pyproject.toml", "README.md", "LICENSE", "hatch_build.py"):
         shutil.copy(ROOT / name, folder)
     for name in ("taskq", "cluster"):
         shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
@@ -46,6 +46,7 @@ def would_install(command: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_a_wheel(packages: Any) -> None:
     command = command_from({"url": packages.wheel.as_uri(), "archive_info": {}}, "broker")
     assert command == f"pip install '{packages.wheel}[broker]'"

@@ -18,6 +18,8 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def names(packages: Any) -> set[str]:
@@ -33,13 +35,13 @@ def metadata(packages: Any) -> Message:
 
 
 def sources(*tops: str) -> set[str]:
-    """Files of the working tree that belong into a package: modules and marks."""
-    kinds = (".py", ".typed")
+    """Files of the working tree that belong into a package: modules, marks, the web page."""
+    kinds = (".py", ".typed", ".proto", ".html", ".css", ".js", ".svg")
     found = {
         path.relative_to(ROOT).as_posix()
         for top in tops
         for path in (ROOT / top).rglob("*")
-        if path.suffix in kinds
+        if path.suffix in kinds and (top in ("taskq", "cluster") or path.suffix == ".py")
     }
     assert len(found) > 100
     return found
