@@ -13,7 +13,8 @@
 Delivery is at least once: a function may run twice; one completion is accepted.
 """
 
-from taskq import messages as messages  # first: others make tables from the whole registry
+from taskq import compiled as compiled  # first: it decides which build later imports find
+from taskq import messages as messages  # next: others make tables from the whole registry
 from taskq.app.application import App
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.task import PendingSubmit, Submission, Task
