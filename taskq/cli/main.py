@@ -112,6 +112,7 @@ class TaskqGroup(click.Group):
                         "TASKQ_CERT_FILE, TASKQ_KEY_FILE",
                         "the client's own certificate and key, if nodes require one",
                     ),
+                    ("TASKQ_BUILD", "pure or compiled; default: compiled if it is there"),
                     ("TASKQ_DEBUG", "1 shows tracebacks of errors"),
                     ("NO_COLOR", "1 switches colours off"),
                 ]
