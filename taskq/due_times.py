@@ -156,6 +156,7 @@ def _fields(cron: str) -> list[str]:
     return _WORDS.get(cron.strip().lower(), cron).split()
 
 
+@lru_cache(maxsize=1024)
 def _is_fixed(cron: str) -> bool:
     return not any(field.startswith("*") for field in _fields(cron)[-5:-3])
 
@@ -165,6 +166,7 @@ def _shown(moment: int, zone: tzinfo) -> datetime:
     return (_EPOCH + moment * _SECOND).astimezone(zone).replace(tzinfo=None)
 
 
+@lru_cache(maxsize=1024)
 def _offset(moment: int, zone: tzinfo) -> int:
     return (_shown(moment, zone).replace(tzinfo=UTC) - _EPOCH) // _SECOND - moment
 

@@ -16,7 +16,7 @@ def standard_duties() -> list[Duty]:
             "schedules",
             schedules.propose,
             schedules.wake_ms,
-            begin=schedules.planner.review,
+            begin=schedules.begin,
             submits=True,
         ),
         Duty("retention", retention.propose, retention.wake_ms, retention.warning),

@@ -59,7 +59,7 @@ class Duty:
     # A text that is logged when it changes, and before a proposal.
     warning: Callable[[Machine], str] | None = None
     # Called when this node begins to lead, and after a refused proposal.
-    begin: Callable[[], None] = lambda: None
+    begin: Callable[[Machine], None] = lambda _: None
     # Whether it makes tasks. Then it pauses while the disk is nearly full, and while wall time
     # has yet to follow the clocks: after an outage it would take old due times for new ones.
     submits: bool = False
@@ -112,7 +112,7 @@ class Runner:
         self._disarm()
         if leads:
             for duty in self._duties.values():
-                duty.begin()
+                duty.begin(self._replica.machine)
             # Other listeners of this change come first, so nothing is proposed here.
             self._arm(0)
 
@@ -215,7 +215,7 @@ class Runner:
         if refused or was_due == _due(self._replica.machine):
             self._rests[name] = self._loop.time() + REST_MS / 1000
         if refused:
-            self._duties[name].begin()
+            self._duties[name].begin(self._replica.machine)
             self._arm(REST_MS)  # no entry will wake it
 
     # --- warnings ---------------------------------------------------------------------------------

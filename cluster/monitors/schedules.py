@@ -20,7 +20,7 @@ class ScheduleMonitor:
     """The functions of the duty."""
 
     def __init__(self) -> None:
-        self.planner = Planner()
+        self._planner = Planner()
         try:
             zone_of("Europe/London")
         except ValueError:
@@ -29,12 +29,16 @@ class ScheduleMonitor:
                 " UTC run. Install the package tzdata"
             )
 
+    def begin(self, machine: Machine) -> None:
+        """This node leads from now on."""
+        self._planner.begin(machine.state)
+
     def propose(self, machine: Machine, _: int, wall_ms: int) -> Fire | None:
         """A `Fire` if schedules have to be moved on."""
-        return self.planner.plan(machine.state, wall_ms)
+        return self._planner.plan(machine.state, wall_ms)
 
     def wake_ms(self, machine: Machine, _: int, wall_ms: int) -> int:
         """How long until a schedule is due."""
         if not machine.state.schedules.names:
             return IDLE_LOOK_MS
-        return max(0, min(self.planner.next_wake(machine.state, wall_ms) - wall_ms, LOOK_MS))
+        return max(0, min(self._planner.next_wake(machine.state, wall_ms) - wall_ms, LOOK_MS))

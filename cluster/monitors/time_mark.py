@@ -28,7 +28,7 @@ def wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
 
 def _mark_ms(machine: Machine) -> int:
     """How old the log's cluster time may become."""
-    if machine.next_due()[0] != NEVER:
+    if machine.next_due()[0] != NEVER or machine.state.schedules.next_wake() != NEVER:
         return MARK_MS
     kept = machine.runs(2) and machine.next_retention()[0] < NEVER
     return AGE_MARK_MS if kept else NEVER

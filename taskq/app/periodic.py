@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import sys
 from collections.abc import Callable, Iterable
@@ -53,7 +54,7 @@ class Periodic:
         def add(task: T) -> T:
             if isinstance(task, str | int | float):
                 raise TypeError(f"periodic: write cron={task!r} or every={task!r}")
-            if callable(task) and not hasattr(task, "s"):
+            if inspect.isroutine(task):
                 raise TypeError("periodic: write @app.periodic(...) above @app.task")
             spec = spec_of(task)
             put = put_command(name or spec.name.rpartition(".")[2], spec, options)

@@ -7,7 +7,7 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from taskq.commands import CancelTask
+from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine import keys
 from taskq.machine.cancel import cancel_task
@@ -16,7 +16,7 @@ from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.record import unpack
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, TEMPLATE, Schedule
-from taskq.machine.submit import is_known
+from taskq.machine.submit import is_known, submit_task
 from taskq.machine.task import COMPLETED, load_task, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
@@ -160,7 +160,8 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
     at_once = (task_id, schedule.queue, schedule.task, payload, priority, 0, None)
     before = state.counters.submitted
-    answer = enqueue_one(state, (*at_once, *times_and_retries, headers, keep_result), terms)
+    task = SubmitTask._make((*at_once, *times_and_retries, headers, keep_result))
+    answer = enqueue_one(state, task, terms) if terms else submit_task(state, task)
     if isinstance(answer, Refusal):
         return answer
     made = state.counters.submitted > before

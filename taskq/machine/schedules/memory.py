@@ -178,7 +178,11 @@ class Schedules:
         name = schedule.name
         self._leave_order(name)
         wake = self._wakes[name] = schedule.wake
-        insort(self._order, (wake, name))
+        # Schedules that are due together leave the order at its front, and join it at its end.
+        if self._order and (wake, name) < self._order[-1]:
+            insort(self._order, (wake, name))
+        else:
+            self._order.append((wake, name))
         self._view.put(SCHEDULE + name.encode(), pack(*_values(schedule)))
 
     def remove(self, name: str) -> None:
@@ -200,4 +204,5 @@ class Schedules:
 
     def _leave_order(self, name: str) -> None:
         if name in self._wakes:
-            del self._order[bisect_left(self._order, (self._wakes.pop(name), name))]
+            place = self._wakes.pop(name), name
+            del self._order[0 if place == self._order[0] else bisect_left(self._order, place)]

@@ -20,8 +20,8 @@ from taskq.messages.schedules import Fire, Firing
 if TYPE_CHECKING:
     from taskq.machine.state import State
 
-# If wall time goes back by less, schedules wait for it. Otherwise they begin anew.
-SET_BACK_MS = 60_000
+# A greater move of wall time is a jump. If it goes back by less, schedules wait for it.
+JUMP_MS = 60_000
 # Missed due times of a cron expression are counted one by one: at most this many of one outage.
 MISSED_COUNT_MAX = 1_000
 # Schedules that are reviewed at once: about 10 ms if no two are alike.
@@ -36,18 +36,20 @@ class Planner:
     def __init__(self) -> None:
         # The name up to which the review has come; None: it is done.
         self._reviewed: str | None = ""
+        # The last revision that was made under another leader.
+        self._inherited = 0
         # Wall time at the last look, and its last move that the log knows.
         self._wall = 0
         self._wall_moved: tuple[int, int] | None = None
 
-    def review(self) -> None:
-        """Begins a review of all schedules."""
-        self._reviewed = ""
+    def begin(self, state: State) -> None:
+        """This node leads from now on."""
+        self._reviewed, self._inherited = "", state.schedules.revision
 
     def next_wake(self, state: State, wall: int) -> int:
         """The wall time at which `plan` has something to do, or NEVER."""
         if wall < self._wall or state.wall_moved != self._wall_moved:
-            self.review()
+            self._reviewed = ""
         self._wall, self._wall_moved = wall, state.wall_moved
         if not state.schedules.names:
             self._reviewed = None
@@ -57,7 +59,7 @@ class Planner:
         """What has to be proposed now, at most as much as one entry should do."""
         if self.next_wake(state, wall) > wall:
             return None
-        batch = _Batch(wall)
+        batch = _Batch(wall, self._inherited)
         if self._reviewed is not None:
             self._review_some(state, self._reviewed, batch)
         for schedule in state.schedules.awake(wall):
@@ -79,8 +81,9 @@ class Planner:
 class _Batch:
     """The firings of one entry."""
 
-    def __init__(self, wall: int) -> None:
+    def __init__(self, wall: int, inherited: int) -> None:
         self.wall = wall
+        self._inherited = inherited
         self.firings: list[Firing] = []
         self._size = 0  # bytes of the tasks
         self._cost = 0  # firings, and due times that were computed for outages
@@ -95,7 +98,10 @@ class _Batch:
     def add(self, schedule: Schedule) -> None:
         """Adds the next step of a schedule, if it needs one."""
         try:
-            firing = _correction(schedule, self.wall)
+            if schedule.planned:
+                firing = _correction(schedule, self.wall)
+            else:
+                firing = _firing(schedule, since=self._made_at(schedule))
             if firing is None and schedule.wake <= self.wall:
                 firing = self._next_run(schedule)
         except ValueError as error:
@@ -105,6 +111,13 @@ class _Batch:
             self.firings.append(firing)
             self._cost += 1
             self._size += schedule.size
+
+    def _made_at(self, schedule: Schedule) -> int:
+        """When a schedule was put or resumed. If that was under this leader and seems long ago,
+        wall time had yet to follow the clocks, as after a restart: nothing was missed."""
+        ago = self.wall - schedule.since
+        jumped = ago > JUMP_MS and schedule.revision > self._inherited
+        return self.wall if jumped or ago < -JUMP_MS else schedule.since
 
     def _next_run(self, schedule: Schedule) -> Firing:
         due, wall = schedule.due, self.wall
@@ -131,18 +144,16 @@ class _Batch:
 
 
 def _correction(schedule: Schedule, wall: int) -> Firing | None:
-    """A step without a run, if the next due time is missing or wrong."""
-    if schedule.since > wall + SET_BACK_MS:
+    """A step without a run, if the next due time is wrong."""
+    if schedule.since > wall + JUMP_MS:
         return _firing(schedule, since=wall)
     timing, since = schedule.timing, schedule.since
-    if not schedule.planned:
-        return _firing(schedule, since=since)
     # If the zone's rules have changed, `since` stays the same time of day. Otherwise the 02:30 that
     # ran by the old rules would run again by the new.
     following = timing.following(since + schedule.offset_ms - timing.offset_ms(since))
     if 0 < following <= since:
         following = since + 1  # each run needs a due time of its own
-    rests_too_long = wall + RETRY_MS + SET_BACK_MS < schedule.rests_until < NEVER
+    rests_too_long = wall + RETRY_MS + JUMP_MS < schedule.rests_until < NEVER
     # A schedule has a reason to wait before its due time only if a leader could not compute it.
     computable_again = schedule.rests_until and not schedule.late_ms(wall + 1)
     if following == schedule.due and not rests_too_long and not computable_again:

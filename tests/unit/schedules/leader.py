@@ -73,6 +73,7 @@ class Leader:
     def replace(self) -> None:
         """Another node leads."""
         self.machine, self.planner = Machine(self.view), Planner()
+        self.planner.begin(self.machine.state)
         self.settle()
 
     def tasks(self) -> list[Any]:

@@ -218,6 +218,14 @@ def test_due_times_that_ran_early_do_not_run_again(leader: Leader, back_to: int)
     assert leader.dues() == [60, 120, 180, 240]
 
 
+def test_a_schedule_made_just_after_an_outage_has_missed_nothing(leader: Leader) -> None:
+    leader.apply(PutSchedule("before", "q", cron="@daily"))
+    leader.planner.begin(leader.machine.state)
+    leader.apply(PutSchedule("after", "q", cron="@daily"))  # wall time is still the old one
+    leader.at(DAY + HOUR)
+    assert (leader.get("before").runs, leader.get("after").runs) == (1, 0)
+
+
 def test_a_review_reaches_every_schedule(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planner, "REVIEW_COUNT", 2)
     leader.at(YEAR)
