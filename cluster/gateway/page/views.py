@@ -6,6 +6,7 @@ milliseconds, and the browser writes them in its own time zone.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 from uuid import UUID
@@ -44,6 +45,8 @@ PAGE_COUNT = 50
 OVERVIEW_COUNT = 8
 # Failures that one look groups; the answer says if there are more.
 FAILURES_SEEN_MAX = 5_000
+# Dead tasks, and retrying ones, that are counted by their worker.
+BLAMED_COUNT = 250
 # How much of a payload and of a result is shown. Bytes.
 SHOWN_SIZE_MAX = 65_536
 ERROR_LENGTH_MAX = 20_000
@@ -229,10 +232,21 @@ async def workers(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]
     running: dict[str, list[dict[str, Any]]] = {}
     for view in leased.tasks:
         running.setdefault(view.worker, []).append(_brief(view))
+    failed = await asker.now_and_then("failed runs", lambda: _failed_runs(asker))
+    rows = [_worker(one, running.get(one.worker_id.hex(), [])) for one in page.workers]
     return {
-        "workers": [_worker(one, running.get(one.worker_id.hex(), [])) for one in page.workers],
+        "workers": [{**row, "failed": failed[row["id"]]} for row in rows],
         "after": None if page.after is None else page.after.hex(),
     }
+
+
+async def _failed_runs(asker: Asker) -> Counter[str]:
+    """Worker -> how many of the newest dead and retrying tasks it ran last."""
+    found: Counter[str] = Counter()
+    for state in (TaskState.DEAD, TaskState.RETRYING):
+        page = await asker.ask(ListTasks(state=state.value, limit=BLAMED_COUNT, newest=True))
+        found.update(view.worker for view in page.tasks)
+    return found
 
 
 def _worker(one: WorkerView, running: list[dict[str, Any]]) -> dict[str, Any]:

@@ -121,7 +121,8 @@ export function taskTable(tasks, now, none) {
       h("td", { class: "num" }, ago(task.submitted, now))))));
 }
 
-const LATER = { "waiting or scheduled": "waiting" };
+// What a curve is called -> its series, where they differ.
+const SERIES = { "waiting or scheduled": "waiting", "oldest ready task": "oldest_secs" };
 
 // The last hours, minute by minute. Of a young cluster: what happened while the page was open.
 export function plots(page) {
@@ -129,7 +130,9 @@ export function plots(page) {
   const old = times.length > 4;
   if (!old && (page.view === "queue" || page.curves.waiting.length < 3)) return [];
   const points = (name, part = 1) => (old ? times.map((at, index) => [at, past[name][index] * part]) : page.curves[name]);
-  const curves = (title, names, part) => h("section", { key: title, class: "w6" }, h("h2", {}, title, key(...names)),
-    plot(title, names.map((name) => ({ name, points: points(LATER[name] ?? name, part) }))));
-  return [curves("Tasks a second", ["submitted", "completed"], 1000 / step), curves("Tasks", ["waiting or scheduled", "running"])];
+  const curves = (title, names, part, unit) => h("section", { key: title, class: "w6" }, h("h2", {}, title, key(...names)),
+    plot(title, names.map((name) => ({ name, points: points(SERIES[name] ?? name, part) })), unit));
+  const usual = [curves("Tasks a second", ["submitted", "completed"], 1000 / step), curves("Tasks", ["waiting or scheduled", "running"])];
+  if (page.view !== "queue") return usual;
+  return [...usual, curves("Waiting time", ["oldest ready task"], 1, (secs) => duration(1000 * secs)), curves("Failed runs a minute", ["failed"], 60_000 / step)];
 }

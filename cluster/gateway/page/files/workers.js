@@ -8,7 +8,7 @@ export const workers = {
   title: () => "Workers",
   draw(page) {
     const { workers: found, after } = page.data;
-    const titles = [["Worker", ""], ["Runs", "wide"], ["Busy", "num"], ["CPU", "num"], ["Memory", "num"], ["Seen", "num wide"], ["Up for", "num wide"]];
+    const titles = [["Worker", ""], ["Runs", "wide"], ["Busy", "num"], ["Failed", "num"], ["CPU", "num wide"], ["Memory", "num"], ["Seen", "num wide"], ["Up for", "num wide"]];
     return [
       h("section", {},
         h("h2", {}, "Workers", h("span", {}, count(page.head.workers))),
@@ -20,7 +20,8 @@ export const workers = {
                 one.running.length > 0 && h("small", { class: "narrow" }, `Runs ${one.running.map((task) => task.name || task.id).join(", ")}`)),
               h("td", { class: "wide" }, running(one, page.head.now)),
               h("td", { class: "num" }, `${one.leased} of ${one.concurrency}`),
-              h("td", { class: "num" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
+              h("td", { class: "num", title: "Of the newest dead and retrying tasks, those that it ran last" }, figure(one.failed)),
+              h("td", { class: "num wide" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
               h("td", { class: "num" }, one.memory === null ? figure(0) : size(one.memory)),
               h("td", { class: "num wide" }, `${duration(one.seen)} ago`),
               h("td", { class: "num wide" }, duration(page.head.now - one.since))))))
