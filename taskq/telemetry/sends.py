@@ -11,11 +11,10 @@ from typing import Any, cast
 from opentelemetry.trace import Link, Span, SpanKind
 from opentelemetry.util.types import AttributeValue
 
-from taskq.commands import SubmitTask
 from taskq.errors import TaskqError
 from taskq.telemetry import attributes, instruments, spans
 from taskq.telemetry.points import Sent, Value
-from taskq.telemetry.trace_context import with_context
+from taskq.telemetry.trace_context import Outgoing, with_context
 
 
 class RecordedSend(Sent):
@@ -30,8 +29,8 @@ class RecordedSend(Sent):
         tasks = self._tasks()
         self._queue = attributes.only(task.queue for task in tasks)
 
-    def _tasks(self) -> list[SubmitTask]:
-        return [one for one in self.commands if isinstance(one, SubmitTask)]
+    def _tasks(self) -> list[Outgoing]:
+        return [one for one in self.commands if isinstance(one, Outgoing)]
 
     def __enter__(self) -> RecordedSend:
         tasks = self._tasks()
@@ -40,13 +39,13 @@ class RecordedSend(Sent):
         carried = spans.headers_of(self._span)
         self.commands = [
             one._replace(headers=with_context(one.headers, carried))
-            if isinstance(one, SubmitTask)
+            if isinstance(one, Outgoing)
             else one
             for one in self.commands
         ]
         return self
 
-    def _begin(self, tasks: list[SubmitTask]) -> Span:
+    def _begin(self, tasks: list[Outgoing]) -> Span:
         more: dict[str, AttributeValue] = {attributes.CLIENT_ID: attributes.cut(self._client_id)}
         if len(self.commands) == 1 and tasks:
             more |= _about(tasks[0])
@@ -79,7 +78,7 @@ class RecordedSend(Sent):
         counts: Counter[tuple[str, str | None]] = Counter()
         answers = self._answers or [error] * len(self.commands)
         for command, answer in zip(self.commands, answers, strict=True):
-            if isinstance(command, SubmitTask):
+            if isinstance(command, Outgoing):
                 error_type = (
                     attributes.type_of(answer) if isinstance(answer, BaseException) else None
                 )
@@ -88,7 +87,7 @@ class RecordedSend(Sent):
             instruments.count_sent(queue, count, error_type)
 
 
-def _about(task: SubmitTask) -> dict[str, AttributeValue]:
+def _about(task: Outgoing) -> dict[str, AttributeValue]:
     found: dict[str, AttributeValue] = {}
     if task.id is not None:
         found[attributes.MESSAGE_ID] = attributes.message_id(task.id)

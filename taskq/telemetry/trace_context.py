@@ -9,6 +9,10 @@ from typing import Any
 
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
+from taskq.messages.flow import Enqueue, NewTask
+
+# A task that is being submitted, without or with terms.
+Outgoing = SubmitTask | NewTask
 
 TRACEPARENT = "traceparent"
 TRACESTATE = "tracestate"
@@ -58,8 +62,8 @@ def carrying(command: Any, context: Mapping[str, str]) -> Any:
     """The command. If it submits tasks, each of them gets the context, unless it has one."""
     if not context:
         return command
-    if isinstance(command, SubmitTask):
+    if isinstance(command, Outgoing):
         return command._replace(headers=with_context(command.headers, context))
-    if isinstance(command, SubmitTasks):
-        return SubmitTasks([carrying(task, context) for task in command.tasks])
+    if isinstance(command, SubmitTasks | Enqueue):
+        return command._replace(tasks=[carrying(task, context) for task in command.tasks])
     return command

@@ -19,8 +19,8 @@ from cluster.gateway.grpc.messages import (
 )
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import abort
-from taskq.client.identifier import new_task_id
-from taskq.commands import ClaimTask, Nack, SubmitTask, SubmitTasks
+from cluster.gateway.ids import with_ids
+from taskq.commands import ClaimTask, Nack
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.registry import Message
 from taskq.results import BatchReply, Claimed
@@ -86,12 +86,3 @@ class Calls:
                 await self._broker.call(caller, Nack(task.task_id, task.token))
             except TaskqError:
                 return  # the lease ends by itself
-
-
-def with_ids(command: Any) -> Any:
-    """The command, in which each new task has an id: so a repeat makes no second task."""
-    if isinstance(command, SubmitTask) and command.id is None:
-        return command._replace(id=new_task_id())
-    if isinstance(command, SubmitTasks):
-        return SubmitTasks([with_ids(task) for task in command.tasks])
-    return command

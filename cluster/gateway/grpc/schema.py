@@ -95,6 +95,8 @@ WORK = (
             Field("result", 3, "TaskResultRequest", oneof="step"),
             Field("release", 4, "NackRequest", oneof="step"),
             Field("extend", 5, "ExtendLeaseRequest", oneof="step"),
+            Field("pause", 6, "PauseRunRequest", oneof="step"),
+            Field("retry", 7, "RetryAfterRequest", oneof="step"),
         ),
     ),
     Shape(

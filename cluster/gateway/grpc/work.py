@@ -17,7 +17,7 @@ from cluster.gateway.broker import Broker
 from cluster.gateway.grpc.caller import Context, caller_of
 from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
 from cluster.gateway.grpc.statuses import abort
-from cluster.gateway.grpc.worker_link import WorkerLink
+from cluster.gateway.worker_link import WorkerLink
 from taskq.client.worker_session import AsyncWorkerSession
 from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult
 from taskq.errors import (
@@ -29,6 +29,7 @@ from taskq.errors import (
     Unavailable,
     refuse,
 )
+from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask
 
 # A lease lasts 30 s by default: a few heartbeats may be lost.
@@ -42,7 +43,13 @@ CREDIT_MAX = 1000
 END_SECS = 2.0
 
 Step = Callable[[Any], Any]
-_STEPS = {"result": TaskResult, "release": Nack, "extend": ExtendLease}
+_STEPS = {
+    "result": TaskResult,
+    "release": Nack,
+    "extend": ExtendLease,
+    "pause": PauseRun,
+    "retry": RetryAfter,
+}
 
 
 class Work:

@@ -13,6 +13,7 @@ from typing import Any
 
 from taskq import commands
 from taskq.fields import kinds_of
+from taskq.messages import flow, maps, schedules
 
 
 class Way(Enum):
@@ -23,6 +24,7 @@ class Way(Enum):
     CLAIM = "claim"  # for a worker that has not registered
     LEASE = "lease"  # `claim` in the path is task id and token
     ONE_OF_MANY = "one of many"  # a batch of the one task in the path
+    ONE_KEY = "one key"  # of a map; 404 if it is missing
 
 
 @dataclass(frozen=True)
@@ -99,8 +101,12 @@ ACTS = (
         Way.LEASE,
         {"ok": False, "result": None},
     ),
+    Act("POST", "/v1/claims/{claim}/retry", flow.RetryAfter, "Fail, with own delay", Way.LEASE),
     Act("POST", "/v1/claims/{claim}/extend", commands.ExtendLease, "Keep a task", Way.LEASE),
     Act("POST", "/v1/claims/{claim}/release", commands.Nack, "Give a task back", Way.LEASE),
+    Act(
+        "POST", "/v1/claims/{claim}/pause", flow.PauseRun, "Give it back, close a limit", Way.LEASE
+    ),
     Act("POST", "/v1/outcomes", commands.TaskResults, "End many runs"),
     Act("GET", "/v1/queues", commands.ListQueues, "List queues by name"),
     Act("PUT", "/v1/queues/{queue}", commands.CreateQueue, "Make a queue"),
@@ -112,6 +118,42 @@ ACTS = (
     Act("POST", "/v1/dead/redrive", commands.RedriveDead, "Run dead tasks again"),
     Act("POST", "/v1/dead/delete", commands.DeleteDead, "Delete dead tasks"),
     Act("GET", "/v1/failures", commands.ListFailures, "List failures by their cause"),
+    Act("GET", "/v1/schedules", schedules.ListSchedules, "List schedules by name"),
+    Act("GET", "/v1/schedules/{name}", schedules.GetSchedule, "Show a schedule and its due times"),
+    Act("PUT", "/v1/schedules/{name}", schedules.PutSchedule, "Make or change a schedule"),
+    Act("DELETE", "/v1/schedules/{name}", schedules.DeleteSchedule, "Delete a schedule"),
+    Act("POST", "/v1/schedules/{name}/pause", schedules.PauseSchedule, "Pause a schedule"),
+    Act("POST", "/v1/schedules/{name}/resume", schedules.ResumeSchedule, "Resume a schedule"),
+    Act("POST", "/v1/schedules/{name}/trigger", schedules.TriggerSchedule, "Submit its task now"),
+    Act("POST", "/v1/schedules/{name}/backfill", schedules.BackfillSchedule, "Run past due times"),
+    Act("PUT", "/v1/apps/{app}/schedules", schedules.DeclareSchedules, "Set an app's schedules"),
+    Act("GET", "/v1/limits", flow.ListLimits, "List limits and how much of them is used"),
+    Act("PUT", "/v1/limits/{name}", flow.PutLimit, "Make or change a limit"),
+    Act("DELETE", "/v1/limits/{name}", flow.DeleteLimit, "Delete a limit"),
+    Act("POST", "/v1/limits/{name}/close", flow.CloseLimit, "Close a limit for a time"),
+    Act(
+        "POST",
+        "/v1/limits/{name}/open",
+        flow.CloseLimit,
+        "Open a limit",
+        given={"pause_ms": 0, "note": ""},
+    ),
+    Act("GET", "/v1/lanes", flow.ListLanes, "List lanes"),
+    Act("PUT", "/v1/lanes/{lane}", flow.WeighLane, "Set the weight of a lane"),
+    Act("GET", "/v1/blocks", flow.ListBlocks, "List blocks"),
+    Act("POST", "/v1/blocks", flow.BlockTasks, "Block tasks of a name, of a lane, or of both"),
+    Act("DELETE", "/v1/blocks", flow.UnblockTasks, "Lift a block"),
+    Act("GET", "/v1/maps", maps.ListMaps, "List maps by name"),
+    Act("DELETE", "/v1/maps/{map}", maps.ClearMap, "Delete the keys of a map"),
+    Act("GET", "/v1/maps/{map}/keys", maps.ListKeys, "List keys with their values"),
+    Act("POST", "/v1/maps/{map}/keys", maps.SetKey, "Append a value", given={"key": None}),
+    Act(
+        "GET", "/v1/maps/{map}/keys/{key}", maps.GetKeys, "Read a key, or wait for it", Way.ONE_KEY
+    ),
+    Act("PUT", "/v1/maps/{map}/keys/{key}", maps.SetKey, "Store a value"),
+    Act("DELETE", "/v1/maps/{map}/keys/{key}", maps.DeleteKey, "Delete a key"),
+    Act("GET", "/v1/maps/{map}/values", maps.GetKeys, "Read several keys at one moment"),
+    Act("POST", "/v1/maps/{map}/add", maps.AddToKey, "Add to the number under a key"),
     Act("GET", "/v1/workers", commands.ListWorkers, "List workers"),
     Act("PUT", "/v1/workers/{worker_id}", commands.RegisterWorker, "Register a worker"),
     Act("DELETE", "/v1/workers/{worker_id}", commands.DeregisterWorker, "Forget a worker"),
@@ -136,6 +178,7 @@ LEFT_OUT = {
     commands.Hello: "it opens a connection; here each request has its key",
     commands.Ping: "it keeps a connection",
     commands.SubmitTasks: "`tasks` in the body of a submit",
+    flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,
     commands.ReadBackup: _BACKUP,

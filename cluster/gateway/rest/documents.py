@@ -10,19 +10,28 @@ from typing import Any
 from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest.contents import read_content, read_payload, write_content
 from cluster.gateway.rest.fields import Field, Schema, fields_of, json_name
-from taskq.commands import SubmitTask
+from cluster.gateway.rest.terms import TERM_FIELDS, TERM_SCHEMAS, TERMS, shown_terms, take_terms
 from taskq.errors import Refusal, as_exception
 from taskq.fields import Bytes, Kind, ListOf, Maybe, Record, kinds_of
 from taskq.limits import FRAME_SIZE_MAX
-from taskq.results import BatchReply, Done
+from taskq.messages.flow import PutLimit
+from taskq.rate import parse_rate
+from taskq.results import BatchReply, Cause, Done
+from taskq.waiting_text import waiting_text
 
-CONTENTS = ("payload", "result")
+CONTENTS = ("payload", "result", "value")
+_RATE: Schema = {"type": "string", "maxLength": 40, "description": "With its period: 500/m"}
 
 
 def is_content(name: str, kind: Kind) -> bool:
-    """Whether a field is the payload or the result of a task."""
+    """Whether a field is the payload or the result of a task, or a value of a map."""
     inner = kind.inner if isinstance(kind, Maybe) else kind
     return name in CONTENTS and isinstance(inner, Bytes)
+
+
+def _makes_task(shape: type) -> bool:
+    """Whether a request has a payload, which may be given as `args` and `kwargs`."""
+    return "payload" in kinds_of(shape)
 
 
 def record_in(kind: Kind) -> type | None:
@@ -40,11 +49,12 @@ def about_of(shape: type) -> str:
 
 @cache
 def fields_by_name(shape: type) -> dict[str, Field]:
-    """The fields of a message or reply by their names in JSON, except contents and records."""
+    """The fields of a message or reply by their names in JSON, except contents, records and
+    terms."""
     wanted = {
         name
         for name, kind in kinds_of(shape).items()
-        if not is_content(name, kind) and record_in(kind) is None
+        if not is_content(name, kind) and record_in(kind) is None and name != TERMS
     }
     return {field.name: field for field in fields_of(shape, frozenset(wanted))}
 
@@ -58,11 +68,14 @@ def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
     writers, contents, records = _writers(shape)
     document = {name: write(getattr(reply, field)) for field, name, write in writers}
     for name in contents:
-        headers = reply.headers if hasattr(reply, "headers") else reply.tasks[0].headers
+        headers = getattr(reply.tasks[0] if "tasks" in records else reply, "headers", {})
         document |= write_content(name, getattr(reply, name), headers, as_bytes=as_bytes)
     for name in records:
         members = getattr(reply, name)
         document[name] = [write_reply(one, as_bytes=as_bytes) for one in members]
+    if "causes" in records:
+        for written, cause in zip(document["causes"], reply.causes, strict=True):
+            written["text"] = waiting_text(cause, reply.wall_ms)
     return document
 
 
@@ -72,6 +85,8 @@ def _writers(
 ) -> tuple[list[tuple[str, str, Callable[[Any], Any]]], list[str], list[str]]:
     plain = [(one.field, one.name, one.form.write) for one in fields_by_name(shape).values()]
     kinds = kinds_of(shape)
+    if TERMS in kinds:
+        plain.append((TERMS, TERMS, shown_terms))
     contents = [name for name, kind in kinds.items() if is_content(name, kind)]
     return plain, contents, [name for name, kind in kinds.items() if record_in(kind)]
 
@@ -95,17 +110,15 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
     """A command made of the properties of a request. `fixed`: fields that are known already, by
     their names in the message. Raises ValueError that names what is wrong."""
     given = dict(given)
-    values = dict(fixed)
-    if shape is SubmitTask:
-        values["headers"] = headers = dict(_headers_of(given))
-        values["payload"] = read_payload(given, headers)
+    values = {**fixed, **_take_task(shape, given), **_take_rate(shape, given)}
     fields = fields_by_name(shape)
     for name, kind in kinds_of(shape).items():
         if name in values:
             continue
         inner = record_in(kind)
         if is_content(name, kind):
-            values[name] = read_content(name, given)
+            if (content := read_content(name, given)) is not None:
+                values[name] = content
         elif inner is not None and name in given:
             values[name] = _records(name, inner, given.pop(name), kind)
     for name, value in given.items():
@@ -123,10 +136,25 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
     return shape(**values)
 
 
-def _headers_of(given: dict[str, Any]) -> dict[str, str]:
-    field = fields_by_name(SubmitTask)["headers"]
-    headers: dict[str, str] = field.read(given.pop("headers", {}))
-    return headers
+def _take_task(shape: type, given: dict[str, Any]) -> dict[str, Any]:
+    """Takes the fields of a new task out of `given` that are made of several properties."""
+    if not _makes_task(shape):
+        return {}
+    headers = dict(fields_by_name(shape)["headers"].read(given.pop("headers", {})))
+    values = {"headers": headers, "payload": read_payload(given, headers)}
+    return {**values, TERMS: take_terms(given)} if TERMS in kinds_of(shape) else values
+
+
+def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
+    """Takes a rate out of `given` that is written with its period: "500/m"."""
+    if shape is not PutLimit or not isinstance(given.get("rate"), str):
+        return {}
+    if "period" in given:
+        raise ValueError("period: a rate such as 500/m has its own")
+    if len(given["rate"]) > _RATE["maxLength"]:
+        raise ValueError("rate: allowed is a number, or a text such as 500/m")
+    rate, period_ms = parse_rate(given.pop("rate"))
+    return {"rate": rate, "period_ms": period_ms}
 
 
 def _records(name: str, shape: type, value: Any, kind: Kind) -> list[Any]:
@@ -152,7 +180,9 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
             names.append(name)
         elif is_content(name, kind) and name not in fixed:
             names += [name, f"{name}_base64"]
-    return names + (["args", "kwargs"] if shape is SubmitTask else [])
+        elif name == TERMS:
+            names += TERM_FIELDS
+    return names + (["args", "kwargs"] if _makes_task(shape) else [])
 
 
 # --- schemas --------------------------------------------------------------------------------------
@@ -179,9 +209,13 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
                 "maxItems": kind.count_max,
             }
             required.append(name)
-    if shape is SubmitTask:
+        elif name == TERMS:
+            properties |= TERM_SCHEMAS
+    if _makes_task(shape):
         properties["args"] = {"type": "array", "description": "Arguments of the function"}
         properties["kwargs"] = {"type": "object", "description": "Named arguments of the function"}
+    if shape is PutLimit:
+        properties["rate"] = {"anyOf": [properties["rate"], _RATE]}
     schema: Schema = {"type": "object", "properties": properties, "additionalProperties": False}
     return {**schema, "required": required} if required else schema
 
@@ -222,6 +256,10 @@ def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
         elif inner := record_in(kind):
             properties[name] = {"type": "array", "items": schema_of_reply(inner, schemas)}
             required.append(name)
+        elif name == TERMS:
+            properties[name] = {"type": "object", "properties": TERM_SCHEMAS}
+    if shape is Cause:
+        properties["text"] = {"type": "string", "description": "The same in one sentence"}
     about = about_of(shape)
     schemas[shape.__name__] = {
         "type": "object",

@@ -176,7 +176,7 @@ def _number(name: str, kind: Int) -> Form:
         return Form({"anyOf": [numbers, words]}, _read_priority, _same)
     if name.endswith("wall_ms") or name == "times":
         schema: Schema = {"type": ["string", "null"], "format": "date-time"}
-        return Form(schema, _read_time, _write_time)
+        return Form(schema, _read_time, write_time)
     if re.search(r"_ms(_|$)", name):
         schema = {"type": "number", "minimum": kind.low / 1000, "maximum": kind.high / 1000}
         return Form(schema, _read_seconds, _write_seconds)
@@ -206,7 +206,7 @@ def _read_seconds(value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError("allowed is a number of seconds")
     ms = value * 1000
-    if not math.isfinite(ms):
+    if isinstance(ms, float) and not math.isfinite(ms):
         raise ValueError("allowed is a smaller number of seconds")
     return round(ms)
 
@@ -225,7 +225,8 @@ def _read_time(value: Any) -> int:
         raise ValueError(wanted) from None
 
 
-def _write_time(value: int) -> str | None:
+def write_time(value: int) -> str | None:
+    """Unix milliseconds in RFC 3339; None for 0."""
     if not value:
         return None
     moment = _EPOCH + timedelta(milliseconds=value)

@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from cluster.gateway.http.problem import PROBLEM_TYPE
+from cluster.gateway.ids import id_field_of
 from cluster.gateway.rest.acts import ACTS, Act, Way
 from cluster.gateway.rest.dead_letters import PLACE_SIZE
 from cluster.gateway.rest.documents import (
@@ -25,6 +26,8 @@ from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import ListOf, kinds_of
 from taskq.limits import BATCH_COUNT_MAX
+from taskq.messages.flow import NewTask
+from taskq.messages.maps import Pair
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Done
 
@@ -33,7 +36,7 @@ ERRORS = {
     400: "A field is wrong or unknown; `detail` names it and what is allowed.",
     401: "A valid API key is needed.",
     403: "The key does not carry the role or the queue, or another web site sent the request.",
-    404: "There is no such task, queue or worker.",
+    404: "There is no such task, queue, worker, schedule, limit or key.",
     406: "The client takes no JSON.",
     408: "The request did not arrive in time.",
     409: "The task, queue or cluster is not in a state that allows this.",
@@ -144,7 +147,7 @@ def _operation(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
             **_errors(),
         },
     }
-    if act.in_query and act.way is Way.PLAIN:
+    if act.in_query and act.way is not Way.ONE_OF_MANY:
         parameters += _in_query(act)
     elif not act.in_query and act.way is not Way.ONE_OF_MANY:
         operation["requestBody"] = _body(act, schemas)
@@ -152,8 +155,8 @@ def _operation(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
         about = "`base64`: payloads and results as bytes, whatever they hold"
         schema: Schema = {"type": "string", "enum": ["base64"]}
         parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
-    if act.way is Way.SUBMIT:
-        about = "The same key again makes no second task"
+    if id_field_of(act.command):
+        about = "The same key again is not carried out a second time"
         schema = {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}
         header = {"name": "Idempotency-Key", "in": "header", "schema": schema}
         parameters.append({**header, "description": about})
@@ -173,6 +176,8 @@ def _in_path(act: Act, name: str) -> dict[str, Any]:
         schema = fields_by_name(SubmitTask)["queue"].form.schema
     elif act.way is Way.ONE_OF_MANY:
         schema = {"type": "string", "format": "uuid"}
+    elif name == "key":
+        schema = fields_by_name(Pair)[name].form.schema
     else:
         schema = input_schema(fields_by_name(act.command)[name])
     return {"name": name, "in": "path", "required": True, "schema": schema}
@@ -187,7 +192,7 @@ def _in_query(act: Act) -> list[dict[str, Any]]:
             "schema": _without_null(input_schema(field)),
         }
         for field in fields_by_name(act.command).values()
-        if f"{{{field.name}}}" not in act.path
+        if field.field not in fixed_fields(act)
     ]
 
 
@@ -210,18 +215,21 @@ def fixed_fields(act: Act) -> set[str]:
         fixed |= {"task_id", "token"}
     if act.way is Way.CLAIM:
         fixed |= {"queues"}
+    if act.way is Way.ONE_KEY:
+        fixed |= {"keys"}
     return fixed | set(act.given)
 
 
 def _body(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
-    schema = schema_of_request(act.command, dict.fromkeys(fixed_fields(act)), schemas)
+    shape = NewTask if act.way is Way.SUBMIT else act.command
+    schema = schema_of_request(shape, dict.fromkeys(fixed_fields(act)), schemas)
     if act.way is Way.SUBMIT:
         schemas["Submit"] = schema
         one = {"$ref": "#/components/schemas/Submit"}
         tasks = {"type": "array", "items": one, "minItems": 1, "maxItems": BATCH_COUNT_MAX}
         many = {
             "type": "object",
-            "properties": {"tasks": tasks},
+            "properties": {"tasks": tasks, "atomic": {"type": "boolean", "default": False}},
             "required": ["tasks"],
             "additionalProperties": False,
         }
@@ -245,9 +253,10 @@ def _good(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
     if row.reply is BatchReply:
         assert row.member is not None, "a batch has members"
         return {"200": _answer("One answer for each", schema_of_answers(row.member, schemas))}
-    schema = schema_of_reply(row.reply, schemas)
+    schema = schema_of_reply(Pair if act.way is Way.ONE_KEY else row.reply, schemas)
     if act.way is Way.SUBMIT:
-        assert row.member is None
+        about = "With `unique`: true if this is an earlier task that has the key"
+        schemas["Submitted"]["properties"]["joined"] = {"type": "boolean", "description": about}
         where = {"Location": {"schema": {"type": "string"}, "description": "Of the task"}}
         many = schema_of_answers(row.reply, schemas)
         known = _answer("The task was known, or one answer for each of `tasks`", schema)

@@ -6,11 +6,11 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from hashlib import sha256
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 from uuid import UUID
 
+from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -20,6 +20,7 @@ from cluster.gateway.door import Context
 from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.problem import Problem, problem_from
+from cluster.gateway.ids import id_field_of, with_ids
 from cluster.gateway.rest.acts import ACTS, Act, Way
 from cluster.gateway.rest.claims import Claims
 from cluster.gateway.rest.documents import (
@@ -29,19 +30,30 @@ from cluster.gateway.rest.documents import (
     write_reply,
 )
 from cluster.gateway.rest.events import Events
+from cluster.gateway.rest.fields import json_name
 from cluster.gateway.rest.openapi import openapi
 from cluster.gateway.rest.requests import JSON_TYPE, bytes_wanted, read_body, read_query
+from cluster.gateway.rest.submits import id_of_key, read_batch, read_task, without_terms
 from cluster.gateway.rest.try_page import TRY_HEADERS, TRY_PAGE
-from taskq.client.identifier import new_task_id
-from taskq.commands import ClaimTask, QueryStatus, SubmitTask, SubmitTasks
+from taskq.commands import ClaimTask, QueryStatus
 from taskq.errors import ErrorCode, NotFound, Refusal, as_exception
-from taskq.limits import BATCH_COUNT_MAX
+from taskq.messages.flow import Enqueue, Enqueued
+from taskq.messages.maps import Pair
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Claimed, Done
 from taskq.telemetry.trace_context import carrying, context_of
 
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
 IDEMPOTENCY_KEY_SIZE_MAX = 255
+# Parameters of paths that may hold any character, also a slash.
+_FREE = re.compile(r"{(key|lane|app)}")
+
+
+class _AnyText(PathConvertor):
+    regex = r"[\s\S]+"
+
+
+register_url_convertor("any", _AnyText())
 
 
 def rest_routes(context: Context) -> list[BaseRoute]:
@@ -62,7 +74,7 @@ def rest_routes(context: Context) -> list[BaseRoute]:
         Route("/openapi.json", Resource({"GET": described})),
         Route("/try", Resource({"GET": tried})),
         Route("/v1/events", Resource({"GET": Events(context).answer})),
-        *(Route(path, Resource(found)) for path, found in methods.items()),
+        *(Route(_FREE.sub(r"{\1:any}", path), Resource(found)) for path, found in methods.items()),
     ]
 
 
@@ -78,6 +90,7 @@ class _Answers:
             Way.CLAIM: self._claim,
             Way.LEASE: self._lease,
             Way.ONE_OF_MANY: self._one_of_many,
+            Way.ONE_KEY: self._one_key,
         }
 
     async def answer(self, act: Act, request: Request) -> Response:
@@ -93,8 +106,19 @@ class _Answers:
         self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         command = read_command(act.command, given, _fixed(act, request.path_params))
-        reply = await self._call(request, caller, command)
+        reply = await self._call(request, caller, _repeatable(request, command))
         return _response(request, act, reply)
+
+    async def _one_key(
+        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+    ) -> Response:
+        path = request.path_params
+        key = fields_by_name(Pair)["key"].read(path["key"])
+        fixed = {**_fixed(act, {"map": path["map"]}), "keys": [key]}
+        reply = await self._call(request, caller, read_command(act.command, given, fixed))
+        if not reply.pairs:
+            raise Problem(404, ErrorCode.NOT_FOUND, "there is no such key")
+        return _response(request, act, reply.pairs[0])
 
     async def _lease(
         self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
@@ -113,31 +137,29 @@ class _Answers:
             raise ValueError(f"{next(iter(given))[:60]}: unknown; there are no fields")
         (field,) = fields_by_name(act.command).values()
         command = act.command(field.read([request.path_params["task_id"]]))
-        reply: BatchReply = await self._broker.call(caller, command)
-        accepted, fields = reply.answers[0]
-        if not accepted:
-            raise problem_from(as_exception(Refusal(*fields)))
+        _only_answer(await self._broker.call(caller, command))
         return Response(status_code=204)
 
     async def _submit(
         self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        fixed = _fixed(act, request.path_params)
+        queue = _fixed(act, request.path_params)["queue"]
         key = _idempotency_key(request)
         traced = context_of(request.headers.items())
         if "tasks" in given:
-            tasks = _tasks(given, fixed, key)
-            reply = await self._broker.call(caller, carrying(SubmitTasks(tasks), traced))
-            return JSONResponse(write_answers(reply, _member_of(SubmitTasks)))
-        if key is not None:
-            if "task_id" in given:
-                raise ValueError("task_id: the header Idempotency-Key gives it already")
-            fixed["id"] = _task_id(fixed["queue"], key)
-        elif "task_id" not in given:
-            fixed["id"] = None
-        command = read_command(SubmitTask, given, fixed)
-        known = command.id is not None and await self._is_known(caller, command.id)
-        reply = await self._broker.call(caller, carrying(_with_id(command), traced))
+            batch = read_batch(given, queue, key)
+            reply = await self._broker.call(caller, carrying(batch, traced))
+            return JSONResponse(write_answers(reply, _member_of(type(batch))))
+        if key is not None and "task_id" in given:
+            raise ValueError("task_id: the header Idempotency-Key gives it already")
+        task = read_task(given, queue, key)
+        known = task.id is not None and await self._is_known(caller, task.id)
+        task = carrying(with_ids(task), traced)
+        if task.terms:
+            reply = Enqueued(*_only_answer(await self._broker.call(caller, Enqueue([task]))))
+            known = known or reply.joined
+        else:
+            reply = await self._broker.call(caller, without_terms(task))
         document = write_reply(reply)
         where = {"Location": f"/v1/tasks/{document['task_id']}"}
         return JSONResponse(document, 200 if known else 201, where)
@@ -202,28 +224,6 @@ def _fixed(act: Act, path: Mapping[str, str]) -> dict[str, Any]:
     return fixed
 
 
-def _tasks(given: dict[str, Any], fixed: Mapping[str, Any], key: str | None) -> list[SubmitTask]:
-    """The tasks of a batch. Raises ValueError, naming the place."""
-    members = given["tasks"]
-    if len(given) > 1:
-        name = next(name for name in given if name != "tasks")
-        raise ValueError(f"{name[:60]}: belongs to each of the tasks")
-    if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
-        raise ValueError("tasks: allowed is a list of objects")
-    tasks = []
-    for place, member in enumerate(members):
-        own = dict(fixed)
-        if "task_id" not in member:
-            own["id"] = None if key is None else _task_id(fixed["queue"], f"{key}/{place}")
-        try:
-            tasks.append(_with_id(read_command(SubmitTask, member, own)))
-        except ValueError as error:
-            raise ValueError(f"tasks[{place}].{error}") from None
-    if not 1 <= len(tasks) <= BATCH_COUNT_MAX:
-        raise ValueError(f"tasks: allowed is a list of 1 to {BATCH_COUNT_MAX} objects")
-    return tasks
-
-
 def _idempotency_key(request: Request) -> str | None:
     key = request.headers.get("idempotency-key")
     if key is not None and not 1 <= len(key) <= IDEMPOTENCY_KEY_SIZE_MAX:
@@ -231,18 +231,23 @@ def _idempotency_key(request: Request) -> str | None:
     return key
 
 
-def _task_id(queue: str, key: str) -> bytes:
-    """The id that a key stands for, always the same: a UUIDv8 (RFC 9562, section 5.8). In another
-    queue it is another one."""
-    value = int.from_bytes(sha256(f"{queue}\n{key}".encode()).digest()[:16])
-    value = value & ~(0xF << 76) | 0x8 << 76
-    value = value & ~(0b11 << 62) | 0b10 << 62
-    return value.to_bytes(16)
+def _repeatable(request: Request, command: Any) -> Any:
+    """The command with its id, if it has such a field: from Idempotency-Key, or a new one."""
+    name = id_field_of(command.__class__)
+    key = None if name is None else _idempotency_key(request)
+    if name is None or key is None:
+        return with_ids(command)
+    if getattr(command, name) is not None:
+        raise ValueError(f"{json_name(name)}: the header Idempotency-Key gives it already")
+    return command._replace(**{name: id_of_key(f"{request.method} {request.scope['path']}", key)})
 
 
-def _with_id(command: SubmitTask) -> SubmitTask:
-    """With an id from here, so that a repeat after a lost answer makes no second task."""
-    return command if command.id is not None else command._replace(id=new_task_id())
+def _only_answer(reply: BatchReply) -> Any:
+    """The fields of the answer to a batch of one. Raises Problem if it was refused."""
+    accepted, fields = reply.answers[0]
+    if not accepted:
+        raise problem_from(as_exception(Refusal(*fields)))
+    return fields
 
 
 def _member_of(command: type) -> type:
@@ -264,5 +269,6 @@ def _response(request: Request, act: Act, reply: Any) -> Response:
     headers = {}
     if act.method == "GET" and (after := document.get("after")) is not None:
         query = [pair for pair in request.query_params.multi_items() if pair[0] != "after"]
-        headers["Link"] = f'<{act.path}?{urlencode([*query, ("after", after)])}>; rel="next"'
+        path = quote(request.scope["path"])
+        headers["Link"] = f'<{path}?{urlencode([*query, ("after", after)])}>; rel="next"'
     return JSONResponse(document, headers=headers)

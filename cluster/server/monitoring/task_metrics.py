@@ -12,6 +12,7 @@ from prometheus_client.core import (
     Metric,
 )
 
+from cluster.server.monitoring.flow_metrics import flow_metrics
 from cluster.server.monitoring.node_metrics import cumulative
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
@@ -52,6 +53,7 @@ class TaskMetrics:
         stats: Stats = replica.machine.ask(GetStats())
         yield from _tasks(stats)
         yield from self._sizes(stats)
+        yield from flow_metrics(replica.machine, replica.wall_ms())
         about = "Run time of completed tasks."
         buckets = cumulative(_BOUNDS, stats.durations)
         seconds = stats.duration_sum_ms / 1000

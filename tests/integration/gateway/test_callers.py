@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
 from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node, until
@@ -56,6 +57,7 @@ def test_keys_are_those_of_the_node_and_its_log_names_the_client(tmp_path: Path)
         assert client.get("/v1/cluster", headers={"Authorization": "Basic x"}).status_code == 401
 
 
+@pytest.mark.slow
 def test_a_crowd_of_wrong_keys_keeps_nobody_out(tmp_path: Path) -> None:
     with rest_node(tmp_path, auth()) as (_, client), ThreadPoolExecutor(80) as pool:
         assert client.get("/v1/stats", headers=bearer("boss")).status_code == 200

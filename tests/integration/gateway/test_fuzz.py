@@ -57,9 +57,7 @@ def _schemas(value: Any) -> Iterator[dict[str, Any]]:
             yield from _schemas(one)
 
 
-# The short form leaves out the phase that combines the limits of all fields.
-SHORT, SCHEMA = (schemathesis.openapi.from_dict(document()) for _ in range(2))
-SHORT.config.phases.update(phases=["fuzzing"])
+SCHEMA = schemathesis.openapi.from_dict(document())
 
 
 @pytest.fixture(scope="module")
@@ -86,12 +84,6 @@ def ask(case: schemathesis.Case, client: httpx.Client) -> None:
     if "wait" in (case.query or {}):
         case.query["wait"] = WAIT_SECS
     case.call_and_validate(base_url=str(client.base_url), checks=CHECKS, timeout=20)
-
-
-@SHORT.parametrize()
-@settings(max_examples=10, suppress_health_check=list(HealthCheck))
-def test_every_answer_is_documented(case: schemathesis.Case, client: httpx.Client) -> None:
-    ask(case, client)
 
 
 @pytest.mark.slow

@@ -207,3 +207,28 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
         taskq.Client(f"taskq://{node.served['broker']}") as client,
     ):
         assert client.status(task_id).state.name == "READY"
+
+
+def test_flow_control_schedules_and_maps(pb: ModuleType, stub: Any) -> None:
+    stub.PutLimit(pb.PutLimitRequest(name="openai", rate=500))
+    task = pb.NewTask(queue="flow", terms={"unique": "7", "limits": "openai"})
+    first, second = stub.Enqueue(pb.EnqueueRequest(tasks=[task, task])).answers
+    assert (second.reply.task_id, second.reply.joined) == (first.reply.task_id, True)
+    worker = Worker(pb, stub, "flow")
+    worker.hear("begun")
+    worker.say(credits=1)
+    held = worker.hear("task")
+    run = {"task_id": held.task_id, "token": held.token}
+    worker.say(pause=pb.PauseRunRequest(**run, limit="openai", pause_ms=600_000))
+    worker.hear("answer")
+    worker.leave()
+    (limit,) = stub.ListLimits(pb.ListLimitsRequest()).limits
+    assert (limit.period_ms, limit.holding) == (1000, "limit_closed")
+
+    stub.PutSchedule(pb.PutScheduleRequest(name="daily", queue="timed", every_ms=86_400_000))
+    made = stub.TriggerSchedule(pb.TriggerScheduleRequest(name="daily"))
+    daily = stub.GetSchedule(pb.GetScheduleRequest(name="daily"))
+    assert (len(daily.next_wall_ms), daily.recent[0].task_id) == (3, made.task_id)
+
+    assert stub.AddToKey(pb.AddToKeyRequest(map="m", key="n", amount=-2)).sum == -2
+    assert stub.GetKeys(pb.GetKeysRequest(map="m", keys=["n"])).pairs[0].value == b"-2"

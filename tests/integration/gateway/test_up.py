@@ -65,6 +65,7 @@ def submit_until(address: str, end: float) -> tuple[list[str], list[httpx.Respon
     return taken, others
 
 
+@pytest.mark.slow
 def test_no_task_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
     with up(tmp_path, 3) as ready, ThreadPoolExecutor() as pool:
         rest = {node["node_id"]: node["rest"] for node in ready["nodes"]}

@@ -1,0 +1,66 @@
+"""Metrics of schedules, limits, lanes, blocks and maps, from the replicated state.
+
+Only limits have series of their own: there may be 100,000 schedules or lanes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import nlargest
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from taskq.limits import RULE_COUNT_MAX
+from taskq.machine.machine import Machine
+from taskq.messages.flow import LimitView, ListBlocks, ListLimits
+from taskq.results import WaitCode
+
+# Limits with series of their own: those with most tasks. The library takes 5 µs for each line.
+LIMIT_COUNT_SHOWN = 200
+
+_OF_LIMIT: tuple[tuple[str, str, Callable[[LimitView], int]], ...] = (
+    ("held_tasks", "Ready tasks that it holds back.", lambda one: one.waiting * bool(one.holding)),
+    ("running", "Its tasks that run.", lambda one: one.running),
+    ("concurrency", "Tasks that may run at once; 0: any number.", lambda one: one.concurrency),
+    ("started", "Runs that started in its last period.", lambda one: one.started),
+    ("rate", "Runs that may start in a period; 0: any number.", lambda one: one.rate),
+    ("closed", "1 while it is closed.", lambda one: one.holding == WaitCode.LIMIT_CLOSED),
+)
+
+
+def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
+    """All families. `wall_ms`: now, against which schedules are late."""
+    state = machine.state
+    figures = state.schedules.figures(wall_ms)
+    blocks = machine.ask(ListBlocks(limit=RULE_COUNT_MAX)).blocks
+    blocked = sum(one.waiting for one in blocks)
+    late_secs = figures.late_ms_max / 1000
+    rows = (
+        ("tq_schedules", "Schedules.", figures.schedules),
+        ("tq_schedules_paused", "Schedules that are paused.", figures.paused),
+        ("tq_schedules_late", "Schedules whose next run is overdue.", figures.late),
+        ("tq_schedule_late_seconds", "By how much the latest of them is overdue.", late_secs),
+        ("tq_lanes", "Lanes that have tasks.", sum(map(len, state.flow.lanes.values()))),
+        ("tq_blocks", "Blocks of names and lanes.", len(blocks)),
+        ("tq_blocked_tasks", "Ready tasks that blocks hold back, once for each block.", blocked),
+        ("tq_map_bytes", "Size of all maps.", state.maps.size),
+    )
+    for name, about, value in rows:
+        yield GaugeMetricFamily(name, about, value=value)
+    about = "Due times of schedules by what became of them."
+    due = CounterMetricFamily("tq_schedule_due_times", about, labels=["outcome"])
+    due.add_metric(["submitted"], figures.runs)
+    due.add_metric(["skipped"], figures.skipped)
+    due.add_metric(["missed"], figures.missed)
+    yield due
+    yield from _limits(machine.ask(ListLimits(limit=RULE_COUNT_MAX)).limits)
+
+
+def _limits(limits: list[LimitView]) -> Iterator[Metric]:
+    yield GaugeMetricFamily("tq_limits", "Limits of rate and concurrency.", value=len(limits))
+    shown = nlargest(LIMIT_COUNT_SHOWN, limits, key=lambda one: one.waiting + one.running)
+    for name, about, value_of in _OF_LIMIT:
+        family = GaugeMetricFamily(f"tq_limit_{name}", about, labels=["limit"])
+        for one in shown:
+            family.add_metric([one.name], value_of(one))
+        yield family

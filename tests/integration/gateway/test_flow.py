@@ -1,0 +1,142 @@
+"""Terms, limits, blocks, schedules and maps over REST, and what the metrics say of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+
+import httpx
+import pytest
+
+from tests.integration.config.node_process import NodeProcess
+from tests.integration.gateway.rest_node import rest_node, until
+
+
+class Door:
+    def __init__(self, node: NodeProcess, client: httpx.Client) -> None:
+        self.node = node
+        self.client = client
+
+    def __call__(self, line: str, status: int = 200, once: str = "", /, **body: Any) -> Any:
+        """The answer to "METHOD path". `once`: an idempotency key."""
+        method, path = line.split()
+        headers = {"Idempotency-Key": once} if once else {}
+        answer = self.client.request(method, f"/v1/{path}", json=body or None, headers=headers)
+        assert answer.status_code == status, answer.text
+        return answer.json() if answer.content else None
+
+    def metric(self, series: str) -> float:
+        page = self.client.get(f"http://{self.node.served['monitoring']}/metrics").text
+        return float(page.partition(f"\n{series} ")[2].split()[0])
+
+
+@pytest.fixture(scope="module")
+def ask(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Door]:
+    with rest_node(tmp_path_factory.mktemp("flow")) as served:
+        yield Door(*served)
+
+
+def test_a_unique_key_makes_one_task(ask: Door) -> None:
+    submit = "POST queues/unique/tasks"
+    first = ask(submit, 201, unique="sync-7", unique_for=1.5)
+    assert ask(submit, unique="sync-7") == {**first, "joined": True}
+    terms = ask(f"GET tasks/{first['task_id']}/details")["terms"]
+    assert terms == {"unique": "sync-7", "unique_for": 1.5}
+    taken = {"unique": "sync-7", "on_conflict": "refuse"}
+    assert ask(submit, 409, **taken)["type"] == "ALREADY_EXISTS"
+    ask(submit, 409, tasks=[{}, taken], atomic=True)
+    assert len(ask("GET tasks?queue=unique")["tasks"]) == 1
+    assert [one["ok"] for one in ask(submit, tasks=[{}, taken])["answers"]] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ({"debounce": 5}, "debounce: give unique as well"),
+        ({"limits": "openai"}, "limits: allowed is array"),
+        ({"unique": ""}, "unique: allowed is string"),
+        ({"lanes": "a"}, "lane, lane_concurrency, limits"),
+        ({"delay": 10**400}, "delay: allowed is"),
+    ],
+)
+def test_a_wrong_term_is_named(ask: Door, given: dict[str, Any], said: str) -> None:
+    assert said in ask("POST queues/wrong/tasks", 400, **given)["detail"]
+
+
+def test_a_limit_holds_tasks_back(ask: Door) -> None:
+    ask("PUT limits/openai", 204, rate="500/m", concurrency=1)
+    ask("POST queues/limited/tasks", tasks=[{"limits": ["openai"]}] * 3)
+    (task,) = ask("POST queues/limited/claims", max_tasks=3)["tasks"]
+    (limit,) = ask("GET limits")["limits"]
+    assert (limit["rate"], limit["period"], limit["holding"]) == (500, 60, "limit_full")
+    assert ask.metric('tq_limit_held_tasks{limit="openai"}') == 2
+    ask(f"POST claims/{task['claim']}/pause", limit="openai", pause=3600)
+    assert ask.metric('tq_limit_closed{limit="openai"}') == 1
+    assert not ask("POST queues/limited/claims")["tasks"]
+    ask("POST limits/openai/open", 204)
+    assert ask.metric('tq_limit_held_tasks{limit="openai"}') == 0
+    (task,) = ask("POST queues/limited/claims")["tasks"]
+    assert ask(f"POST claims/{task['claim']}/retry", error="busy", delay=60)["state"] == "retrying"
+    ask("DELETE limits/openai", 204)
+    assert not ask("GET limits")["limits"]
+
+
+def test_a_lane_is_weighed_and_blocked(ask: Door) -> None:
+    ask("PUT lanes/acme%2Feu", 204, weight=3)
+    ask("POST blocks", 204, lane="acme/eu", note="unpaid")
+    task = ask("POST queues/laned/tasks", 201, lane="acme/eu")
+    (lane,) = ask("GET lanes?queue=laned")["lanes"]
+    assert (lane["lane"], lane["weight"], lane["holding"]) == ("acme/eu", 3, "blocked")
+    (cause,) = ask(f"GET tasks/{task['task_id']}/details")["causes"]
+    assert cause["text"] == "Tasks of lane acme/eu are blocked (unpaid)."
+    assert ask.metric("tq_blocked_tasks") == ask("GET blocks")["blocks"][0]["waiting"] == 1
+    ask("DELETE blocks?lane=acme/eu", 204)
+    assert ask("POST queues/laned/claims")["tasks"]
+
+
+def test_a_schedule_from_put_to_delete(ask: Door) -> None:
+    ask("PUT schedules/sync", 204, queue="timed", every=0.1, overlap="queue", args=[7], lane="a")
+    (task,) = ask("POST queues/timed/claims", wait=15, lease=600)["tasks"]
+    assert task["payload"] == {"args": [7]}
+    until(lambda: ask.metric("tq_schedule_late_seconds"), "the next run waits for this one")
+    ask("POST schedules/sync/pause", 204, note="stocktaking")
+    (listed,) = ask("GET schedules")["schedules"]
+    assert (listed["note"], listed["recent"][0]["state"]) == ("stocktaking", "leased")
+    assert ask.metric("tq_schedules_paused") == 1
+    runs = [ask("POST schedules/sync/trigger", 200, "once") for _ in range(2)]
+    assert runs[0]["task_id"] == runs[1]["task_id"]
+    assert ask.metric('tq_schedule_due_times_total{outcome="submitted"}') == 2
+    ask("DELETE schedules/sync", 204)
+    ask("GET schedules/sync", 404)
+
+
+def test_past_due_times_are_filled_in(ask: Door) -> None:
+    assert "cron" in ask("PUT schedules/night", 400, queue="past", cron="at night")["detail"]
+    ask("PUT schedules/night", 204, queue="past", cron="30 2 * * *", timezone="Europe/Berlin")
+    due = ask("GET schedules/night?since_at=2025-01-01T00:00:00Z&time_count=2")["next_at"]
+    assert due == ["2025-01-01T01:30:00Z", "2025-01-02T01:30:00Z"]
+    answers = ask("POST schedules/night/backfill", due_at=due)["answers"]
+    assert [one["made"] for one in answers] == [True, True]
+    ask("DELETE schedules/night", 204)
+
+
+@pytest.mark.parametrize("key", ["plain", "a/b ?#%2Fä\n"])
+def test_a_key_of_a_map(ask: Door, key: str) -> None:
+    path = f"maps/kept/keys/{quote(key, safe='')}"
+    assert ask(f"PUT {path}", 400)["detail"] == "value: is missing"
+    version = ask(f"PUT {path}", value={"a": 1})["version"]
+    assert not ask(f"PUT {path}", value=2, if_version=0)["changed"]
+    assert ask(f"GET {path}") == {"key": key, "version": version, "value": {"a": 1}}
+    assert ask.metric("tq_map_bytes") > 0
+    assert ask(f"DELETE {path}")["changed"]
+    ask(f"GET {path}", 404)
+
+
+def test_maps_count_once_and_come_in_pages(ask: Door) -> None:
+    assert [ask("POST maps/m/add", 200, once, key="n")["sum"] for once in "aab"] == [1, 1, 2]
+    ask("POST maps/m/keys", value_base64="/w==")
+    first = ask.client.get("/v1/maps/m/keys?limit=1")
+    assert first.json()["pairs"][0]["value_base64"] == "/w=="
+    assert ask.client.get(first.links["next"]["url"]).json()["pairs"][0]["value"] == 2
+    assert ask("DELETE maps/m")["deleted"] == 2
