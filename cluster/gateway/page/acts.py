@@ -1,8 +1,8 @@
 """What people do from the page: pause and resume queues, cancel tasks, try dead ones again, delete
-them.
+them, and steer schedules, limits, lanes and blocks.
 
-The node writes a line of the audit log for each command of an admin. A cancellation is none for it,
-because programs cancel, too: the line for one from the page is written here.
+The node writes a line of the audit log for each command of an admin. It writes none for what
+programs do all day, such as a cancellation: the line for one from the page is written here.
 
 An act on a group of failures goes through the dead tasks piece by piece. Each answer says where to
 go on, so that the page can show how far it is, and stops when it is closed.
@@ -18,7 +18,9 @@ from uuid import UUID
 import structlog
 
 from cluster.gateway.http.problem import Problem, problem_from
+from cluster.gateway.ids import with_ids
 from cluster.gateway.page.asking import Asker
+from cluster.gateway.rest.documents import read_command
 from taskq.commands import (
     CancelTask,
     DeleteDead,
@@ -29,6 +31,9 @@ from taskq.commands import (
 )
 from taskq.errors import ErrorCode, TaskqError
 from taskq.machine.failures import split_error
+from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit, UnblockTasks, WeighLane
+from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
+from taskq.registry import MESSAGE_OF, Role
 from taskq.results import TaskState, TaskView
 
 audit = structlog.get_logger("audit")
@@ -55,20 +60,7 @@ async def resume(asker: Asker, asked: Asked) -> dict[str, Any]:
 async def cancel(asker: Asker, asked: Asked) -> dict[str, Any]:
     """Cancels `task`, or asks its worker to stop."""
     task_id = _text(asked, "task")
-    command = CancelTask(_id(task_id))
-    key = asker.caller.key
-    told = {
-        "task_id": task_id,
-        "client": asker.caller.address,
-        "who": "anyone" if key is None else f"sha256:{sha256(key.encode()).hexdigest()[:8]}",
-    }
-    try:
-        reply = await asker.act(command)
-    except TaskqError as error:
-        problem = problem_from(error)
-        audit.info("CancelTask", **told, outcome=problem.code, why=problem.detail)
-        raise
-    audit.info("CancelTask", **told, outcome="done")
+    reply = await _audited(asker, CancelTask(_id(task_id)), {"task_id": task_id})
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
@@ -82,13 +74,53 @@ async def delete(asker: Asker, asked: Asked) -> dict[str, Any]:
     return await _on_dead(asker, asked, DeleteDead)
 
 
+def _sending(shape: type) -> Act:
+    """An act that is one command, with the fields that it has in REST."""
+
+    async def act(asker: Asker, asked: Asked) -> dict[str, Any]:
+        try:
+            command = with_ids(read_command(shape, asked, {}))
+        except ValueError as error:
+            raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+        await _audited(asker, command, asked)
+        return {}
+
+    return act
+
+
 ACTS: dict[str, Act] = {
     "pause": pause,
     "resume": resume,
     "cancel": cancel,
     "redrive": redrive,
     "delete": delete,
+    "pause_schedule": _sending(PauseSchedule),
+    "resume_schedule": _sending(ResumeSchedule),
+    "trigger_schedule": _sending(TriggerSchedule),
+    "put_limit": _sending(PutLimit),
+    "close_limit": _sending(CloseLimit),
+    "weigh_lane": _sending(WeighLane),
+    "block": _sending(BlockTasks),
+    "unblock": _sending(UnblockTasks),
 }
+
+
+async def _audited(asker: Asker, command: Any, about: Asked) -> Any:
+    """The reply to a command, which gets a line of the audit log: from the node, or from here."""
+    row = MESSAGE_OF[type(command)]
+    if row.role is Role.ADMIN:
+        return await asker.act(command)
+    key = asker.caller.key
+    who = "anyone" if key is None else f"sha256:{sha256(key.encode()).hexdigest()[:8]}"
+    told = {**about, "client": asker.caller.address, "who": who}
+    try:
+        reply = await asker.act(command)
+    except TaskqError as error:
+        problem = problem_from(error)
+        audit.info(row.name, **told, outcome=problem.code, why=problem.detail)
+        raise
+    audit.info(row.name, **told, outcome="done")
+    return reply
 
 
 async def _on_dead(

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 from cluster.gateway.broker import Broker, Caller
+from cluster.gateway.http.problem import Problem
 from cluster.gateway.page.shared import Shared
 from taskq.commands import GetCluster, GetHistory, Ping
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, RequestRefused
 from taskq.results import ClusterStatus, History, PingReply
 
+# The query of a view's address.
+Asked = Mapping[str, str]
+
+# Rows of a list that are shown at once.
+PAGE_COUNT = 50
 # The node gives up a question after this time, and then says what it knows by itself. Seconds.
 PATIENCE_SECS = 1.5
 ACT_SECS = 20.0
@@ -33,7 +39,7 @@ class Asker:
     async def cluster(self) -> ClusterStatus:
         """The members as the leader knows them, else as this node does. Asked first."""
         status: ClusterStatus = await self.ask(GetCluster())
-        self.stale = not status.leader
+        self.stale = self.stale or not status.leader
         return status
 
     async def rights(self) -> tuple[str, str]:
@@ -70,3 +76,13 @@ class Asker:
     async def act(self, command: Any) -> Any:
         """The reply to a command that changes something."""
         return await self._broker.call(self.caller, command, ACT_SECS)
+
+
+def cursor_of(text: str | None) -> bytes | None:
+    """Where a listing goes on, as it was told before."""
+    if not text:
+        return None
+    try:
+        return bytes.fromhex(text)
+    except ValueError:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "this page of the list is none") from None

@@ -20,6 +20,7 @@ from cluster.gateway.page.session import Sessions, key_of
 from cluster.gateway.page.shared import Shared
 from cluster.gateway.page.survey import Survey, survey
 from cluster.gateway.page.views import VIEWS
+from cluster.gateway.rest.contents import read_json
 from taskq.errors import ErrorCode
 
 # Nothing that a person saw stays in the browser.
@@ -86,6 +87,8 @@ class Page:
             asker = Asker(self._broker, caller, self._shared)
             asker.stale = stale
             found = await view(asker, surveyed, asked)
+            if asker.stale:
+                self._shared.forget()  # who leads is about to change
             head = {**surveyed.head(), "login": self._auth_enabled, "files": self._files.version}
             return json.dumps({"head": head, **found}, ensure_ascii=False).encode()
 
@@ -114,7 +117,7 @@ class Page:
 
 async def _body(request: Request) -> dict[str, Any]:
     try:
-        found = await request.json()
+        found = read_json(await request.body())
     except ValueError:
         found = None
     if not isinstance(found, dict):

@@ -11,6 +11,8 @@ from typing import Any
 AGE_SECS = 1.5
 # One that took long to make lives so many times as long: making it takes a small part of the time.
 REST = 10
+# But no longer than this: it may only have waited for an election. Seconds.
+REST_SECS_MAX = 5.0
 COUNT_MAX = 300
 
 
@@ -53,7 +55,7 @@ class Shared:
                 del self._answers[name]
             return
         now = asyncio.get_running_loop().time()
-        answer.until = now + max(answer.age_secs, REST * (now - began))
+        answer.until = now + max(answer.age_secs, min(REST * (now - began), REST_SECS_MAX))
 
     def forget(self) -> None:
         """Something was changed: what was known may be old."""

@@ -69,7 +69,7 @@ def level_of(cause: Cause) -> str:
     """How much a queue needs somebody."""
     if cause.code == WaitCode.NO_WORKER:
         return GOOD if cause.unheard else BAD
-    if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME):
+    if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED):
         return WARN
     return GOOD
 

@@ -7,16 +7,19 @@ milliseconds, and the browser writes them in its own time zone.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from uuid import UUID
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.asking import Asker
+from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of
+from cluster.gateway.page.flow import limits, schedules
 from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
+from cluster.gateway.rest.terms import shown_terms
 from taskq.client.waiting import Failure, added_up
 from taskq.commands import (
     DescribeTask,
+    ExplainTasks,
     ListDead,
     ListFailures,
     ListTasks,
@@ -26,6 +29,7 @@ from taskq.commands import (
 from taskq.errors import ErrorCode
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.results import (
+    FINAL_STATES,
     Attempt,
     Cause,
     FailureGroup,
@@ -40,7 +44,6 @@ from taskq.results import (
 from taskq.waiting_text import waiting_text, waiting_words
 from taskq.worker.functions.shown_arguments import shown_arguments
 
-PAGE_COUNT = 50
 # Queues and failures on the first view.
 OVERVIEW_COUNT = 8
 # Failures that one look groups; the answer says if there are more.
@@ -51,7 +54,6 @@ BLAMED_COUNT = 250
 SHOWN_SIZE_MAX = 65_536
 ERROR_LENGTH_MAX = 20_000
 
-Asked = Mapping[str, str]
 View = Callable[[Asker, Survey, Asked], Awaitable[dict[str, Any]]]
 
 
@@ -115,12 +117,16 @@ async def _tasks(asker: Asker, name: str, asked: Asked) -> dict[str, Any]:
     state = asked.get("state", "ready")
     if state.upper() not in TaskState.__members__:
         raise Problem(400, ErrorCode.INVALID_REQUEST, f"there is no state {state!r}")
-    after = _cursor(asked.get("after"))
+    after = cursor_of(asked.get("after"))
     if state == "dead":
         page = await asker.ask(ListDead(name, after, PAGE_COUNT))
     else:
         page = await asker.ask(ListTasks(name, TaskState[state.upper()].value, after, PAGE_COUNT))
     tasks = [_brief(one) for one in page.tasks]
+    if tasks and TaskState[state.upper()] not in FINAL_STATES:
+        explained = await asker.ask(ExplainTasks([one.task_id for one in page.tasks]))
+        for row, cause in zip(tasks, explained.causes, strict=True):
+            row["why"] = waiting_text(cause, explained.wall_ms)
     return {"tasks": tasks, "after": None if page.after is None else page.after.hex()}
 
 
@@ -186,6 +192,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         **_brief(view),
         "priority": view.priority,
         "headers": view.headers,
+        "terms": shown_terms(details.terms),
         "size": view.size,
         "due": view.due_wall_ms,
         "retries": view.retries,
@@ -226,7 +233,7 @@ async def _result(asker: Asker, task_id: bytes) -> str:
 
 async def workers(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     """A page of the workers, and what they run."""
-    after = _cursor(asked.get("after"))
+    after = cursor_of(asked.get("after"))
     page = await asker.ask(ListWorkers(after, PAGE_COUNT))
     leased = await asker.ask(ListTasks(None, TaskState.LEASED.value, None, LIST_LIMIT_MAX))
     running: dict[str, list[dict[str, Any]]] = {}
@@ -282,6 +289,8 @@ VIEWS: dict[str, View] = {
     "queue": queue,
     "failures": failures,
     "task": task,
+    "schedules": schedules,
+    "limits": limits,
     "workers": workers,
     "cluster": cluster,
 }
@@ -343,16 +352,6 @@ def _brief(view: TaskView) -> dict[str, Any]:
         "ended": view.ended_wall_ms,
         "error": error or view.reason,
     }
-
-
-def _cursor(text: str | None) -> bytes | None:
-    """Where a listing goes on, as it was told before."""
-    if not text:
-        return None
-    try:
-        return bytes.fromhex(text)
-    except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "this page of the list is none") from None
 
 
 def _number(text: str) -> int:

@@ -5,8 +5,10 @@ import { cluster } from "./cluster.js";
 import { confirmed } from "./dialog.js";
 import { h, patch } from "./dom.js";
 import { failures } from "./failures.js";
+import { limits } from "./limits.js";
 import { overview } from "./overview.js";
 import { queue, queueAt, queues } from "./queues.js";
+import { schedules } from "./schedules.js";
 import { task } from "./task.js";
 import { workers } from "./workers.js";
 import { counted, duration, rate } from "./words.js";
@@ -18,15 +20,16 @@ const LOOKS_MAX = 3_600;
 const SAID_MS = 10_000;
 const ID = /^[0-9a-f]{8}-?([0-9a-f]{4}-?){3}[0-9a-f]{12}$/i;
 
-const VIEWS = { overview, queues, queue, failures, task, workers, cluster };
-const TABS = [["", "Overview"], ["queues", "Queues"], ["failures", "Failures"], ["workers", "Workers"], ["cluster", "Cluster"]];
+const VIEWS = { overview, queues, queue, failures, task, schedules, limits, workers, cluster };
+const TABS = [["", "Overview"], ["queues", "Queues"], ["failures", "Failures"], ["schedules", "Schedules"], ["limits", "Limits"], ["workers", "Workers"], ["cluster", "Cluster"]];
 
 const page = {
   view: "overview", asked: {}, data: null, head: null, // what is shown
   curves: { submitted: [], completed: [], waiting: [], running: [] },
   trouble: null, seenAt: 0, said: "", login: null,
   // What the key allows; the node refuses the rest anyway. Without keys everybody may do everything.
-  may: (what) => ["", "admin", ...(what === "cancel" ? ["producer"] : [])].includes(page.head.role),
+  // "produce": what producers may; "act": on queues; "rule": on all queues at once.
+  may: (what) => ["", "admin", ...(what === "produce" ? ["producer"] : [])].includes(page.head.role) && (what !== "rule" || ["", "*"].includes(page.head.scope)),
   at, go: (address) => { location.hash = address; },
   confirm: (ask, act) => confirmed(ask, act, (said) => { say(said); askNow(); }),
 };

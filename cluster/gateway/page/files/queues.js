@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { key, plot, spark } from "./plot.js";
 import { ago, brief, count, duration, rate } from "./words.js";
 
-const STATES = { ready: "waiting", scheduled: "scheduled", retrying: "retrying", leased: "running", dead: "dead", completed: "completed", cancelled: "cancelled", expired: "expired" };
+export const STATES = { ready: "waiting", scheduled: "scheduled", retrying: "retrying", leased: "running", dead: "dead", completed: "completed", cancelled: "cancelled", expired: "expired" };
 
 export const queueAt = (name) => `#/queues/${encodeURIComponent(name)}`;
 export const figure = (value) => (value ? count(value) : h("span", { class: "soft" }, "–"));
@@ -116,7 +116,7 @@ export function taskTable(tasks, now, none) {
   return h("table", {},
     h("thead", {}, h("tr", {}, ["Task", "Attempt", "Submitted"].map((text, index) => h("th", { scope: "col", class: index ? "num" : "" }, text)))),
     h("tbody", {}, tasks.map((task) => h("tr", { key: task.id },
-      h("th", { scope: "row", class: task.state === "dead" ? "bad" : "" }, h("a", { href: `#/tasks/${task.id}` }, task.name || task.id), h("small", {}, task.error || task.id)),
+      h("th", { scope: "row", class: task.state === "dead" ? "bad" : "" }, h("a", { href: `#/tasks/${task.id}` }, task.name || task.id), h("small", {}, task.error || task.id), task.why && h("small", {}, task.why)),
       h("td", { class: "num" }, figure(task.attempt)),
       h("td", { class: "num" }, ago(task.submitted, now))))));
 }

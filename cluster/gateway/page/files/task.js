@@ -54,10 +54,16 @@ function acts(page) {
       button("Delete", "delete", { title: "Delete this task?", text: "It is gone for good, with its arguments.", danger: true }, "The task is deleted."),
     ];
   }
-  if (ENDED.includes(task.state) || !page.may("cancel")) return null;
+  if (ENDED.includes(task.state) || !page.may("produce")) return null;
   const text = task.state === "leased" ? "Its worker is asked to stop. The function may go on to its end." : "It will not run.";
   return button("Cancel task", "cancel", { title: "Cancel this task?", text, danger: true },
     (told) => (told.requested ? "The worker is asked to stop." : "The task is cancelled."));
+}
+
+function term(page, name, value) {
+  if (["unique_for", "debounce", "debounce_max"].includes(name)) return duration(1000 * value);
+  if (!["lane", "limits"].includes(name)) return value;
+  return [value].flat().map((find, index) => [index > 0 && ", ", h("a", { class: "link", href: page.at("limits", { find }) }, find)]);
 }
 
 const block = (title, text, none) => h("section", { class: "w6" }, h("h2", {}, title), text === null ? h("p", { class: "empty" }, none) : h("pre", { tabindex: 0 }, text));
@@ -72,6 +78,7 @@ export const task = {
     const facts = [
       ["Queue", h("a", { href: queueAt(one.queue) }, one.queue)], ["Priority", one.priority], ["Retries", `${one.retries} of ${one.max_retries}`],
       ["Arguments", size(one.size)], ["Id", one.id],
+      ...Object.entries(one.terms).map(([name, value]) => [upper(name.replaceAll("_", " ")), term(page, name, value)]),
       ...Object.entries(one.headers).map(([name, value]) => [name, value]),
     ];
     return [

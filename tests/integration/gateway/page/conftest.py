@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.integration.gateway.page.stage import Stage, bad_day, staged, working
+from tests.integration.gateway.page.stage import Stage, bad_day, held_back, staged, working
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -40,4 +40,5 @@ def shop(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     folder = tmp_path_factory.mktemp("shop")
     with staged(folder) as stage, working(stage.cluster, folder):
         bad_day(stage.cluster.url)
+        held_back(stage.pages["n1"])
         yield stage

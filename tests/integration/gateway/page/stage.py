@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 from unittest.mock import patch
 
+import httpx
+
 from chaos.live.cluster import LiveCluster, free_ports
 from taskq.results import TaskState
 from tests.integration.gateway.page import shop
@@ -95,3 +97,26 @@ def bad_day(url: str) -> None:
         last = [shop.extract.submit(number) for number in range(3)]
         for handle in last:
             until(lambda: handle.status().state is TaskState.DEAD, "it is dead")  # noqa: B023
+
+
+def held_back(page: str) -> None:
+    """Schedules that have run, and tasks that wait for a limit and for a block."""
+    with httpx.Client(base_url=f"{page}v1/", timeout=30) as client:
+
+        def ask(method: str, path: str, /, **body: Any) -> None:
+            client.request(method, path, json=body).raise_for_status()
+
+        confirm = {"queue": "orders", "task": shop.confirm.name, "args": [1]}
+        ask("PUT", "schedules/stock", **confirm, every=600)
+        ask("PUT", "schedules/night", **confirm, cron="30 2 * * *", timezone="Europe/Berlin")
+        send = {"queue": "mails", "task": shop.send.name, "args": ["all@example.org"]}
+        ask("PUT", "schedules/newsletter", **send, cron="0 9 * * MON", max_retries=0)
+        for name in ["night"] * 10 + ["stock", "newsletter"] * 2:
+            ask("POST", f"schedules/{name}/trigger")
+        ask("POST", "schedules/stock/pause", note="stocktaking")
+        ask("PUT", "limits/printer", rate="2/h", concurrency=20)
+        ask("POST", "blocks", name="shop.refund", note="refund bug")
+        limited = {"name": shop.confirm.name, "args": [1], "limits": ["printer"]}
+        tasks = [{**limited, "lane": lane} for lane in ["acme"] * 30 + ["globex"] * 4]
+        ask("POST", "queues/orders/tasks", tasks=tasks)
+        ask("POST", "queues/billing/tasks", name="shop.refund", lane="acme")

@@ -18,6 +18,8 @@ from tests.integration.gateway.rest_node import rest_node, until
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "<img src=x onerror=alert(1)><b>bold</b>"
 # More than one request acts on.
 DEAD = 600

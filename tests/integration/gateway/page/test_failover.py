@@ -14,6 +14,8 @@ from tests.integration.gateway.page.stage import staged
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.timeout(150)  # three nodes start, and start again
 def test_the_page_goes_on_without_the_leader(browser: Browser, tmp_path: Path) -> None:

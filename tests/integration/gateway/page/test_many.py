@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
-from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,9 +14,9 @@ from tests.integration.gateway.rest_node import rest_node
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
+pytestmark = pytest.mark.slow
+
 QUEUES = 1_000
-# A page asks every 2 s.
-EVERY_SECS = 2.0
 
 
 @pytest.fixture(scope="module")
@@ -48,26 +46,23 @@ def test_a_thousand_queues_come_in_pages(browser: Browser, url: str) -> None:
         assert page.locator("tbody tr").count() == 10
 
 
-@pytest.mark.parametrize("hidden", [False, True])
+@pytest.mark.parametrize(("hidden", "pause_ms"), [("false", 2_000), ("true", 30_000)])
 def test_it_asks_every_two_seconds_and_less_when_hidden(
-    browser: Browser, url: str, hidden: bool
+    browser: Browser, url: str, hidden: str, pause_ms: int
 ) -> None:
     with looking(browser, url) as page:
-        if hidden:
-            text = "Object.defineProperty(document, 'hidden', { get: () => true })"
-            page.add_init_script(text)
-            page.reload()
+        # Answers take no time on this clock, and timers say for when they are set.
+        page.add_init_script(f"""
+            Object.defineProperty(document, "hidden", {{ get: () => {hidden} }});
+            performance.now = () => 0;
+            window.timers = new Map();
+            window.setTimeout = (ring, ms) => timers.set(ms, ring).size;
+        """)
+        page.reload()
         page.locator("tbody tr").first.wait_for()
-        asked: list[float] = []
-        page.on("request", lambda _: asked.append(time.monotonic()))
-        page.wait_for_timeout(3.5 * EVERY_SECS * 1000)
-        gaps = [later - before for before, later in pairwise(asked)]
-        if hidden:
-            assert not asked
-        else:
-            # They are told here a little later than they were sent.
-            assert asked
-            assert all(gap > EVERY_SECS - 0.5 for gap in gaps), gaps
+        assert page.evaluate("[...timers.keys()]") == [pause_ms]
+        with page.expect_request(lambda one: "/page/view/" in one.url):
+            page.evaluate(f"timers.get({pause_ms})()")
 
 
 def test_a_queue_is_paused_by_keyboard_alone(browser: Browser, url: str) -> None:
@@ -76,7 +71,10 @@ def test_a_queue_is_paused_by_keyboard_alone(browser: Browser, url: str) -> None
         button.wait_for()
         page.keyboard.press("Tab")
         page.keyboard.press("Enter")  # to the content
-        page.keyboard.press("Tab")
+        for _ in range(10):  # past the links to queues that need somebody
+            page.keyboard.press("Tab")
+            if button.evaluate("one => one === document.activeElement"):
+                break
         page.keyboard.press("Enter")
         page.get_by_role("dialog").get_by_text("Pause queue-007?").wait_for()
         page.keyboard.press("Escape")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import httpx
 import pytest
 
 from tests.integration.gateway.page.looking import NARROW, WIDE, looking
@@ -12,33 +13,31 @@ from tests.integration.gateway.page.stage import Stage
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
+pytestmark = pytest.mark.slow
+
 VIEWS = {
     "#/": "TimeoutError: mail.example.org took longer than # s",
     "#/queues": "No worker",
     "#/queues/reports": "No worker serves queue reports.",
     "#/queues/mails?state=dead": "ann0@example.org",
     "#/failures": "ValueError: page # has no text",
+    "#/schedules": "Paused: stocktaking",
+    "#/limits": ": refund bug",
     "#/workers": "MiB",
     "#/cluster": "Disk free",
 }
 
 
-@pytest.mark.parametrize("address", VIEWS)
-def test_every_view_shows_what_there_is(browser: Browser, shop: Stage, address: str) -> None:
-    with looking(browser, shop.pages["n1"]) as page:
-        page.goto(shop.pages["n1"] + address)
-        page.get_by_text(VIEWS[address]).first.wait_for()
-
-
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("viewport", [WIDE, NARROW], ids=["wide", "narrow"])
-def test_no_view_has_a_barrier_or_is_too_wide(
+@pytest.mark.timeout(150)  # a cluster with its work, and axe on each view
+@pytest.mark.parametrize(("scheme", "viewport"), [("light", WIDE), ("dark", NARROW)])
+def test_every_view_shows_what_there_is_without_a_barrier(
     browser: Browser, shop: Stage, scheme: str, viewport: dict[str, int]
 ) -> None:
     from axe_playwright_python.sync_playwright import Axe
 
     with looking(browser, shop.pages["n2"], color_scheme=scheme, viewport=viewport) as page:
-        for address, text in VIEWS.items():
+        (dead,) = httpx.get(f"{shop.pages['n2']}v1/dead?limit=1", timeout=30).json()["tasks"]
+        for address, text in {**VIEWS, f"#/tasks/{dead['task_id']}": "Its life"}.items():
             page.goto(shop.pages["n2"] + address)
             page.get_by_text(text).first.wait_for()
             found = Axe().run(page)

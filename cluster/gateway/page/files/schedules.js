@@ -1,0 +1,57 @@
+// Schedules: when they run next, and how their last runs ended.
+
+import { actButton } from "./dialog.js";
+import { h } from "./dom.js";
+import { queueAt, STATES } from "./queues.js";
+import { count, duration, moment, upper } from "./words.js";
+
+// Outcomes differ by sign as well as by colour.
+const SIGNS = { completed: "✓", dead: "✕", retrying: "!", leased: "▸", cancelled: "–", expired: "–" };
+
+function run({ id, due, state }) {
+  const text = `${new Date(due).toLocaleString("en-GB")}: ${STATES[state] ?? "no longer kept"}`;
+  const named = { title: text, "aria-label": text };
+  return state ? h("a", { key: id, class: state, href: `#/tasks/${id}`, ...named }, SIGNS[state] ?? "·") : h("span", { key: id, role: "img", ...named }, "?");
+}
+
+function trouble(one) {
+  if (one.paused) return one.note ? `Paused: ${one.note}` : "Paused";
+  return [one.late_ms > one.grace_ms && `${duration(one.late_ms)} late.`, upper(one.waits)].filter(Boolean).join(" ");
+}
+
+function acts(page, { name, paused }) {
+  const button = (yes, act, ask, said) => actButton(page, { yes, about: name, ...ask }, act, { name }, said);
+  return h("div", { class: "acts" },
+    button("Run now", "trigger_schedule", { title: `Run ${name} now?`, text: "Its task is submitted once. Its due times stay." }, `${name} has submitted its task.`),
+    paused
+      ? button("Resume", "resume_schedule", { text: "It goes on with its first due time after now." }, `${name} is resumed.`)
+      : button("Pause", "pause_schedule", { text: "It submits nothing until it is resumed.", fields: [{ name: "note", label: "Note" }] }, `${name} is paused.`));
+}
+
+function row(page, one) {
+  const { now } = page.head;
+  const when = one.cron ? [h("code", {}, one.cron), ` ${one.timezone}`] : `Every ${duration(one.every_ms)}`;
+  const left = [[one.skipped, "skipped"], [one.missed, "missed"]].filter(([value]) => value).map(([value, word]) => `, ${count(value)} ${word}`);
+  return h("li", { key: one.name },
+    h("div", {}, h("b", {}, one.name),
+      h("small", {}, when, ` · ${one.task || "a task"} in `, h("a", { class: "link", href: queueAt(one.queue) }, one.queue)),
+      trouble(one) && h("small", { class: "warn" }, trouble(one))),
+    h("div", { class: "next" }, h("small", {}, "Next"),
+      one.next_wall_ms.length ? one.next_wall_ms.map((at, index) => [index > 0 && " · ", moment(at, now)]) : h("span", { class: "soft" }, "–")),
+    h("div", {}, h("small", {}, `${count(one.runs)} ${one.runs === 1 ? "run" : "runs"}`, left), h("div", { class: "runs" }, one.recent.map(run).reverse())),
+    page.may("produce") && acts(page, one));
+}
+
+export const schedules = {
+  title: () => "Schedules",
+  draw(page) {
+    const { schedules: found, after } = page.data;
+    return h("section", {},
+      h("h2", {}, "Schedules", h("span", {}, "times in your time zone, the newest run last")),
+      found.length
+        ? h("ul", { class: "rows schedules" }, found.map((one) => row(page, one)))
+        : h("p", { class: "empty" }, "There are no schedules. An app makes them with @app.periodic."),
+      (after || page.asked.after) && h("nav", { class: "pages", "aria-label": "Pages" },
+        page.asked.after && h("a", { href: "#/schedules" }, "From the first"), after && h("a", { href: page.at("schedules", { after }) }, "Next")));
+  },
+};
