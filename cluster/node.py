@@ -30,6 +30,7 @@ from cluster.config_reload import ConfigReload
 from cluster.config_translation import disk_policy_of, doors_of, settings_of
 from cluster.gateway.ports import PortTaken
 from cluster.gateway.process import Gateway
+from cluster.gateway.webhooks.guard import Guard
 from cluster.history.recorder import Recorder
 from cluster.history.saver import Saver
 from cluster.history.series import Series, unpack_slots
@@ -234,6 +235,7 @@ async def _serve(
         on_failure=replica.fail,
         history=history,
     )
+    server.dispatcher.why_not_notify = Guard(config.webhooks).why_not
     metrics = Metrics(replica, server, replica.free_bytes)
     metrics.registry.register(CertificateMetrics(care.ports))
     monitoring.port.pages["/metrics"] = metrics.page
@@ -359,6 +361,7 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     note_open_files(config)
     sys.setswitchinterval(SWITCH_INTERVAL_SECS)
     gc.set_threshold(*GC_THRESHOLDS)
+    gc.freeze()  # full collections then skip all that was imported
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             file = None if ready_file is None else ReadyFile(ready_file)

@@ -62,8 +62,8 @@ persistence:
   # How long ended tasks and their results are kept. Allowed: a number from 0 to 3650
   # (days).
   #completed_task_retention_days: 7
-  # Ended tasks kept at most; the oldest go first. Allowed: a size from 0 to 1024TiB, such
-  # as 1048576 or 1MiB.
+  # Ended tasks kept at most; the oldest go first. Maps may hold as much again. Allowed: a
+  # size from 0 to 1024TiB, such as 1048576 or 1MiB.
   #retention_max_bytes: 1GiB
   # How long dead letters are kept. Allowed: a number from 0 to 3650 (days).
   #dead_letter_retention_days: 30
@@ -175,6 +175,27 @@ auth:
   # hex digits), role (producer, worker or admin), queues (a pattern) and name (for logs; 1
   # to 64 of A-Z a-z 0-9 . _ -).
   #api_keys: []
+
+# HTTP requests that tell other programs that a task has ended.
+webhooks:
+  # Hosts that the option notify of a task may name. Without any, webhooks are off. Allowed:
+  # a list such as hooks.example.com, *.example.com:8443 or http://example.com; HTTPS on
+  # port 443 unless it says otherwise.
+  #allowed_hosts: []
+  # Signs each request; receivers have it, too. Allowed: at least 16 characters, or whsec_
+  # and as many bytes in base64.
+  #secret:
+  # Adds a second signature, while the secret is being changed. Allowed: at least 16
+  # characters, or whsec_ and as many bytes in base64.
+  #previous_secret:
+  # Networks of your own receivers. No other address that is not public is ever called.
+  # Allowed: a list of networks or addresses, such as 10.20.0.0/24.
+  #own_networks: []
+  # Time for one attempt, from looking the host up to its answer. Allowed: a number from 0.1
+  # to 300 (seconds).
+  #timeout_secs: 10
+  # Requests that this node has under way at once. Allowed: a whole number from 1 to 1000.
+  #concurrency: 16
 
 # What the node says about itself.
 monitoring:

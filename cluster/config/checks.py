@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def cross_check(config: Config) -> list[Mistake]:
     """Every contradiction between keys that are valid by themselves."""
-    checks = (_ports, _disk, _raft, _raft_door, _members, _api, _auth, _worker)
+    checks = (_ports, _disk, _raft, _raft_door, _members, _api, _auth, _webhooks, _worker)
     return [mistake for check in checks for mistake in check(config)]
 
 
@@ -151,6 +151,14 @@ def _auth(config: Config) -> Iterator[Mistake]:
             yield Mistake(f"auth.api_keys[{position}]", reason, paths=("auth.api_keys",))
 
 
+def _webhooks(config: Config) -> Iterator[Mistake]:
+    if config.webhooks.allowed_hosts and not config.webhooks.secret:
+        reason = "needed with webhooks.allowed_hosts: every request is signed"
+        yield Mistake(
+            "webhooks.secret", reason, paths=("webhooks.secret", "webhooks.allowed_hosts")
+        )
+
+
 def _worker(config: Config) -> Iterator[Mistake]:
     worker = config.worker
     if worker.heartbeat_interval_secs * 2 > worker.max_inactivity_secs:
@@ -191,10 +199,10 @@ def warnings_of(config: Config) -> list[str]:
             "persistence.durability is interval: a crash or a power cut may lose what was"
             f" acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
         )
-    secret = config.raft.secret
-    if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
-        found.append(
-            "raft.secret looks like a variable: none is filled in here, and the name itself is the"
-            " secret. Set it by TASKQ_RAFT__SECRET instead."
-        )
+    for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
+        if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
+            found.append(
+                f"{group}.secret looks like a variable: none is filled in here, and the name itself"
+                f" is the secret. Set it by TASKQ_{group.upper()}__SECRET instead."
+            )
     return found

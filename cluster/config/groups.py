@@ -144,7 +144,10 @@ class Persistence(Group):
         7, "How long ended tasks and their results are kept.", 0, DAYS_MAX, "days"
     )
     retention_max_bytes: Size = size(
-        GIB, "Ended tasks kept at most; the oldest go first.", 0, 1024 * TIB
+        GIB,
+        "Ended tasks kept at most; the oldest go first. Maps may hold as much again.",
+        0,
+        1024 * TIB,
     )
     dead_letter_retention_days: Number = span(
         30, "How long dead letters are kept.", 0, DAYS_MAX, "days"

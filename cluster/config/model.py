@@ -11,6 +11,7 @@ from pydantic.fields import FieldInfo
 
 from cluster.config.groups import Api, Auth, Broker, Group, Monitoring, Persistence, Worker
 from cluster.config.raft import Raft
+from cluster.config.webhooks import Webhooks
 
 DEFAULT = "default"
 
@@ -26,6 +27,7 @@ class Config(Group):
     raft: Raft = Raft()
     api: Api = Api()
     auth: Auth = Auth()
+    webhooks: Webhooks = Webhooks()
     monitoring: Monitoring = Monitoring()
     worker: Worker = Worker()
 
@@ -88,9 +90,26 @@ def keys() -> dict[str, FieldInfo]:
 
 
 # Values that no message, table or log may show.
-SECRET_PATHS = frozenset({"raft.secret", "raft.previous_secret", "auth.api_keys"})
+SECRET_PATHS = frozenset(
+    {
+        "raft.secret",
+        "raft.previous_secret",
+        "auth.api_keys",
+        "webhooks.secret",
+        "webhooks.previous_secret",
+    }
+)
 # Keys whose value is a list.
-LIST_PATHS = frozenset({"raft.peers", "api.host_names", "api.cors_origins", "auth.api_keys"})
+LIST_PATHS = frozenset(
+    {
+        "raft.peers",
+        "api.host_names",
+        "api.cors_origins",
+        "auth.api_keys",
+        "webhooks.allowed_hosts",
+        "webhooks.own_networks",
+    }
+)
 
 
 def shown(path: str, value: Any) -> str:

@@ -175,6 +175,10 @@ A changed file is taken over within seconds, or at once after SIGHUP. Clients wh
 are disconnected. If the file has a mistake, it is refused, and the old keys stay. Every node has
 its own file: change all of them. [API keys](operations/keys.md) goes through it.
 """,
+    "webhooks": """\
+Give all nodes the same values: any of them may check a submit, and any may deliver.
+[Webhooks](webhooks.md) shows the requests and how a receiver checks them.
+""",
     "monitoring": """\
 `prometheus_port` answers `/metrics`, and `/livez`, `/readyz` and `/startupz` for probes, from
 before the data folder is opened: [health](operations/health.md) says what each means. It answers

@@ -74,8 +74,8 @@ class Gateway:
         return self._grpc.address
 
     def start(self, admit: Admit) -> None:
-        """Runs it from now on, if there is a port for it."""
-        if self._rest.sockets or self._grpc.sockets:
+        """Runs it from now on, if it has a port to serve or webhooks to deliver."""
+        if self._rest.sockets or self._grpc.sockets or self._config.webhooks.allowed_hosts:
             self._watching = asyncio.create_task(self._keep_running(admit))
 
     async def stop(self) -> None:
@@ -155,6 +155,7 @@ class Gateway:
             page_secrets=page_secrets(config),
             rest=tuple(one.fileno() for one in self._rest.sockets),
             grpc=self._grpc.names,
+            webhooks=config.webhooks,
         )
 
     def _take(self, channel: socket.socket, admit: Admit) -> None:

@@ -83,6 +83,10 @@ def _doors(context: Context) -> list[Door]:
         from cluster.gateway.grpc.door import GrpcDoor
 
         doors.append(GrpcDoor(context))
+    if context.settings.webhooks.allowed_hosts:
+        from cluster.gateway.webhooks.door import WebhookDoor
+
+        doors.append(WebhookDoor(context))
     return doors
 
 

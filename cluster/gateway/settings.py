@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from pydantic import BaseModel, ConfigDict, Field
+from typing import Any
+
+from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_serializer
 
 from cluster.config.groups import Api, Monitoring
+from cluster.config.webhooks import Webhooks
 
 
 class GatewaySettings(BaseModel):
@@ -25,3 +28,10 @@ class GatewaySettings(BaseModel):
     rest: tuple[int, ...]
     page_secrets: tuple[str, ...] = Field(repr=False)
     grpc: tuple[str, ...]
+    webhooks: Webhooks = Webhooks()
+
+    @field_serializer("webhooks")
+    def _with_secrets(self, group: Webhooks) -> dict[str, Any]:
+        """The gateway signs with them. By default pydantic would send stars."""
+        secrets = {key: one.get_secret_value() for key, one in group if isinstance(one, SecretStr)}
+        return group.model_dump(mode="json") | secrets

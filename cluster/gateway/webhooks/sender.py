@@ -1,0 +1,106 @@
+"""One attempt to post a body to a URL.
+
+The name is looked up once, and the connection goes to an address that the guard has seen. So a name
+that changes its address in between gains nothing. There are no redirects, proxies or cookies, and
+the body of the answer is not read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from ipaddress import ip_address
+
+import httpx
+
+from cluster.config.webhooks import Origin, Webhooks
+from cluster.gateway.webhooks.guard import Destination, Guard
+
+Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
+
+# Addresses of one host that an attempt tries. They share its time.
+ADDRESS_COUNT_MAX = 4
+
+
+class NotDelivered(Exception):
+    """The receiver has not taken it; a later attempt may succeed."""
+
+
+class Gone(Exception):
+    """The receiver wants no further attempt."""
+
+
+async def addresses_of(origin: Origin) -> list[str]:
+    """As the system resolves the host, the best first. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(origin.host, origin.port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(place[0]) for *_, place in found))
+
+
+def new_transport() -> httpx.AsyncBaseTransport:
+    """Trusts the system's authorities. Keeps no connection: the pool knows them by address, and
+    would use one for another host whose certificate it has never seen."""
+    limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
+    return httpx.AsyncHTTPTransport(verify=ssl.create_default_context(), limits=limits)
+
+
+class Sender:
+    """See the module."""
+
+    def __init__(
+        self, settings: Webhooks, resolve: Resolve, transport: httpx.AsyncBaseTransport
+    ) -> None:
+        self._guard = Guard(settings)
+        self._secs = settings.timeout_secs
+        self._resolve = resolve
+        self._transport = transport
+
+    async def post(self, url: str, headers: Mapping[str, str], body: bytes) -> int:
+        """The status, 200 to 299. Raises NotAllowed, Gone or NotDelivered."""
+        destination = self._guard.destination(url)
+        origin = destination.origin
+        try:
+            async with asyncio.timeout(self._secs):
+                status = await self._to_any_address(destination, headers, body)
+        except (TimeoutError, httpx.TimeoutException):
+            raise NotDelivered(f"{origin} did not answer within {self._secs:g} s") from None
+        except httpx.ProtocolError:
+            # Its text would quote what was answered, to everybody who may see the task.
+            raise NotDelivered(f"{origin} gave no answer of HTTP") from None
+        except (OSError, httpx.TransportError) as error:
+            raise NotDelivered(f"{origin}: {str(error) or 'the connection broke'}") from None
+        if httpx.codes.is_success(status):
+            return status
+        said = f"{origin} answered {status} {httpx.codes.get_reason_phrase(status)}".rstrip()
+        raise Gone(said) if status == httpx.codes.GONE else NotDelivered(said)
+
+    async def _to_any_address(
+        self, destination: Destination, headers: Mapping[str, str], body: bytes
+    ) -> int:
+        origin = destination.origin
+        addresses = await self._resolve(origin)
+        for address in addresses:
+            self._guard.check(origin, ip_address(address))
+        addresses = addresses[:ADDRESS_COUNT_MAX]
+        failure: Exception = OSError("the name has no address")
+        for address in addresses:
+            request = httpx.Request(
+                "POST",
+                f"{origin._replace(host=address)}{destination.target}",
+                headers={**headers, "host": origin.authority, "connection": "close"},
+                content=body,
+                extensions={
+                    "sni_hostname": origin.host,
+                    "timeout": {"connect": self._secs / len(addresses)},
+                },
+            )
+            try:
+                response = await self._transport.handle_async_request(request)
+            except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+                failure = error
+            else:
+                await response.aclose()
+                return response.status_code
+        raise failure

@@ -1,0 +1,67 @@
+"""A server on loopback that takes webhooks, and answers as a test says."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from email.message import Message
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from queue import SimpleQueue
+from typing import Any, NamedTuple
+
+from tests.integration.config.live_node import PATIENCE_SECS
+
+
+class Received(NamedTuple):
+    """A request that waits for a status in `answer`."""
+
+    path: str
+    headers: Message
+    body: bytes
+    answer: SimpleQueue[int]
+
+    @property
+    def event(self) -> dict[str, Any]:
+        return json.loads(self.body)
+
+
+class Receiver(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.new: SimpleQueue[Received] = SimpleQueue()
+        self.seen: list[Received] = []
+
+    def take(self, status: int | None = 204) -> Received:
+        """The next request. Without a status it is left waiting."""
+        found = self.new.get(timeout=2 * PATIENCE_SECS)
+        if status is not None:
+            found.answer.put(status)
+        return found
+
+
+class _Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        found = Received(self.path, self.headers, body, SimpleQueue())
+        self.server.seen.append(found)
+        self.server.new.put(found)
+        with suppress(OSError):  # the sender has given up
+            self.send_response_only(found.answer.get())
+            self.end_headers()
+
+
+@contextmanager
+def receiving(tls: ssl.SSLContext | None = None) -> Iterator[Receiver]:
+    with Receiver() as receiver:
+        if tls is not None:
+            receiver.socket = tls.wrap_socket(receiver.socket, server_side=True)
+        threading.Thread(target=receiver.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield receiver
+        finally:
+            receiver.shutdown()
+            for one in receiver.seen:
+                one.answer.put(503)
