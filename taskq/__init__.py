@@ -58,7 +58,7 @@ from taskq.worker.broker.heartbeats import WorkerLost
 from taskq.worker.functions.context import TaskContext, current_task
 from taskq.worker.functions.function import raw
 from taskq.worker.functions.interruption import RunStopped
-from taskq.worker.functions.rules import NoRetry, Retry
+from taskq.worker.functions.rules import NoRetry, Pause, Retry
 from taskq.worker.functions.soft_limit import SoftTimeout
 from taskq.worker.functions.target import WorkerError
 from taskq.worker.worker import Worker
@@ -91,6 +91,7 @@ __all__ = [
     "NoRetry",
     "NotFound",
     "OutcomeUnknown",
+    "Pause",
     "PendingSubmit",
     "PermissionDenied",
     "ProtocolError",

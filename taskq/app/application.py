@@ -29,11 +29,15 @@ from contextvars import ContextVar
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 from taskq.app.arguments import Arguments
-from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
+from taskq.app.handle import AsyncHandle, Handle, on_client_loop
+from taskq.app.keys import Lane, Unique
 from taskq.app.options import SubmitOptions, TaskOptions, run_rules, submit_options
 from taskq.app.task import Submission, Task
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.features.blocks import Blocks
+from taskq.client.features.lanes import Lanes
+from taskq.client.features.limits import Limits
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
@@ -142,6 +146,21 @@ class App:
         """The tasks by name."""
         return dict(self._tasks)
 
+    @property
+    def limits(self) -> Limits:
+        """The rate and concurrency limits of the cluster."""
+        return self.client.limits
+
+    @property
+    def lanes(self) -> Lanes:
+        """The lanes of the cluster, and their weights."""
+        return self.client.lanes
+
+    @property
+    def blocks(self) -> Blocks:
+        """The kinds of task that the cluster holds back."""
+        return self.client.blocks
+
     # --- making tasks -----------------------------------------------------------------------------
 
     @overload
@@ -177,12 +196,22 @@ class App:
         give_up_on: type[BaseException] | Sequence[type[BaseException]] = (),
         batch: int | None = None,
         batch_wait: Duration | None = None,
+        unique: Unique | None = None,
+        unique_for: Duration | None = None,
+        on_conflict: str | None = None,
+        debounce: Duration | None = None,
+        debounce_max: Duration | None = None,
+        lane: Lane | None = None,
+        lane_concurrency: int | None = None,
+        limits: Sequence[str] | None = None,
+        notify: str | None = None,
     ) -> Any:
         """Makes a function a task: `@app.task` or `@app.task(queue="mails", max_retries=5)`.
 
         `name` is what workers find it by, default "module.function"; a task keeps it when it is
         moved to another module only if it is given here. The other arguments are the defaults of
-        `Task.options`; `raw=True` is for functions that take and return bytes.
+        `Task.options`; `raw=True` is for functions that take and return bytes. Here, text in
+        `unique` and `lane` is the name of an argument.
 
         With `retry_on` only these exceptions of the function are retried. Exceptions in
         `give_up_on` are never retried. A task that is not retried becomes a dead letter at once.
@@ -277,13 +306,14 @@ class App:
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
         """What `Task.submit` does."""
         client = self.client
-        return self._handle(client.submit_spec(spec).id.bytes, arguments.result)
+        made = client.submit_spec(spec)
+        return Handle(client, made.id.bytes, arguments.result, self, joined=made.joined)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
         made = await on_client_loop(client.core.submit_spec(spec))
-        return AsyncHandle(client, made.id.bytes, arguments.result, self)
+        return AsyncHandle(client, made.id.bytes, arguments.result, self, joined=made.joined)
 
     def submit_many(
         self,
@@ -295,9 +325,12 @@ class App:
         """Submits many tasks, made by `Task.spec`, in few frames; for each, in order, its handle or
         what went wrong. `timeout` (default: the app's) is for all of them together; `retry_full`
         waits for room within it instead of giving QueueFull for those that found none."""
-        outcomes = self.client.submit_many(specs, timeout=timeout, retry_full=retry_full)
+        client = self.client
+        outcomes = client.submit_many(specs, timeout=timeout, retry_full=retry_full)
         return [
-            one if isinstance(one, TaskqError) else self._handle(one.id.bytes, None)
+            one
+            if isinstance(one, TaskqError)
+            else Handle(client, one.id.bytes, None, self, joined=one.joined)
             for one in outcomes
         ]
 
@@ -313,20 +346,19 @@ class App:
         submitting = client.core.submit_many(list(specs), timeout=timeout, retry_full=retry_full)
         outcomes = await on_client_loop(submitting)
         return [
-            one if isinstance(one, TaskqError) else AsyncHandle(client, one.id.bytes, None, self)
+            one
+            if isinstance(one, TaskqError)
+            else AsyncHandle(client, one.id.bytes, None, self, joined=one.joined)
             for one in outcomes
         ]
 
     def handle(self, task_id: TaskIdLike) -> Handle:
         """The handle of a task that was submitted before, perhaps elsewhere. Asks nothing yet."""
-        return self._handle(task_id_bytes(task_id), None)
+        return Handle(self.client, task_id_bytes(task_id), None, self)
 
     def async_handle(self, task_id: TaskIdLike) -> AsyncHandle:
         """`handle` for asyncio code."""
         return AsyncHandle(self.client, task_id_bytes(task_id), None, self)
-
-    def _handle(self, task_id: bytes, decode: Decode | None) -> Handle:
-        return Handle(self.client, task_id, decode, self)
 
     # --- working ----------------------------------------------------------------------------------
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from inspect import Parameter
 from typing import Any
 
 from taskq.typed.shape import Mismatch, Shape
@@ -11,6 +13,7 @@ from taskq.typed.untyped import UNTYPED
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
+_NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
 class Arguments:
@@ -30,6 +33,7 @@ class Arguments:
         self._title = title
         self._types = types
         self._signature = types.signature
+        self.parameters = dict(types.signature.parameters) if types.signature else {}
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The payload. Raises TypeError where the function does not take such arguments, or where
@@ -64,6 +68,51 @@ class Arguments:
             return data
 
         return call.each(write, args, kwargs)
+
+    def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """The plain data of each argument that `pack` has taken, and of the defaults."""
+        if self.raw:
+            return {name: bytes(value) for name, value in self._bind(args, kwargs).items()}
+        data = self._bind(*self.data(args, kwargs))
+        for name, parameter in self.parameters.items():
+            if parameter.kind is parameter.VAR_KEYWORD:
+                data.update(data.pop(name, {}))
+            elif name not in data and parameter.default is not parameter.empty:
+                with contextlib.suppress(TypeError):  # a default that no submit could give
+                    data.update(self.data((), {name: parameter.default})[1])
+        return data
+
+    def call(
+        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        """Calls another function with the arguments of a submit. It gets those that it names, or
+        else all, in the order of the task's function. Defaults are filled in."""
+        if self._signature is None:
+            return function(*args, **kwargs)
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        wanted = Types(function).signature
+        if wanted is not None and all(
+            one.kind is one.VAR_KEYWORD or (name in bound.arguments and one.kind in _NAMED)
+            for name, one in wanted.parameters.items()
+        ):
+            values = {**bound.arguments, **kwargs}
+            if all(one.kind in _NAMED for one in wanted.parameters.values()):
+                values = {name: values[name] for name in wanted.parameters}
+            return function(**values)
+        return function(*bound.args, **bound.kwargs)
+
+    def check_name(self, option: str, name: object) -> None:
+        """Raises ValueError if the function takes no argument of this name."""
+        if self._signature is None:
+            raise ValueError(f"{option}: the function's arguments are not known here; give a value")
+        takes_any = any(one.kind is one.VAR_KEYWORD for one in self.parameters.values())
+        if name not in self.parameters and not (takes_any and isinstance(name, str)):
+            known = ", ".join(self.parameters) or "none"
+            raise ValueError(
+                f"{option}: the function has no argument {name!r} (it has {known}); a fixed value "
+                f"goes into .options({option}=...)"
+            )
 
     def result(self, data: bytes) -> Any:
         """What the function has returned."""

@@ -45,15 +45,27 @@ async def on_client_loop(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
 class _Asked(Generic[Result]):
     """A task and the client that asks for it."""
 
-    __slots__ = ("_app", "_client", "_decode", "_id")
+    __slots__ = ("_app", "_client", "_decode", "_id", "_joined")
 
     def __init__(
-        self, client: Client, task_id: bytes, decode: Decode | None, app: App | None = None
+        self,
+        client: Client,
+        task_id: bytes,
+        decode: Decode | None,
+        app: App | None = None,
+        *,
+        joined: bool = False,
     ) -> None:
         self._client = client
         self._app = app  # kept: an app that nothing refers to closes its client
         self._id = task_id
         self._decode = decode
+        self._joined = joined
+
+    @property
+    def joined(self) -> bool:
+        """Whether the submit made no task, because this earlier one has the same unique key."""
+        return self._joined
 
     @property
     def id(self) -> UUID:

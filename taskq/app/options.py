@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import Enum
 from typing import Any, Final, TypedDict
 
+from taskq.app.arguments import Arguments
+from taskq.app.keys import Keys, Lane, Named, Unique, check_keys
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
@@ -18,6 +20,11 @@ from taskq.worker.functions.soft_limit import SOFT_TIMEOUT_HEADER
 
 # Long enough for several claims, and too short for a person to mind.
 BATCH_WAIT_SECS = 0.2
+_DEPENDENT = {
+    "unique": ("unique_for", "on_conflict", "debounce", "debounce_max"),
+    "debounce": ("debounce_max",),
+    "lane": ("lane_concurrency",),
+}
 
 
 class Unset(Enum):
@@ -48,8 +55,17 @@ class SubmitOptions:
     keep_result: bool = True
     task_id: TaskIdLike | None = None
     hide_args: bool = False
+    unique: Unique | None = None
+    unique_for: Duration | None = None
+    on_conflict: str | None = None
+    debounce: Duration | None = None
+    debounce_max: Duration | None = None
+    lane: Lane | Named | None = None
+    lane_concurrency: int | None = None
+    limits: Sequence[str] | None = None
+    notify: str | None = None
 
-    def check(self, title: str) -> None:
+    def check(self, title: str, arguments: Arguments) -> None:
         """Raises TypeError or ValueError, naming the option, or InvalidRequest."""
         try:
             if self.at is not None:
@@ -62,7 +78,13 @@ class SubmitOptions:
                 raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is the codec's")
             if self.task_id is not None:
                 task_id_bytes(self.task_id)
-            self.spec("", b"", {}).command()
+            spec = self.spec("", b"", {})
+            if self.has_keys:
+                check_keys(self.unique, self.lane, arguments)
+                # Those that depend on a call are not known yet.
+                key = self.unique if isinstance(self.unique, str) else "key"
+                self._set_keys(spec, key, self.lane if isinstance(self.lane, str) else "lane")
+            spec.command()
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None
 
@@ -89,7 +111,51 @@ class SubmitOptions:
             headers=headers,
             keep_result=self.keep_result,
             task_id=self.task_id,
+            limits=self.limits,
+            notify=self.notify,
         )
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether any option is about a unique key or a lane."""
+        return self._is_unique or self.lane is not None or self.lane_concurrency is not None
+
+    @property
+    def _is_unique(self) -> bool:
+        about = (self.unique, self.unique_for, self.on_conflict, self.debounce, self.debounce_max)
+        return about != (None, None, None, None, None)
+
+    def add_keys(self, spec: TaskSpec, keys: Keys) -> None:
+        """Gives a spec the unique key and the lane of its call. Raises TypeError or ValueError."""
+        if self.lane is None and self.lane_concurrency is not None:
+            raise ValueError(f"{keys.name}: lane_concurrency: give lane as well")
+        unique = self._is_unique if self.unique is None else self.unique
+        lane = None if self.lane is None else keys.lane(self.lane)
+        self._set_keys(spec, keys.unique(unique, hidden=self.hide_args), lane)
+
+    def _set_keys(self, spec: TaskSpec, unique: str | None, lane: str | None) -> None:
+        if unique is not None:
+            spec.unique = unique
+            spec.unique_for, spec.on_conflict = self.unique_for, self.on_conflict
+            spec.debounce, spec.debounce_max = self.debounce, self.debounce_max
+        if lane is not None:
+            spec.lane, spec.lane_concurrency = lane, self.lane_concurrency
+
+    def of_function(self, arguments: Arguments) -> SubmitOptions:
+        """As `App.task` means them: there, text in `unique` and `lane` names an argument."""
+        if not arguments.parameters:
+            return self
+        return replace(
+            self,
+            unique=[self.unique] if isinstance(self.unique, str) else self.unique,
+            lane=Named(self.lane) if isinstance(self.lane, str) else self.lane,
+        )
+
+    def changed(self, changes: Mapping[str, Any]) -> SubmitOptions:
+        """With other values. None for an option also takes away those that depend on it."""
+        gone = [name for name in _DEPENDENT if changes.get(name, UNSET) is None]
+        dropped: dict[str, Any] = {other: None for name in gone for other in _DEPENDENT[name]}
+        return replace(self, **{**dropped, **changes})
 
 
 class TaskOptions(TypedDict, total=False):
@@ -111,6 +177,15 @@ class TaskOptions(TypedDict, total=False):
     retry_on: type[BaseException] | Sequence[type[BaseException]] | None
     give_up_on: type[BaseException] | Sequence[type[BaseException]]
     batch_wait: Duration | None
+    unique: Unique | None
+    unique_for: Duration | None
+    on_conflict: str | None
+    debounce: Duration | None
+    debounce_max: Duration | None
+    lane: Lane | None
+    lane_concurrency: int | None
+    limits: Sequence[str] | None
+    notify: str | None
 
 
 def submit_options(given: Mapping[str, Any]) -> SubmitOptions:
@@ -133,6 +208,7 @@ def run_rules(given: Mapping[str, Any]) -> Rules:
         retry_on=None if retry_on is None else exceptions("retry_on", retry_on),
         give_up_on=exceptions("give_up_on", given["give_up_on"]),
         soft_timeout_ms=_part_ms(given["soft_timeout"], "soft_timeout", given["timeout"]),
+        metered_in=given["queue"] if given["limits"] or given["lane"] is not None else "",
         batch=batch or 0,
         batch_wait_ms=_part_ms(wait, "batch_wait", given["timeout"]),
     )

@@ -44,7 +44,7 @@ TWINS = {
 CHAPTERS = {
     "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle", "AsyncHandle"],
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
-    "Workers": ["Worker", "NoRetry", "Retry", "WorkerError", "WorkerLost"],
+    "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "AsyncClient", "TaskSpec", "TaskHandle", "AsyncTaskHandle"],
     "Flow control": [
         "Limits",

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import fields, replace
+from dataclasses import fields
 from datetime import datetime
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
 from taskq.app.arguments import Arguments
 from taskq.app.handle import AsyncHandle, Handle, Result
+from taskq.app.keys import Keys, Lane, Unique
 from taskq.app.options import UNSET, SubmitOptions, Unset
 from taskq.client.identifier import TaskIdLike
 from taskq.client.moment import Duration
@@ -69,6 +70,15 @@ class Submission(Generic[P, Result]):
         keep_result: bool | Unset = UNSET,
         task_id: TaskIdLike | Unset | None = UNSET,
         hide_args: bool | Unset = UNSET,
+        unique: Unique | Unset | None = UNSET,
+        unique_for: Duration | Unset | None = UNSET,
+        on_conflict: str | Unset | None = UNSET,
+        debounce: Duration | Unset | None = UNSET,
+        debounce_max: Duration | Unset | None = UNSET,
+        lane: Lane | Unset | None = UNSET,
+        lane_concurrency: int | Unset | None = UNSET,
+        limits: Sequence[str] | Unset | None = UNSET,
+        notify: str | Unset | None = UNSET,
     ) -> Submission[P, Result]:
         """The same with other options; what is left out stays as it was.
 
@@ -78,13 +88,23 @@ class Submission(Generic[P, Result]):
         `hide_args` nobody but workers is given the arguments: `taskq status` does not show them.
         After `soft_timeout`, SoftTimeout is raised in the run.
 
+        `unique` is a key that only one task of the queue has at a time: text, True (all arguments),
+        a list of names of arguments, or a function of the arguments. `on_conflict` is "join" (the
+        default), "refuse" or "replace". A completed task keeps its key until `unique_for` after its
+        submit. With `debounce` the task starts so long after the last submit of its key, with the
+        last arguments, but at most `debounce_max` after the first.
+
+        `lane` is a tenant, or a function of the arguments that returns one. At most
+        `lane_concurrency` tasks of a lane run at a time. `limits` are names from `app.limits`.
+        `notify` is a URL that is told when the task ends.
+
         Raises TypeError or ValueError, naming the option.
         """
         given = locals()
         names = (field.name for field in fields(SubmitOptions))
         changes = {name: given[name] for name in names if given[name] is not UNSET}
-        settings = replace(self._settings, **changes)
-        settings.check(self._name)
+        settings = self._settings.changed(changes)
+        settings.check(self._name, self._arguments)
         return Submission(self._app, self._name, self._arguments, settings)
 
     @overload
@@ -128,7 +148,10 @@ class Submission(Generic[P, Result]):
     def bare_spec(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         """`spec` without hooks and carried variables."""
         payload = self._arguments.pack(args, kwargs)
-        return self._settings.spec(self._name, payload, self._arguments.headers)
+        spec = self._settings.spec(self._name, payload, self._arguments.headers)
+        if self._settings.has_keys:
+            self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs))
+        return spec
 
     def _spec(self, pending: PendingSubmit) -> TaskSpec:
         spec = pending._submission.bare_spec(pending.args, pending.kwargs)
@@ -193,10 +216,10 @@ class Task(Submission[P, R]):
         settings: SubmitOptions,
         rules: Rules,
     ) -> None:
-        settings.check(name)
-        super().__init__(
-            app, name, Arguments(name, rules.types, codec, raw=is_raw(function)), settings
-        )
+        arguments = Arguments(name, rules.types, codec, raw=is_raw(function))
+        settings = settings.of_function(arguments)
+        settings.check(name, arguments)
+        super().__init__(app, name, arguments, settings)
         self.function = function
         self.rules = rules
         functools.update_wrapper(self, function)

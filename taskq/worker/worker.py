@@ -32,6 +32,7 @@ from typing import Any
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ErrorCode, RequestRefused, StaleToken, TaskqError, Unavailable
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.messages.flow import PauseRun
 from taskq.results import ClaimedTask
 from taskq.telemetry import points as telemetry
 from taskq.worker.broker.claims import WAIT_SECS, Claims
@@ -43,7 +44,7 @@ from taskq.worker.broker.releases import Releases
 from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
-from taskq.worker.executors.pace import AHEAD_MAX
+from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import Renewal
 from taskq.worker.functions.failure import first_line
 from taskq.worker.functions.function import Ended
@@ -51,6 +52,7 @@ from taskq.worker.functions.target import WorkerError, may_begin
 from taskq.worker.functions.workload import Work
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay
+from taskq.worker.metering import Metering
 from taskq.worker.unknown import unknown_release
 
 _log = logging.getLogger("taskq.worker")
@@ -91,8 +93,8 @@ class Worker:
     coroutine functions, else "process". `concurrency` is how many tasks run at a time.
 
     `prefetch` are tasks claimed beyond those that can run now. By default the worker claims ahead
-    only while runs are short. Such a task waits here while another worker may be free, and its time
-    limit runs.
+    only while runs are short, and have neither lanes nor limits. Such a task waits here while
+    another worker may be free, and its time limit runs.
 
     The others are seconds, but for the last two. `graceful_shutdown_timeout`: how long running
     tasks may take to end when the worker stops, before it gives them back. `max_inactivity`: the
@@ -146,8 +148,10 @@ class Worker:
         self._inactivity_secs = max_inactivity
         self._lease_secs = lease
         self._off_loop: OffLoop | None = None
+        pace = Pace(concurrency, prefetch)
+        self._metering = Metering(pace, expected=bool(work.load.metered_queues & set(self.queues)))
         self._executor = make_executor(
-            work, executor, concurrency, prefetch, cancel_grace, renewal, self._replay
+            work, executor, concurrency, pace, cancel_grace, renewal, self._replay
         )
         if work.load.has_batches:
             self._executor = Batches(self._executor, work.load)
@@ -302,12 +306,15 @@ class Worker:
         self._claims = claims = Claims(
             lambda count, wait: self._repeat(self._link.claim, self.queues, count, wait),
             self._take,
-            lambda: 0 if self._held.blocked() else self._executor.claimable(),
+            self._room,
             lambda asked: len(self._held.unfinished()) + asked <= self._concurrency,
             self._changed,
             min(WAIT_SECS, self._inactivity_secs / 2),
         )
         await claims.claim_all()
+
+    def _room(self) -> int:
+        return 0 if self._held.blocked() or self._releases.pauses else self._executor.claimable()
 
     async def _repeat(self, request: Callable[..., Any], *arguments: Any) -> Any:
         """The answer of a request, sent again while errors are such that may pass."""
@@ -333,6 +340,9 @@ class Worker:
             if self._workload.find(task.name) is None:
                 self._held.ended(task.token)
                 self._releases.put(unknown_release(task, self._workload.names))
+                continue
+            if self._metering.must_start(task, now) and not self._executor.claimable():
+                self.run_given_back(task.token)
                 continue
             limit_ms = task.timeout_ms
             deadline_wall = None
@@ -385,13 +395,17 @@ class Worker:
                 ended.again_ms / 1000,
                 first_line(ended.error),
             )
-            self._releases.put(Nack(task.task_id, token, ended.again_ms))
+            if ended.limit:
+                self._releases.put(PauseRun(task.task_id, token, ended.limit, ended.again_ms))
+            else:
+                self._releases.put(Nack(task.task_id, token, ended.again_ms))
         else:
             telemetry.run_ended(task, ended, secs)
             if ended.died:
                 self._tell_death(task, ended.error)
             self._outcomes.put(
-                TaskResult(task.task_id, token, ended.ok, ended.result, ended.error, ended.retry)
+                TaskResult(task.task_id, token, ended.ok, ended.result, ended.error, ended.retry),
+                ended.retry_ms,
             )
         self._changed.set()
 

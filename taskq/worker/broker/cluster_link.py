@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 
 from taskq.client import AsyncClient
 from taskq.client.batch import batch_answers
 from taskq.commands import CancelRequested, ExtendLease, Nack, Ping, TaskResult, TaskResults
-from taskq.errors import TaskqError
+from taskq.errors import RequestRefused, TaskqError
+from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 from taskq.worker.broker.held import HEARTBEAT_REPEAT_SECS
+
+_log = logging.getLogger("taskq.worker")
 
 # Looked up for each outcome; calling the enumeration takes longer.
 _STATES = {state.value: state for state in TaskState}
@@ -74,12 +78,24 @@ class ClusterLink:
             for answer in answers
         ]
 
-    async def release(self, releases: Sequence[Nack]) -> None:
+    async def retry_after(self, failure: RetryAfter) -> TaskState:
         """See `Link`."""
-        asked = [self._client.send(release) for release in releases]
+        return _STATES[(await self._client.call(failure)).state]
+
+    async def release(self, releases: Sequence[Nack | PauseRun]) -> None:
+        """See `Link`."""
+        asked = [self._release(release) for release in releases]
         for answer in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(answer, BaseException) and not isinstance(answer, TaskqError):
                 raise answer
+
+    async def _release(self, release: Nack | PauseRun) -> None:
+        try:
+            await self._client.send(release)
+        except RequestRefused as error:
+            if isinstance(release, PauseRun):  # an older cluster has no limits
+                _log.warning("The limit %s was not closed: %s", release.limit, error)
+                await self._client.send(Nack(release.task_id, release.token, release.pause_ms))
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:
         """See `Link`."""

@@ -16,6 +16,7 @@ from taskq.errors import (
     TaskqError,
     Unavailable,
 )
+from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
 # Errors after which the same request may well succeed.
@@ -51,7 +52,10 @@ class Link(Protocol):
     async def send(self, outcomes: list[TaskResult]) -> list[TaskqError | TaskState]:
         """Hands in outcomes; for each, in order, the state that the task has now, or an error."""
 
-    async def release(self, releases: Sequence[Nack]) -> None:
+    async def retry_after(self, failure: RetryAfter) -> TaskState:
+        """Hands in a failure with the time of its retry; the state that the task has now."""
+
+    async def release(self, releases: Sequence[Nack | PauseRun]) -> None:
         """Gives tasks back; those no longer held are no error."""
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:

@@ -16,6 +16,7 @@ from itertools import islice
 from taskq.commands import TaskResult
 from taskq.errors import NotFound, RequestRefused, StaleToken, TaskqError, Unavailable
 from taskq.limits import BATCH_COUNT_MAX
+from taskq.messages.flow import RetryAfter
 from taskq.results import TaskState
 from taskq.telemetry.points import settling
 from taskq.worker.broker.held import Held, batch_count
@@ -46,13 +47,17 @@ class Outcomes:
         self._changed = changed
         self._name = name
         self._waiting: deque[TaskResult] = deque()
+        # By token: failures that say when their retry is.
+        self._retry_ms: dict[int, int] = {}
         self._have_some = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def put(self, outcome: TaskResult) -> None:
-        """Takes an outcome in."""
+    def put(self, outcome: TaskResult, retry_ms: int | None = None) -> None:
+        """Takes an outcome in. `retry_ms` stands in place of the backoff of a failure."""
+        if retry_ms is not None:
+            self._retry_ms[outcome.token] = retry_ms
         self._waiting.append(outcome)
         self._have_some.set()
 
@@ -74,7 +79,7 @@ class Outcomes:
         batch = waiting[: batch_count(waiting, count_max)]
         try:
             with settling(batch, self._held, self._name) as told:
-                answers = told(await self._link.send(batch))
+                answers = told(await self._hand_in(batch))
         except TRANSIENT as error:
             _log.warning("Outcomes not answered, sending them again: %s", error)
             await asyncio.sleep(PAUSE_SECS)
@@ -91,6 +96,32 @@ class Outcomes:
         if any(_worth_repeating(answer) for answer in answers):
             await asyncio.sleep(PAUSE_SECS)
         return True
+
+    async def _hand_in(self, batch: list[TaskResult]) -> list[TaskqError | TaskState]:
+        if not self._retry_ms:
+            return await self._link.send(batch)
+        timed = [one for one in batch if one.token in self._retry_ms]
+        states = await asyncio.gather(*map(self._retry_after, timed))
+        done = {one.token: state for one, state in zip(timed, states, strict=True)}
+        rest = [one for one in batch if done.get(one.token) is None]
+        answers = iter(await self._link.send(rest) if rest else [])
+        return [next(answers) if (state := done.get(one.token)) is None else state for one in batch]
+
+    async def _retry_after(self, failure: TaskResult) -> TaskState | None:
+        """None if it has to go as a plain failure: an older cluster knows no such command."""
+        task_id, token = failure.task_id, failure.token
+        state = None
+        try:
+            command = RetryAfter(task_id, token, failure.error, self._retry_ms[token])
+            state = await self._link.retry_after(command)
+        except TRANSIENT:
+            raise
+        except RequestRefused as error:
+            _log.warning(
+                "Task %s: the time of its retry is not set: %s", self._title(failure), error
+            )
+        self._retry_ms.pop(token, None)
+        return state
 
     def _take_answer(self, outcome: TaskResult, answer: TaskqError | TaskState) -> None:
         if not isinstance(answer, TaskqError):

@@ -11,6 +11,7 @@ import logging
 
 from taskq.commands import Nack
 from taskq.errors import TaskqError
+from taskq.messages.flow import PauseRun
 from taskq.worker.broker.held import Held
 from taskq.worker.broker.link import TRANSIENT, Link
 
@@ -25,14 +26,17 @@ class Releases:
         self._link = link
         self._held = held
         self._changed = changed
-        self._waiting: list[Nack] = []
+        self._waiting: list[Nack | PauseRun] = []
+        # How many of them close a limit. A claim must not overtake those.
+        self.pauses = 0
 
     def __bool__(self) -> bool:
         return bool(self.open)
 
-    def put(self, release: Nack) -> None:
+    def put(self, release: Nack | PauseRun) -> None:
         """Releases a task."""
         self._waiting.append(release)
+        self.pauses += isinstance(release, PauseRun)
         if len(self._waiting) == 1:
             sending = asyncio.create_task(self._send())
             self.open.add(sending)
@@ -51,4 +55,5 @@ class Releases:
             _log.warning("Tasks not given back, their leases will run out: %s", reason)
         finally:
             for release in releases:
+                self.pauses -= isinstance(release, PauseRun)
                 self._held.answered(release.token)

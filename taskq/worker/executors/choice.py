@@ -7,6 +7,7 @@ from typing import Any
 
 from taskq.worker.executors.coroutines import Coroutines
 from taskq.worker.executors.executor import EXECUTORS, Executor
+from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.functions.target import WorkerError
 from taskq.worker.functions.workload import Work
@@ -16,7 +17,7 @@ def make_executor(
     work: Work,
     executor: str,
     concurrency: int,
-    prefetch: int | None,
+    pace: Pace,
     cancel_grace_secs: float,
     renewal: Renewal,
     log: Callable[[Mapping[str, Any]], None],
@@ -36,5 +37,5 @@ def make_executor(
             )
     elif executor == "process" or renewed or not work.load.all_async:
         target = work.target()
-        return ProcessPool(target, concurrency, prefetch, cancel_grace_secs, renewal, log)
-    return Coroutines(work.load, concurrency, prefetch, cancel_grace_secs)
+        return ProcessPool(target, concurrency, pace, cancel_grace_secs, renewal, log)
+    return Coroutines(work.load, concurrency, pace, cancel_grace_secs)

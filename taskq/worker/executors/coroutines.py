@@ -31,12 +31,10 @@ class Coroutines:
     """At most `concurrency` coroutines and as many threads; together they take no more tasks than
     that. `stop` cancels a coroutine at once; for other functions see `Threads`."""
 
-    def __init__(
-        self, workload: Workload, concurrency: int, prefetch: int | None, grace_secs: float
-    ) -> None:
+    def __init__(self, workload: Workload, concurrency: int, pace: Pace, grace_secs: float) -> None:
         self._workload = workload
         self._concurrency = concurrency
-        self._pace = Pace(concurrency, prefetch)
+        self._pace = pace
         self._waits = Waits(concurrency, self._tell_stuck)
         self._threads = Threads(workload, concurrency, self._pace, self._waits, grace_secs)
         self._tasks: dict[int, asyncio.Task[Ended]] = {}

@@ -68,7 +68,7 @@ class ProcessPool:
         self,
         target: Target,
         size: int,
-        prefetch: int | None,
+        pace: Pace,
         cancel_grace_secs: float,
         renewal: Renewal = Renewal(),  # noqa: B008 - immutable
         log: Callable[[Mapping[str, Any]], None] = replay,
@@ -78,7 +78,7 @@ class ProcessPool:
         self._renewal = renewal
         self.logged = log
         self._waits = Waits(size, self._tell_stuck)
-        self._pace = Pace(size, prefetch)
+        self._pace = pace
         self._grace_secs = cancel_grace_secs
         self._line: deque[Run] = deque()
         self._processes: list[PoolProcess] = []

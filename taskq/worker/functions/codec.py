@@ -18,6 +18,9 @@ from typing import Any
 
 import msgpack
 
+from taskq.typed.shape import Mismatch
+from taskq.typed.untyped import UNTYPED
+
 CONTENT_TYPE_HEADER = "content-type"
 CONTENT_TYPE_JSON = "application/json"
 CONTENT_TYPE_MSGPACK = "application/msgpack"
@@ -79,6 +82,17 @@ def codec_of(content_type: str | None) -> Codec | None:
         return JSON
     found = _BY_CONTENT_TYPE.get(content_type)
     return found or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
+
+
+def json_data(value: Any, where: str) -> Any:
+    """A value without an annotation as data for JSON. Raises TypeError that begins with `where`."""
+    try:
+        data = UNTYPED.write(value)
+    except Mismatch:
+        data = value
+    if flaw := JSON.flaw(data, where):
+        raise TypeError(flaw)
+    return data
 
 
 # Where in a value, as text behind its name, and what is wrong there.

@@ -37,7 +37,7 @@ from taskq.worker.functions.interruption import (
     Interruption,
     RunStopped,
 )
-from taskq.worker.functions.rules import Retry, Rules
+from taskq.worker.functions.rules import Pause, Retry, Rules
 from taskq.worker.functions.soft_limit import await_within, call_within, soft_limit_ms
 
 # A larger result fits no frame, whatever the broker's `result_size_max` allows.
@@ -59,6 +59,10 @@ class Ended(NamedTuple):
     again_ms: int | None = None
     # The process of the run has died, and could tell no hook.
     died: bool = False
+    # With `again_ms`: the limit to close for so long.
+    limit: str = ""
+    # The time until the retry, in place of the backoff.
+    retry_ms: int | None = None
 
 
 def raw(function: Function) -> Function:
@@ -278,8 +282,11 @@ def _awaitable(call: Call) -> Any:
 
 def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable
     """The failure that an exception of the function stands for."""
-    if isinstance(error, Retry) and error.after_ms is not None:
-        return Ended(ok=False, error=describe(error), again_ms=error.after_ms)
+    if isinstance(error, Retry):
+        if error.counts:
+            return Ended(ok=False, error=describe(error), retry_ms=error.after_ms)
+        limit = error.limit if isinstance(error, Pause) else ""
+        return Ended(ok=False, error=describe(error), again_ms=error.after_ms, limit=limit)
     if isinstance(error, PayloadError):
         return Ended(ok=False, error=str(error), retry=False)
     return Ended(ok=False, error=describe(error), retry=rules.retries(error))

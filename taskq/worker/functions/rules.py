@@ -1,16 +1,19 @@
 """Whether and when a failed run is tried again: what a function raises, and what its task says.
 
 NoRetry                 never
-Retry(after=30)         in 30 s; uses no retry
+Retry(after=30)         in 30 s; uses no retry, unless `counts=True`
+Pause("api", 30)        the same, and no other task of that limit starts until then
 Retry()                 as any exception: uses a retry, after the task's backoff
 any other exception     as the task's `retry_on` and `give_up_on` say
 """
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple
 
-from taskq.client.moment import Duration, duration_ms
+from taskq.client.moment import Duration, duration_ms, seconds_of
+from taskq.limits import QUEUE_NAME_PATTERN
 from taskq.typed.signature import Types
 from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
 
@@ -29,18 +32,43 @@ class Retry(Exception):
 
     With `after` it starts again after that time and loses no retry, for instance because a server
     has asked for a pause. Without, it counts as a failure: it uses a retry and waits for the task's
-    backoff.
+    backoff. `counts` says otherwise: with `after=30, counts=True` the task starts again in 30 s if
+    it has a retry left.
     """
 
     __module__ = "taskq"
 
-    def __init__(self, reason: str = "", *, after: Duration | None = None) -> None:
+    def __init__(
+        self, reason: str = "", *, after: Duration | None = None, counts: bool | None = None
+    ) -> None:
         super().__init__(reason)
         self.after_ms = None if after is None else duration_ms(after, "after")
+        self.counts = after is None if counts is None else counts
+        if after is None and not self.counts:
+            raise ValueError("counts: a retry that does not count needs `after`")
 
     def __reduce__(self) -> tuple[object, ...]:
         """So that it comes whole out of a process of multiprocessing."""
         return type(self), self.args, self.__dict__
+
+
+class Pause(Retry):
+    """Raised by a task's function: no task of `limit` should start for `duration`, on any worker.
+
+    This task starts again after that time and loses no retry. Runs that are under way go on.
+    """
+
+    __module__ = "taskq"
+
+    def __init__(self, limit: str, duration: Duration) -> None:
+        if type(limit) is not str or not re.fullmatch(QUEUE_NAME_PATTERN, limit):
+            raise ValueError(f"limit: the name of a limit, not {limit!r}")
+        super().__init__(after=seconds_of(duration, "duration"))
+        self.args = (limit, duration)
+        self.limit = limit
+
+    def __str__(self) -> str:
+        return f"the limit {self.limit} is closed"
 
 
 class Rules(NamedTuple):
@@ -56,15 +84,19 @@ class Rules(NamedTuple):
     batch: int = 0
     # How long the first task of a batch waits for others.
     batch_wait_ms: int = 0
+    # The task's queue if it has a lane or limits: nothing is claimed ahead there.
+    metered_in: str = ""
     types: Types = Types(None)
     hooks: ProcessHooks = ProcessHooks(Hooks())
 
     def retries(self, error: BaseException) -> bool:
         """Whether a run that ended with this exception may be tried again."""
+        if isinstance(error, Retry):
+            return True
         if isinstance(error, (NoRetry, *self.give_up_on)):
             return False
         # RunStopped and the like say nothing about the work.
-        wanted = self.retry_on is None or isinstance(error, (Retry, *self.retry_on))
+        wanted = self.retry_on is None or isinstance(error, self.retry_on)
         return wanted or not isinstance(error, Exception)
 
 

@@ -131,6 +131,11 @@ class Workload:
         return found
 
     @property
+    def metered_queues(self) -> set[str]:
+        """The queues of the tasks that are defined with a lane or limits."""
+        return {one.rules.metered_in for one in self._by_name.values()} - {""}
+
+    @property
     def has_batches(self) -> bool:
         """Whether any function takes many tasks at once."""
         return any(one.rules.batch for one in self._by_name.values())

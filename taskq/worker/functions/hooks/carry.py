@@ -8,9 +8,7 @@ from contextvars import ContextVar, copy_context
 from typing import Any
 
 from taskq.limits import HEADER_SIZE_MAX
-from taskq.typed.shape import Mismatch
-from taskq.typed.untyped import UNTYPED
-from taskq.worker.functions.codec import JSON
+from taskq.worker.functions.codec import JSON, json_data
 
 HEADER_PREFIX = "taskq-carry-"
 
@@ -46,13 +44,7 @@ class Carry:
 
 
 def _text(name: str, value: Any) -> str:
-    try:
-        data = UNTYPED.write(value)
-    except Mismatch:
-        data = value
-    if flaw := JSON.flaw(data, name):
-        raise TypeError(f"carry: {flaw}")
-    packed = JSON.encode(data)
+    packed = JSON.encode(json_data(value, f"carry: {name}"))
     if len(packed) > HEADER_SIZE_MAX:
         raise ValueError(f"carry: {name} has {len(packed)} bytes; at most {HEADER_SIZE_MAX}")
     return packed.decode()
