@@ -32,17 +32,20 @@ from taskq.app.arguments import Arguments
 from taskq.app.handle import AsyncHandle, Handle, on_client_loop
 from taskq.app.keys import Lane, Unique
 from taskq.app.options import SubmitOptions, TaskOptions, run_rules, submit_options
+from taskq.app.periodic import Periodic
 from taskq.app.task import Submission, Task
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
+from taskq.client.features.schedules import Schedules
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
 from taskq.errors import TaskqError
 from taskq.limits import TASK_NAME_SIZE_MAX
+from taskq.messages.schedules import Declared, DeclareSchedules
 from taskq.typed.signature import Types
 from taskq.worker.functions.codec import CODECS, Codec
 from taskq.worker.functions.failure import describe
@@ -86,7 +89,8 @@ class App:
     each request, repeats included. The variable `TASKQ_APP_URL` goes before `url`.
 
     The context variables in `carry` have the same values in a run as at its submit. With
-    `strict_types`, arguments must fit plain annotations such as `int`, too.
+    `strict_types`, arguments must fit plain annotations such as `int`, too. `name` and `version`
+    tell the cluster whose schedules these are, and which code is newer.
     """
 
     def __init__(
@@ -99,6 +103,8 @@ class App:
         timeout: Duration = TIMEOUT_SECONDS,
         carry: Iterable[ContextVar[Any]] = (),
         strict_types: bool = False,
+        name: str | None = None,
+        version: str | int | None = None,
     ) -> None:
         self.hooks = Hooks(Carry(carry))
         self._strict_types = strict_types
@@ -112,6 +118,7 @@ class App:
         self._client_url: str | None = None
         # The module that makes the app: pool processes of a worker find it there.
         self.home: str | None = sys._getframe(1).f_globals.get("__name__")
+        self._periodic = Periodic(name, version, self.home)
 
     def __repr__(self) -> str:
         return f"<App of {len(self._tasks)} tasks>"
@@ -160,6 +167,23 @@ class App:
     def blocks(self) -> Blocks:
         """The kinds of task that the cluster holds back."""
         return self.client.blocks
+
+    @property
+    def schedules(self) -> Schedules[Handle]:
+        """The schedules of the cluster: tasks that it submits again and again."""
+        return Schedules(self.client.core.schedules, self.handle)
+
+    @property
+    def periodic(self) -> Periodic:
+        """Gives a task a schedule, which workers declare when they start: `@app.periodic(cron=...)`
+        above `@app.task`, or `app.periodic(task.s(7), every=600, name=...)`. The options are those
+        of `Schedules.put`."""
+        return self._periodic
+
+    def sync_schedules(self, *, force: bool = False) -> Declared:
+        """Declares the schedules in code as a worker does: for tests and deploys."""
+        declared: Declared = self.client.call(self.worker_schedules()._replace(force=force))
+        return declared
 
     # --- making tasks -----------------------------------------------------------------------------
 
@@ -384,7 +408,7 @@ class App:
     def _tasks_of_twin(self) -> dict[str, Task[..., Any]]:
         """The tasks of the same app in a second copy of the module that runs as `__main__`: other
         modules have imported it by its name before the worker was started. Takes over the hooks
-        that they have added."""
+        and schedules that they have added."""
         main, twin = sys.modules["__main__"], share_main()
         for name, value in list(vars(main).items()):
             other = getattr(twin, name, None)
@@ -395,6 +419,7 @@ class App:
                         for hook in theirs
                         if hook not in ours and _place_of(hook)[0] != other.home
                     ]
+                self._periodic.adopt(other._periodic)
                 return other._tasks
         return {}
 
@@ -405,6 +430,10 @@ class App:
     def worker_hooks(self) -> Hooks:
         """The hooks of all tasks."""
         return self.hooks
+
+    def worker_schedules(self) -> DeclareSchedules:
+        """The schedules in code."""
+        return self._periodic.declaration(self.worker_functions().values(), self.worker_queues())
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name, in the order of the tasks."""

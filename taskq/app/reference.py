@@ -99,6 +99,7 @@ INSIDE = {
     "App.worker_url",
     "App.worker_rules",
     "App.worker_hooks",
+    "App.worker_schedules",
     "Submission.bare_spec",
     "TaskContext.cancel",
     "Worker.run_ended",

@@ -145,6 +145,11 @@ class Submission(Generic[P, Result]):
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         return spec
 
+    def s(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
+        """The task with these arguments, for a schedule. No hook sees it, and it carries no context
+        variables. Raises TypeError as `submit` does."""
+        return self.bare_spec(args, kwargs)
+
     def bare_spec(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         """`spec` without hooks and carried variables."""
         payload = self._arguments.pack(args, kwargs)

@@ -36,6 +36,7 @@ from taskq.messages.flow import PauseRun
 from taskq.results import ClaimedTask
 from taskq.telemetry import points as telemetry
 from taskq.worker.broker.claims import WAIT_SECS, Claims
+from taskq.worker.broker.declaration import declare
 from taskq.worker.broker.heartbeats import Heartbeats, WorkerLost
 from taskq.worker.broker.held import OUTCOMES_AHEAD_MAX, Held, Phase
 from taskq.worker.broker.link import PAUSE_SECS, TRANSIENT, Link
@@ -158,6 +159,8 @@ class Worker:
         # By token: when RunStopped is due in a run.
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link
+        self._schedules = work.load.schedules() if link is None else None
+        self._registered = asyncio.Event()
         self._reason: tuple[Ending, TaskqError | None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ending, self._hurry = asyncio.Event(), asyncio.Event()
@@ -245,6 +248,7 @@ class Worker:
             self._duty("heartbeats", self._heartbeats.beat(self._now)),
             self._duty("outcomes", self._outcomes.send_all(self._now)),
             self._duty("patience", self._give_back_old()),
+            self._duty("schedules", self._declare()),
         ]
         try:
             await self._ending.wait()
@@ -269,6 +273,11 @@ class Worker:
             await self._link.reach(REACH_SECS)
         except (TaskqError, *TRANSIENT) as error:
             _log.warning("No broker answers yet; the worker goes on trying. %s", error)
+
+    async def _declare(self) -> None:
+        if self._schedules is not None:
+            await self._registered.wait()
+            await declare(self._link.declare, self._schedules)
 
     def _connect(self) -> Link:
         from taskq.worker.broker.cluster_link import ClusterLink
@@ -303,6 +312,7 @@ class Worker:
         _log.info("Worker %s: %s, %d at a time.", self.name, queues, self._concurrency)
         if names := self._workload.names:
             _log.info("Tasks: %s.", ", ".join(names))
+        self._registered.set()
         self._claims = claims = Claims(
             lambda count, wait: self._repeat(self._link.claim, self.queues, count, wait),
             self._take,

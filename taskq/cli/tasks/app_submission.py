@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from taskq.app.application import App
+from taskq.client.features.terms import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec
 from taskq.worker.functions.target import WorkerError, load, parse_target
 
@@ -23,6 +24,7 @@ OPTIONS = {
     "max_retries": "max_retries",
     "headers": "headers",
     "task_id": "task_id",
+    **{name: name for name in TERM_ARGUMENTS},
 }
 
 
@@ -36,7 +38,7 @@ def app_spec(
     task, or the task alone. `given`: the options of the command line, which go before the task's
     own. Raises click.UsageError."""
     queue, name = names if names[1] else ("", names[0])
-    app = _app(target)
+    app = load_app(target)
     task = app.tasks.get(name)
     if task is None:
         known = ", ".join(sorted(app.tasks)) or "none"
@@ -53,7 +55,8 @@ def app_spec(
         raise click.UsageError(f"{error}.") from None
 
 
-def _app(target: str) -> App:
+def load_app(target: str) -> App:
+    """The app that "module:name" names, with all its tasks. Raises click.UsageError."""
     # As for a worker: the working folder comes first.
     sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
     try:

@@ -11,6 +11,7 @@ from taskq.client.batch import batch_answers
 from taskq.commands import CancelRequested, ExtendLease, Nack, Ping, TaskResult, TaskResults
 from taskq.errors import RequestRefused, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.messages.schedules import Declared, DeclareSchedules
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 from taskq.worker.broker.held import HEARTBEAT_REPEAT_SECS
 
@@ -52,6 +53,11 @@ class ClusterLink:
     async def register(self) -> None:
         """See `Link`."""
         await self._session.register()
+
+    async def declare(self, schedules: DeclareSchedules) -> Declared:
+        """See `Link`."""
+        declared: Declared = await self._client.call(schedules)
+        return declared
 
     async def claim(
         self, queues: Sequence[str], max_tasks: int, wait_secs: float

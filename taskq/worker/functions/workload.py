@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
+from taskq.messages.schedules import DeclareSchedules
 from taskq.typed.signature import Types
 from taskq.worker.functions.batch import BatchCall
 from taskq.worker.functions.clean_context import CleanContext
@@ -43,6 +44,9 @@ class TaskSource(Protocol):
 
     def worker_hooks(self) -> Hooks:
         """The hooks of all tasks."""
+
+    def worker_schedules(self) -> DeclareSchedules:
+        """The schedules in code."""
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name."""
@@ -129,6 +133,10 @@ class Workload:
         if found is None and self._source is not None and self._discover and self._discover(name):
             return self._add(self._source, name, self._source.worker_functions()[name])
         return found
+
+    def schedules(self) -> DeclareSchedules | None:
+        """What the worker declares; None without an app."""
+        return None if self._source is None else self._source.worker_schedules()
 
     @property
     def metered_queues(self) -> set[str]:

@@ -162,14 +162,15 @@ def children(pid: int) -> list[int]:
     return [*found, *(one for child in found for one in children(child))]
 
 
-@pytest.mark.parametrize("executor", EXECUTORS)
 @pytest.mark.parametrize("task", ["long.convert", "long.convert_apart"])
-@pytest.mark.parametrize("how", ["limit", "twice", "kill"])
+@pytest.mark.parametrize(
+    ("executor", "how"),
+    # At a time limit a thread goes on waiting for its program.
+    [("process", "limit"), *((one, how) for one in EXECUTORS for how in ("twice", "kill"))],
+)
 def test_programs_end_with_the_run_that_started_them(
     lab: Lab, executor: str, task: str, how: str
 ) -> None:
-    if (executor, how) == ("thread", "limit"):
-        pytest.skip("a thread waits for its program")
     lab.write(long=LONG)
     worker = lab.work("long:app", "--concurrency=1", f"--executor={executor}")
     mark = f"{100 + hash((executor, task, how)) % 800}.{os.getpid()}"
