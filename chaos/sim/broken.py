@@ -59,6 +59,7 @@ class Build:
     plan: Callable[[int], list[Fault]] | None = None
     shows: str = ""  # what the broken promise must say
     founders: int | None = None  # so many of the nodes found the cluster
+    flow: bool = False  # the workload is that of `flow/`
 
     def faults(self, seed: int) -> list[Fault] | None:
         """Those of a run: one hunt after the other, or (None) drawn by the weights."""
@@ -80,7 +81,9 @@ class Build:
         founders = self.founders or 0
         weights = WEIGHTS if founders else self.weights
         faults = self.faults(seed)
-        return run_seed(seed, faults, weights=weights, nodes=self.nodes, founders=founders)
+        return run_seed(
+            seed, faults, weights=weights, nodes=self.nodes, founders=founders, flow=self.flow
+        )
 
 
 # How long a hunt takes: each has come to its end before the next begins.

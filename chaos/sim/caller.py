@@ -18,6 +18,7 @@ from taskq.errors import ErrorCode, Refusal
 RATE_MIN, RATE_MAX = 0.9, 1.1
 # Some give up before a new leader is found, others wait for it.
 ATTEMPT_SECS = (0.6, 1.2, 6.0)
+PATIENT_SECS, HASTY_SECS, HASTY_CHANCE = 20.0, 0.4, 0.15
 PAUSE_SECS = (0.02, 0.2)
 # Try again, somewhere else: nothing was carried out.
 ELSEWHERE = frozenset(
@@ -72,6 +73,13 @@ class Caller:
             call.outcome, call.reply = OK, read(value)
         world.note(f"{kind} {call.outcome}", "", f"{args} {call.code} {call.reply}")
         return call, value
+
+    async def attempt(self, request: Any) -> Any:
+        """The reply; None if it was refused, or if the client gave up."""
+        patience = HASTY_SECS if self._chance.random() < HASTY_CHANCE else PATIENT_SECS
+        kind, args = type(request).__name__, request._asdict()
+        call, reply = await self.call(kind, request, args, lambda one: one._asdict(), patience)
+        return reply if call.ok else None
 
     async def _repeat(self, call: Call, request: Any, deadline: float) -> Any:
         maybe = False

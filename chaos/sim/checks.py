@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from string import ascii_lowercase
+from string import ascii_letters
 from typing import TYPE_CHECKING, Any
 
 from chaos.sim.clocks import DRIFT_SECS, WALL_START_SECS, Believable
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from chaos.sim.machine import Machine
     from chaos.sim.process import Process
 
-FAMILIES = ascii_lowercase.encode()  # every key begins with one of them
+FAMILIES = ascii_letters.encode()  # every key begins with one of them
 LEADER = 2  # PySyncObj's state of a leader
 # After so many applications a node's whole map is compared.
 COMPARE_EVERY = 40

@@ -6,12 +6,13 @@ from __future__ import annotations
 import asyncio
 import random
 import zlib
-from collections.abc import Callable
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
 from chaos.checkers import repeated_claim
-from chaos.sim.caller import RATE_MAX, Caller
+from chaos.sim.caller import HASTY_CHANCE, HASTY_SECS, PATIENT_SECS, RATE_MAX, Caller
 from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.tasks import BACKOFF_MS, QUEUES, ageing_queues, new_task, submitted
 from chaos.sim.world import World
@@ -24,7 +25,6 @@ HEARTBEAT_MS = 1_500
 WAIT_MS = (0, 0, 0, 300, 1_500)
 # Now and then a producer submits so many in a row, so that a queue forms.
 BURST, BURST_CHANCE = 7, 0.1
-PATIENT_SECS, HASTY_SECS = 20.0, 0.4
 
 
 @dataclass(frozen=True)
@@ -36,21 +36,25 @@ class Held:
     lease_secs: float
 
 
-class Actors:
+Actor = Callable[[Caller, random.Random], Coroutine[Any, Any, None]]
+
+
+class Crowd(ABC):
     """All clients of a run, on the clients' loop; `stop` lets them end what they are at."""
 
     def __init__(self, world: World, make_caller: Callable[[random.Random], Caller]) -> None:
         self._world = world
         self._make_caller = make_caller
-        self._specs: list[commands.SubmitTask] = []
         self._stopping = False
         self.tasks: list[asyncio.Task[None]] = []
 
+    @abstractmethod
+    def _actors(self) -> list[Actor]:
+        """What each client does."""
+
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Starts them all."""
-        actors: list[Callable[..., Any]] = [self._producer] * 2 + [self._worker] * 4
-        actors += [self._asker]
-        for number, actor in enumerate(actors):
+        for number, actor in enumerate(self._actors()):
             chance = self._world.generator("client", number)
             task = loop.create_task(actor(self._make_caller(chance), chance))
             task.add_done_callback(self._ended)
@@ -73,8 +77,19 @@ class Actors:
         await asyncio.sleep(chance.uniform(0, 2 * mean_secs))
         return not self._stopping
 
+
+class Actors(Crowd):
+    """The clients of plain tasks."""
+
+    def __init__(self, world: World, make_caller: Callable[[random.Random], Caller]) -> None:
+        super().__init__(world, make_caller)
+        self._specs: list[commands.SubmitTask] = []
+
+    def _actors(self) -> list[Actor]:
+        return [*[self._producer] * 2, *[self._worker] * 4, self._asker]
+
     def _patience(self, chance: random.Random) -> float:
-        return HASTY_SECS if chance.random() < 0.15 else PATIENT_SECS
+        return HASTY_SECS if chance.random() < HASTY_CHANCE else PATIENT_SECS
 
     # --- producers --------------------------------------------------------------------------------
 

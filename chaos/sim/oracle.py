@@ -7,6 +7,7 @@ every later application, by any node, in any life, must be of the same entry wit
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from chaos.sim.order import Order
@@ -69,6 +70,9 @@ class Oracle:
         self._view = _Recording()
         self.machine = Machine(self._view)
         self.order = Order(violate)
+        # Checks an entry by both its times, its commands and their results.
+        self.judge: Callable[[int, int, list[Any], list[Any]], None]
+        self.judge = partial(self.order.applied, self.machine)
         self.index = 1  # entry 1 is the same no-op in every log
         self._terms = {1: 0}
         self._entries: dict[int, bytes | None] = {1: None}
@@ -124,7 +128,7 @@ class Oracle:
             self._elapsed, self._wall = elapsed, wall
             result = self.machine.apply(entry)
             self.machine.check()
-            self.order.applied(self.machine, elapsed, wall, commands, result.results)
+            self.judge(elapsed, wall, commands, result.results)
             self._on_entry(index, elapsed, wall)
         self.index = index
         self._terms[index], self._entries[index] = term, entry

@@ -29,6 +29,8 @@ MUST_HAPPEN = (
     *("recovered", "loss found", "kill", "power cut", "pause", "write failed", "disks compared"),
     *("members changed", "fault: members"),
     *("fault: stop", "maps compared", "orders compared", "complete ok", "stale status ok"),
+    *("keys met", "rate used up", "concurrency used up", "lane used up", "due times checked"),
+    *("BlockTasks ok", "PauseRun ok", "RedriveDead ok", "AddToKey ok", "SetKey ok"),
 )
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30

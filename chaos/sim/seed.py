@@ -13,11 +13,13 @@ from chaos.checkers import violations
 from chaos.history import Final, History
 from chaos.sim.caller import RATE_MAX, RATE_MIN, Caller
 from chaos.sim.checks import Checks
-from chaos.sim.clients import Actors, viewed
+from chaos.sim.clients import Actors, Crowd, viewed
 from chaos.sim.clocks import Clock
 from chaos.sim.executors import Executor
 from chaos.sim.fabric import Fabric
 from chaos.sim.faults import Faults
+from chaos.sim.flow.clients import FlowActors
+from chaos.sim.flow.ledger import Ledger
 from chaos.sim.lines import Line
 from chaos.sim.machine import Machine
 from chaos.sim.node_loop import NodeLoop
@@ -49,6 +51,9 @@ LAZY_CHANCE = 0.1
 # Of the runs that begin with three nodes, so many have spare ones that join and leave, or begin
 # with one.
 MEMBERS_CHANCE = 0.3
+# Every third seed has the workload of `flow/`. Its tasks have so long to get through their limits.
+FLOW_EVERY = 3
+DRAIN_SECS = 180.0
 
 
 @dataclass
@@ -69,8 +74,11 @@ class Outcome:
 class Run:
     """The parts of one run."""
 
-    def __init__(self, world: World, nodes: int, *, lazy: bool = False, founders: int = 0) -> None:
-        """`founders`: so many of the nodes found the cluster, the others may join; 0: all."""
+    def __init__(
+        self, world: World, nodes: int, *, lazy: bool = False, founders: int = 0, flow: bool = False
+    ) -> None:
+        """`founders`: so many of the nodes found the cluster, the others may join; 0: all.
+        `flow`: the clients and checkers are those of `flow/`."""
         self.world = world
         names = [f"n{number}" for number in range(1, nodes + 1)]
         self.fabric = Fabric(world)
@@ -102,7 +110,11 @@ class Run:
         self.history = History()
         self.callers: list[Caller] = []
         self._names = names
-        self.actors = Actors(world, self._caller)
+        self.actors: Crowd = Actors(world, self._caller)
+        self._ledger = Ledger(world, self.checks.oracle.machine) if flow else None
+        if self._ledger is not None:
+            self.actors = FlowActors(world, self._caller, self._ledger)
+            self.checks.oracle.judge = self._ledger.applied
         self.operator = None
         if founders:
             members = lambda: set(self.checks.oracle.voters.members)  # noqa: E731
@@ -149,7 +161,8 @@ class Run:
         self.actors.stop()
         if self.operator is not None:
             self.operator.finish()
-        if not world.run_until(FAULTY_SECS + PEACE_SECS, lambda: self.actors.done):
+        self._drain()
+        if not world.run_until(world.now + PEACE_SECS, lambda: self.actors.done):
             raise Violation("a call never ended, though everything is mended")
         if not world.run_until(world.now + PEACE_SECS, self._is_quiet):
             raise Violation(f"not alike {PEACE_SECS} s after all was mended: {self._said()}")
@@ -161,12 +174,26 @@ class Run:
             applier = machine.process.core.applier
             self.checks.compare(machine.name, applier.index, applier)
             self.checks.state_on_disk(machine)
+        if self._ledger is None:
+            self._check_history()
+        else:
+            self._ledger.check_end()
         if world.violation is not None:
             raise world.violation
+
+    def _drain(self) -> None:
+        """Nothing holds a task back for ever."""
+        world, ledger = self.world, self._ledger
+        if ledger is None or world.run_until(world.now + DRAIN_SECS, lambda: self.actors.done):
+            return
+        left = list(ledger.unfinished.values())
+        raise Violation(f"stuck: schedules or {len(left)} tasks never ended: {left[:3]}")
+
+    def _check_history(self) -> None:
         self.history.final = self._read_out()
         broken = violations(self.history, clock_rate=(RATE_MIN / RATE_MAX, 1.0))
         for line in (*broken, *unkept(self.history)):
-            raise Violation(line)
+            self.world.violate(line)
 
     def _check_calendar(self) -> None:
         """The log's wall time follows clocks that were set right."""
@@ -235,9 +262,11 @@ def run_seed(
     weights: Mapping[str, int] = WEIGHTS,
     nodes: int | None = None,
     founders: int | None = None,
+    flow: bool | None = None,
 ) -> Outcome:
     """Runs a seed: with its own faults, drawn by `weights`, or with these; on as many nodes as it
-    says, or on so many; all of them found the cluster, or so many do."""
+    says, or on so many; all of them found the cluster, or so many do; with its own workload, or
+    as `flow` says."""
     started = time.process_time()
     chance = random.Random(f"run {seed}")
     drawn_nodes = 5 if chance.random() < FIVE_NODES_CHANCE else 3
@@ -253,9 +282,10 @@ def run_seed(
     if founders and weights is WEIGHTS:
         weights = MEMBERS_WEIGHTS if founders > 1 else FEW_MEMBERS_WEIGHTS
     outcome = Outcome(seed, nodes, list(draw(chance, weights) if faults is None else faults))
+    flow = seed % FLOW_EVERY == 1 if flow is None else flow
     world = World(seed, tracing=tracing)
     with watching(world):
-        run = Run(world, nodes, lazy=lazy, founders=founders)
+        run = Run(world, nodes, lazy=lazy, founders=founders, flow=flow)
         try:
             run.go(outcome.faults)
         except Violation as violation:

@@ -7,6 +7,7 @@ import pytest
 
 from chaos.sim import broken_members  # noqa: F401  # its builds are among all
 from chaos.sim.broken import BUILDS, first_caught
+from chaos.sim.flow import broken  # noqa: F401  # and so are these
 
 # The weakest is caught by about every second seed (chaos/sim/README.md).
 SEEDS_MAX = 24

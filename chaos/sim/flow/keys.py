@@ -1,0 +1,49 @@
+"""Unique keys: no second task of a key, and no key without a task."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from chaos.sim.flow.task import Known
+from chaos.sim.world import World
+
+
+class Keys:
+    """Which tasks have each key. Times are cluster time."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._open: dict[str, list[Known]] = defaultdict(list)  # not ended, the oldest first
+        self._kept_until: dict[str, int] = {}  # by a completed task
+
+    def taken(self, task: Known) -> None:
+        """A task was made or redriven."""
+        if not task.key:
+            return
+        if task.since_ms < self._kept_until.pop(task.key, 0):
+            self._world.violate(f"unique: a second task of {task.key} within unique_for")
+        self._open[task.key].append(task)
+
+    def met(self, submit: Known) -> None:
+        """A submit joined another task, or was refused for its key."""
+        self._world.counts["keys met"] += 1
+        if not self._open[submit.key] and submit.since_ms >= self._kept_until.get(submit.key, 0):
+            self._world.violate(f"unique: {submit.key} is left behind: no task has it")
+
+    def ended(self, task: Known, *, completed: bool) -> None:
+        """A task ended in this entry."""
+        if task.key:
+            self._open[task.key].remove(task)
+        if completed and "unique_for_ms" in task.terms:
+            self._kept_until[task.key] = task.since_ms + int(task.terms["unique_for_ms"])
+
+    def check(self) -> None:
+        """After each entry. Only a replacement or a debounce may wait behind a task that ran."""
+        for key, tasks in self._open.items():
+            if len(tasks) < 2:
+                continue
+            first, second, *more = tasks
+            follows = second.terms.get("on_conflict") == "replace" or "debounce_ms" in second.terms
+            if more or not follows or second.has_run or not first.has_run:
+                ids = ", ".join(task.id.hex() for task in tasks)
+                self._world.violate(f"unique: a second task of {key}: {ids}")

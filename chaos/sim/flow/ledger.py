@@ -1,0 +1,118 @@
+"""Follows tasks and leases through the committed entries, and tells the checkers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.sim.flow.due_times import QUEUE, SCHEDULES, DueTimes
+from chaos.sim.flow.keys import Keys
+from chaos.sim.flow.starts import Starts
+from chaos.sim.flow.task import Known
+from chaos.sim.world import World
+from taskq.commands import ClaimTask, GetStats, ListTasks, QueryStatus, RedriveDead
+from taskq.errors import ErrorCode, Refusal
+from taskq.machine.machine import Machine
+from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.messages.schedules import Fire, PutSchedule
+from taskq.results import TaskState
+
+
+class Ledger:
+    """See the module. `machine` is that of the oracle."""
+
+    def __init__(self, world: World, machine: Machine) -> None:
+        self._world = world
+        self._machine = machine
+        self._keys = Keys(world)
+        self._starts = Starts(world)
+        self._due_times = DueTimes(world)
+        self._tasks: dict[bytes, Known] = {}
+        self._leases: dict[int, Known] = {}  # by token
+        self._last_token = 0
+        self.unfinished: dict[bytes, Known] = {}
+        self.answers: dict[bytes, Enqueued] = {}  # by the id of the submit
+        self.dead: list[bytes] = []  # some have been redriven since
+
+    def applied(self, elapsed: int, wall: int, commands: list[Any], results: list[Any]) -> None:
+        """An entry was applied; both times in ms."""
+        machine = self._machine
+        self._starts.end_blocks(wall)
+        fired = any(isinstance(command, Fire) for command in commands)
+        if fired:
+            self._find_runs(elapsed, wall)
+        for command, result in zip(commands, results, strict=True):
+            if not isinstance(result, Refusal):
+                self._accepted(command, result, elapsed, wall)
+        for task_id in list(filter(machine.is_final, self.unfinished)):
+            state = machine.ask(QueryStatus(task_id)).state
+            self._keys.ended(self.unfinished.pop(task_id), completed=state == TaskState.COMPLETED)
+            if state == TaskState.DEAD and self._tasks[task_id].queue != QUEUE:
+                self.dead.append(task_id)
+        self._keys.check()
+        if fired:
+            self._due_times.check_overlaps(self.unfinished.values())
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether all tasks have ended, and no schedule will make another."""
+        return not self.unfinished and self._due_times.are_over(self._machine)
+
+    def check_end(self) -> None:
+        """No due time is missing, and there is no task that nobody was told of."""
+        self._due_times.check_end(self._machine)
+        made = self._machine.ask(GetStats()).totals["submitted"]
+        if made != len(self._tasks):
+            self._world.violate(f"P2: {made} tasks were made, and {len(self._tasks)} are known")
+
+    def _accepted(self, command: Any, result: Any, now: int, wall: int) -> None:
+        if isinstance(command, Enqueue):
+            for fields, (_, answer) in zip(command.tasks, result.answers, strict=True):
+                self._submitted(NewTask(*fields), answer, now)
+        elif isinstance(command, ClaimTask):
+            for task, lease in result.tasks:
+                self._granted(self._tasks[task.id], lease.token, now)
+        elif isinstance(command, RedriveDead):
+            for task_id, (done, _) in zip(command.task_ids, result.answers, strict=True):
+                if done and task_id not in self.unfinished:
+                    self._tasks[task_id].since_ms = now
+                    self._open(self._tasks[task_id])
+        elif isinstance(command, PutSchedule):
+            self._due_times.put(command.name, wall)
+        else:
+            self._starts.accepted(command, now)
+
+    def _submitted(self, new: NewTask, answer: Enqueued | Refusal, now: int) -> None:
+        assert new.id is not None
+        task = Known(new.id, new.queue, new.name, new.terms, now)
+        if new.id in self.answers:
+            if answer != self.answers[new.id]:
+                self._world.violate(f"P4: {self.answers[new.id]}, and repeated {answer}")
+        elif isinstance(answer, Refusal):
+            if answer.code == ErrorCode.ALREADY_EXISTS:
+                self._keys.met(task)
+        else:
+            self.answers[new.id] = answer
+            if answer.joined:
+                self._keys.met(task)
+            else:
+                self._open(task)
+
+    def _open(self, task: Known) -> None:
+        self._tasks[task.id] = self.unfinished[task.id] = task
+        self._keys.taken(task)
+
+    def _granted(self, task: Known, token: int, now: int) -> None:
+        if token <= self._last_token:
+            return  # a repeated claim
+        # An older lease that is valid after this entry was valid at this start.
+        is_valid = self._machine.is_valid
+        self._leases = {older: one for older, one in self._leases.items() if is_valid(older)}
+        self._starts.start(task, list(self._leases.values()), now)
+        self._leases[token], self._last_token, task.has_run = task, token, True
+
+    def _find_runs(self, now: int, wall: int) -> None:
+        """A `Fire` does not say which tasks it made."""
+        for view in self._machine.ask(ListTasks(QUEUE, limit=1000)).tasks:
+            if view.task_id not in self._tasks:
+                self._due_times.made(view.headers, wall)
+                self._open(Known(view.task_id, QUEUE, view.name, SCHEDULES[view.name].terms, now))

@@ -1,0 +1,77 @@
+"""No start too many: in any window of a rate, beside other runs, in a pause, under a block."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any
+
+from chaos.sim.flow.task import Known
+from chaos.sim.world import World
+from taskq.messages.flow import (
+    BlockTasks,
+    CloseLimit,
+    DeleteLimit,
+    PauseRun,
+    PutLimit,
+    UnblockTasks,
+)
+
+
+class Starts:
+    """The rules in force, and the exact cluster time of every start."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._limits: dict[str, PutLimit] = {}
+        self._started: dict[str, list[int]] = defaultdict(list)
+        self._closed_until: dict[str, int] = defaultdict(int)
+        self._paused_by: set[int] = set()  # tokens: a repeat closes nothing
+        self._blocks: dict[tuple[str, str], int] = {}  # name and lane -> wall time of its end
+
+    def end_blocks(self, wall: int) -> None:
+        """Before each entry."""
+        self._blocks = {who: end for who, end in self._blocks.items() if not 0 < end <= wall}
+
+    def accepted(self, command: Any, now: int) -> None:
+        """A command was carried out. It may change a rule."""
+        match command:
+            case PutLimit(name):
+                self._limits[name] = command
+            case DeleteLimit(name):
+                del self._limits[name]
+                self._started[name], self._closed_until[name] = [], 0
+            case CloseLimit(name, pause_ms):
+                self._closed_until[name] = now + pause_ms
+            case PauseRun(_, token, name, pause_ms) if token not in self._paused_by:
+                self._paused_by.add(token)
+                if name in self._limits:
+                    self._closed_until[name] = max(self._closed_until[name], now + pause_ms)
+            case BlockTasks(name, lane, until):
+                self._blocks[name, lane] = until
+            case UnblockTasks(name, lane):
+                self._blocks.pop((name, lane), None)
+
+    def start(self, task: Known, running: Sequence[Known], now: int) -> None:
+        """A run starts while those of `running` have valid leases."""
+        self._world.counts["starts checked"] += 1
+        for name, lane in self._blocks:
+            if name in ("", task.name) and lane in ("", task.lane):
+                self._world.violate(f"block: {task.id.hex()} starts under that of {name, lane}")
+        in_lane = sum((one.queue, one.lane) == (task.queue, task.lane) for one in running)
+        self._at_most("lane", task.lane, in_lane + 1, int(task.terms.get("lane_concurrency", 0)))
+        for name in filter(self._limits.__contains__, task.limits):
+            limit = self._limits[name]
+            if now < self._closed_until[name]:
+                self._world.violate(f"pause: {task.id.hex()} starts while {name} is closed")
+            others = sum(name in one.limits for one in running)
+            self._at_most("concurrency", name, others + 1, limit.concurrency)
+            # The fullest windows are those that end with a start.
+            self._started[name].append(now)
+            in_window = sum(now - limit.period_ms <= then for then in self._started[name])
+            self._at_most("rate", name, in_window, limit.rate)
+
+    def _at_most(self, rule: str, name: str, count: int, allowed: int) -> None:
+        self._world.counts[f"{rule} used up"] += count == allowed
+        if 0 < allowed < count:
+            self._world.violate(f"{rule}: {count} runs of {name}, where {allowed} are allowed")
