@@ -2,7 +2,7 @@
 
     old old old -> new old old -> ... -> new new new -> ... -> old old old -> ... -> level raised
 
-The later version is a folder of packages (`python -m tests.builds.tomorrow FOLDER` makes one).
+One version is this tree. The other is a folder of packages: the released one, or a later one.
 What clients heard is judged as in a campaign; the states on the disks must be the same.
 """
 
@@ -31,11 +31,11 @@ from chaos.live.load import Load
 from chaos.live.probe import Probe
 from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
+from chaos.live.released import VERSION, NoHistory, unpack
 from chaos.live.stamp import stamp
 from chaos.live.verdict import judged
 from taskq import AsyncClient, NotFound, RequestRefused
 from taskq.commands import GetCluster, ResumeQueue, UpgradeCluster
-from taskq.levels import LEVEL_MAX
 from taskq.results import ClusterStatus, MemberView
 
 SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
@@ -46,24 +46,38 @@ START_SECS = 20.0
 MARKED_AT = ("one new", "all new", "raised")
 MARK = """
 import sys
-from taskq import Client, RequestRefused
-from taskq.commands import MarkQueue
+from taskq import Client, RequestRefused, commands
 with Client(sys.argv[1]) as client:
     try:
-        print(client.call(MarkQueue("chaos-a")))
+        {call}
+        print("done")
     except RequestRefused as error:
         print(error.code, error.message)
+"""
+# What a client of the earlier version does at the end, when the level is raised.
+OLD_CLIENT = """
+import sys
+from taskq import Client, commands
+with Client(sys.argv[1]) as client:
+    handle = client.submit("old-client", b"work")
+    (task,) = client.call(commands.ClaimTask(b"w" * 16, 1, 1, ["old-client"])).tasks
+    client.call(commands.TaskResult(task.task_id, task.token, True, b"result"))
+    client.stats(), client.workers(), client.call(commands.GetCluster())
+    print(handle.result(timeout=30).decode(), handle.status().state.name)
 """
 
 
 @dataclass
 class Run:
-    """`later`: the folder of the later version; `rounds`: how often it is rolled forth and back.
+    """`earlier`, `later`: the folders of the versions, None for this tree; `new_call`: a line of
+    Python that needs the later level; `rounds`: how often it is rolled forth and back.
     `seen`: when, the members' versions, the level, and what all could; `rolls`: when each
     began, and when the cluster was whole again; `acks`: the probe's."""
 
     home: Path
-    later: Path
+    earlier: Path | None = None
+    later: Path | None = None
+    new_call: str = 'client.limits.put("upgrade", concurrency=1)'
     rounds: int = 1
     seed: int = 6
     history: History = field(default_factory=History)
@@ -82,6 +96,8 @@ class Run:
 async def run_upgrade(run: Run) -> None:
     """Carries it out. Raises NotWhole or NodeDied where the cluster breaks."""
     with LiveCluster(run.home, settings=SETTINGS) as cluster:
+        for node in cluster.nodes.values():
+            node.environment = environment(run.earlier)
         cluster.start()
         await cluster.whole()
         recorder = Recorder(run.history)
@@ -99,6 +115,9 @@ async def run_upgrade(run: Run) -> None:
         async with AsyncClient(cluster.url) as client:
             ids = {call.args["id"] for call in run.history.of("submit")}
             run.history.final = await read_out(client, ids)
+        said = await asyncio.to_thread(_client, OLD_CLIENT, run.earlier, cluster.url)
+        if said != "result COMPLETED":
+            run.violations.append(f"compatible: a client of the earlier version said {said}")
         run.violations += await differences(cluster)
     run.violations += judged(run.history).violations
 
@@ -122,7 +141,7 @@ class _Rolling:
             if not number:
                 await self._look("all new")
             for name in names:
-                await self._roll(name, {})
+                await self._roll(name, environment(run.earlier))
         await self._look("all old again")
         for name in names:
             await self._roll(name, later)
@@ -163,16 +182,12 @@ class _Rolling:
             run.marked.append((when, await asyncio.to_thread(self._mark)))
 
     def _mark(self) -> str:
-        command = [sys.executable, "-c", MARK, self._cluster.url]
-        variables = environment(self._run.later)
-        done = subprocess.run(
-            command, env=variables, capture_output=True, text=True, check=True, timeout=60
-        )
-        return done.stdout.strip()
+        return _client(MARK.format(call=self._run.new_call), self._run.later, self._cluster.url)
 
     async def _try_to_raise(self) -> None:
+        status: ClusterStatus = await self._ask(GetCluster())
         try:
-            await self._ask(UpgradeCluster(LEVEL_MAX + 1))
+            await self._ask(UpgradeCluster(status.level + 1))
         except RequestRefused as error:
             self._run.refusals.append(error.message)
 
@@ -181,7 +196,7 @@ class _Rolling:
         node = self._cluster.nodes[name]
         await asyncio.to_thread(node.terminate)
         lines = len(node.log_lines())
-        node.environment = {}
+        node.environment = environment(self._run.earlier)
         node.spawn()
         await asyncio.to_thread(node.wait, START_SECS)
         self._run.old_code = node.returncode
@@ -190,9 +205,18 @@ class _Rolling:
             self._run.violations.append(f"refuses: the old version ended with {node.returncode}")
 
 
-def environment(folder: Path) -> dict[str, str]:
+def _client(script: str, version: Path | None, url: str) -> str:
+    """What a program of that version prints; its traceback if it fails."""
+    command = [sys.executable, "-c", script, url]
+    done = subprocess.run(
+        command, env=environment(version), capture_output=True, text=True, check=False, timeout=60
+    )
+    return (done.stderr if done.returncode else done.stdout).strip()
+
+
+def environment(folder: Path | None) -> dict[str, str]:
     """Variables of a process that runs the version in this folder, wherever it is started."""
-    return {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+    return {} if folder is None else {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
 
 
 def summary(run: Run) -> dict[str, Any]:
@@ -216,12 +240,16 @@ def summary(run: Run) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("later", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.option("--rounds", default=3, show_default=True, help="How often it is rolled to and fro.")
 @click.option("--keep/--no-keep", default=True, help="Append to chaos/results/upgrade.jsonl.")
-def main(later: Path, rounds: int, keep: bool) -> None:
-    """Roll a cluster to the version in the folder LATER and back. Exit code 1: a broken promise."""
-    run = Run(Path(tempfile.mkdtemp(prefix="taskq-upgrade-")), later.absolute(), rounds)
+def main(rounds: int, keep: bool) -> None:
+    """Roll nodes of the released version to this one and back. Exit code 1: a broken promise."""
+    home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
+    try:
+        run = Run(home, earlier=unpack(home / VERSION), rounds=rounds)
+    except NoHistory as error:
+        home.rmdir()
+        raise click.ClickException(str(error)) from error
     gc.disable()  # a full collection of the history would stop the probe for 0.1 s
     asyncio.run(run_upgrade(run))
     finish("upgrade", summary(run), run.violations, run.home, keep=keep)

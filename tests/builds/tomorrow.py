@@ -5,7 +5,7 @@
           MarkQueue, which writes a record of a new kind (an entry that today's version cannot
           read); and GetStats says one thing more (a field that today's clients do not know)
 
-`python -m tests.builds.tomorrow FOLDER` makes it, for `chaos.live.upgrade`, or to be tried by hand
+`python -m tests.builds.tomorrow FOLDER` makes it, to be tried by hand
 (docs/operations/upgrade.md).
 """
 
@@ -15,9 +15,12 @@ import shutil
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from chaos.live.released import ROOT, name_version
+
 VERSION = "0.3.0.dev0"
 LEVEL = 3
+# For `chaos.live.upgrade`: what only a cluster of this level does.
+NEW_CALL = 'client.call(commands.MarkQueue("chaos-a"))'
 
 MARK_QUEUE = '''
 @message(0x3F, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=3)
@@ -64,7 +67,6 @@ CHANGES = (
         "    term: Count\n    applied_index: Count\n    later: Count = 7\n",
     ),
 )
-METADATA = f"Metadata-Version: 2.1\nName: taskq-cluster\nVersion: {VERSION}\n"
 
 
 def make(folder: Path) -> Path:
@@ -74,7 +76,7 @@ def make(folder: Path) -> Path:
     """
     folder.mkdir(parents=True)
     for package in ("taskq", "cluster"):
-        ignored = shutil.ignore_patterns("__pycache__")
+        ignored = shutil.ignore_patterns("__pycache__", "extension")
         shutil.copytree(ROOT / package, folder / package, ignore=ignored)
     for name, before, after in CHANGES:
         path = folder / name
@@ -83,9 +85,7 @@ def make(folder: Path) -> Path:
         assert name.endswith("results.py") or count == 1, f"{name}: {count} times {before!r}"
         place = text.rindex(before)
         path.write_text(text[:place] + after + text[place + len(before) :], "utf-8")
-    info = folder / f"taskq_cluster-{VERSION}.dist-info"
-    info.mkdir()
-    (info / "METADATA").write_text(METADATA, "utf-8")
+    name_version(folder, VERSION)
     return folder
 
 

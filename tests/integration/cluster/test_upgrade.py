@@ -7,7 +7,6 @@ load heard is judged as in a campaign, and the states on the disks must be the s
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 
 import pytest
 
@@ -26,10 +25,8 @@ RAISED = {"raised", "after"}
 
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Run:
-    # Longer than the time after which every stack is printed; `timeout` still does it.
-    faulthandler.cancel_dump_traceback_later()
     home = tmp_path_factory.mktemp("upgrade")
-    run = Run(home, tomorrow.make(home / "tomorrow"))
+    run = Run(home, later=tomorrow.make(home / "tomorrow"), new_call=tomorrow.NEW_CALL)
     asyncio.run(run_upgrade(run))
     return run
 
@@ -60,8 +57,8 @@ def test_nothing_new_is_done_before_the_level_is_raised(upgraded: Run) -> None:
         assert (outcome == "done") == (when in RAISED), when
     assert [when for when, _ in upgraded.marked] == list(MARKED_AT)
     for when, outcome in upgraded.marked:
-        assert (outcome == "Done()") == (when in RAISED), when
-        assert outcome == "Done()" or outcome.startswith("UNKNOWN_MESSAGE"), (when, outcome)
+        assert (outcome == "done") == (when in RAISED), when
+        assert outcome == "done" or outcome.startswith("UNKNOWN_MESSAGE"), (when, outcome)
 
 
 def test_it_is_not_raised_while_one_member_is_old(upgraded: Run) -> None:
