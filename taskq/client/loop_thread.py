@@ -9,6 +9,7 @@ import asyncio
 import concurrent.futures
 import logging
 import os
+import selectors
 import sys
 import threading
 from collections.abc import Coroutine
@@ -31,7 +32,7 @@ class LoopThread:
     """
 
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = _new_loop()
         self._borrowed = threading.Lock()  # held by the thread that lends itself to the loop
         started = threading.Event()
         self._thread: threading.Thread | None = threading.Thread(
@@ -81,6 +82,24 @@ class LoopThread:
             future.cancel()
             raise
         return future.result()
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    """With gevent or eventlet the loop's thread may be a greenlet. All other greenlets would then
+    seem to run inside the loop: Django would refuse queries, and `asyncio.run` would fail."""
+    if "gevent.monkey" not in sys.modules and "eventlet.patcher" not in sys.modules:
+        return asyncio.new_event_loop()
+
+    class Selector(selectors.DefaultSelector):
+        def select(self, timeout: float | None = None) -> Any:
+            asyncio._set_running_loop(None)  # here the other greenlets have their turn
+            try:
+                return super().select(timeout)
+            finally:
+                asyncio._set_running_loop(loop)
+
+    loop = asyncio.SelectorEventLoop(Selector())
+    return loop
 
 
 _lock = threading.Lock()
