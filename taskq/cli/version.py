@@ -1,10 +1,11 @@
-"""The versions of this installation: package, protocol, feature levels and storage format."""
+"""The versions of this installation: package, protocol, feature levels, storage format, build."""
 
 from __future__ import annotations
 
 from importlib import metadata
 
 from taskq.commands import PROTOCOL_VERSION
+from taskq.compiled import BUILD
 from taskq.levels import LEVEL_MAX, LEVEL_MIN
 
 DISTRIBUTION = "taskq-cluster"
@@ -33,7 +34,8 @@ def version_text() -> str:
         f"{DISTRIBUTION} {package_version()}\n"
         f"protocol {PROTOCOL_VERSION}\n"
         f"feature level {_range(LEVEL_MIN, LEVEL_MAX)}\n"
-        f"storage format {storage_format()}"
+        f"storage format {storage_format()}\n"
+        f"build {BUILD}"
     )
 
 

@@ -32,6 +32,9 @@ print(json.dumps(sorted(tops - set(sys.stdlib_module_names))))
 """
 
 
+pytestmark = pytest.mark.slow
+
+
 def test_it_imports_nothing_that_is_not_there(base: Any) -> None:
     tops = json.loads(base.run("python", "-P", "-c", IMPORTS).stdout)
     allowed = {"taskq", "click", "msgpack", "rich", "markdown_it", "mdurl", "pygments"}
@@ -49,6 +52,7 @@ def test_versions(base: Any) -> None:
     lines = base.run("taskq", "--version").stdout.splitlines()
     assert lines[0].startswith("taskq-cluster ")
     assert lines[1] == f"protocol {taskq.commands.PROTOCOL_VERSION}"
+    assert lines[-1] == "build pure Python (not compiled)"
 
 
 @pytest.mark.parametrize("command", ["up", "demo", "config", "repair x", "broker --help"])

@@ -155,7 +155,8 @@ def test_without_the_broker_it_says_what_to_install(
 
 
 def test_version_names_package_protocol_and_storage(taskq: Any) -> None:
-    lines = taskq("--version").stdout.splitlines()
+    *lines, build = taskq("--version").stdout.splitlines()
+    assert re.fullmatch(r"build (compiled|pure Python \(.+\))", build)
     names = ("taskq-cluster", "protocol", "feature level", "storage format")
     assert len(lines) == len(names)
     for name, line in zip(names, lines, strict=True):
