@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import subprocess
 import time
@@ -40,7 +41,7 @@ def mount(*words: str | Path) -> None:
 
 async def write_on(client: AsyncClient) -> None:
     """Small entries that are never refused for want of room, and make none."""
-    while True:
+    with contextlib.suppress(TaskqError):
         await client.pause_queue("q", timeout=0.5)
         await client.resume_queue("q", timeout=0.5)
 
@@ -48,7 +49,7 @@ async def write_on(client: AsyncClient) -> None:
 def fill_up(place: Path) -> Path:
     """Takes all room that is left; the file that does."""
     path = place / "filler"
-    with path.open("wb", buffering=0) as file:
+    with path.open("ab", buffering=0) as file:
         try:
             while True:
                 file.write(bytes(65_536))
@@ -97,10 +98,10 @@ async def test_a_disk_that_is_really_full_loses_nothing_and_is_used_again(
             first = min(submitter.acknowledged)
             assert (await client.cancel(first)).state.name == "CANCELLED", "what drains goes on"
             filler = fill_up(small_disk)
-            with pytest.raises(TaskqError):  # until nothing at all can be written
+            while node.running and "disk failed" not in node.log_tail(20_000):
                 await write_on(client)
+                fill_up(small_disk)  # LevelDB may have deleted a file since
             assert node.running, node.log_tail()
-            assert "disk failed" in node.log_tail(20_000)
             filler.unlink()
             remount = f"remount,size={LARGER}"
             await asyncio.to_thread(mount, "-o", remount, small_disk)

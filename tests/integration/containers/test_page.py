@@ -26,7 +26,7 @@ SHIM = """#!/bin/sh
 if [ "$1" = compose ]; then shift; exec docker-compose "$@"; fi
 exec {docker} "$@"
 """
-ANEW = "and made anew."
+ANEW = "Start it again."
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def test_the_page(
     """While everything is down, somebody takes the addresses: all nodes come back elsewhere."""
     somebody = reader(ROOT, PATH=path, COMPOSE_PROJECT_NAME=project)
     before, after = PAGE.split(ANEW)
-    first, down = before.rsplit("Everything is removed", 1)
+    first, down = before.rsplit("Remove everything", 1)
     somebody.follow(first)
     was = addresses(engine, project)
     networks = engine.networks.list(filters={"label": f"com.docker.compose.project={project}"})
