@@ -23,6 +23,8 @@ from taskq.client.blocking import Client, WorkerSession
 from taskq.client.features.blocks import AsyncBlocks, Blocks, BlockStatus
 from taskq.client.features.lanes import AsyncLanes, Lanes, LaneStatus
 from taskq.client.features.limits import AsyncLimits, Limits, LimitStatus
+from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
+from taskq.client.features.schedules import AsyncSchedule, AsyncSchedules, Schedule, Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
@@ -70,6 +72,8 @@ __all__ = [
     "AsyncHandle",
     "AsyncLanes",
     "AsyncLimits",
+    "AsyncSchedule",
+    "AsyncSchedules",
     "AsyncTaskHandle",
     "AsyncWorkerSession",
     "BlockStatus",
@@ -101,6 +105,10 @@ __all__ = [
     "Retry",
     "RunStopped",
     "RunningTask",
+    "Schedule",
+    "ScheduleStatus",
+    "ScheduledRun",
+    "Schedules",
     "SoftTimeout",
     "StaleToken",
     "Stats",

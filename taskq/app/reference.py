@@ -33,6 +33,8 @@ This page is generated from the docstrings. After a change, run `make docs`.
 
 # Each name that is listed in full, and its counterpart for asyncio, which has the same methods.
 TWINS = {
+    "AsyncSchedules": "Schedules",
+    "AsyncSchedule": "Schedule",
     "AsyncLimits": "Limits",
     "AsyncLanes": "Lanes",
     "AsyncBlocks": "Blocks",
@@ -46,6 +48,14 @@ CHAPTERS = {
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "AsyncClient", "TaskSpec", "TaskHandle", "AsyncTaskHandle"],
+    "Schedules": [
+        "Schedules",
+        "AsyncSchedules",
+        "Schedule",
+        "AsyncSchedule",
+        "ScheduleStatus",
+        "ScheduledRun",
+    ],
     "Flow control": [
         "Limits",
         "AsyncLimits",

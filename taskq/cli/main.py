@@ -34,6 +34,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "dead": "tasks.dead",
     },
     "Flow control": {
+        "schedules": "flow.schedules",
         "limits": "flow.limits",
         "lanes": "flow.lanes",
         "block": "flow.blocks",

@@ -202,8 +202,8 @@ class BackfillSchedule(NamedTuple):
     """Submits a schedule's task for due times that have passed; `GetSchedule` lists them. A due
     time whose task is still kept gets no second one. One in the future is `WRONG_STATE`."""
 
-    name: ScheduleName
     due_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX, 1)]
+    name: ScheduleName
 
 
 @message(0x4A, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=2)

@@ -93,7 +93,7 @@ class AsyncSchedule:
         times = await self._times(first, min(last, await self._now()), limit)
         handles = []
         for start in range(0, len(times), TIME_COUNT_MAX):
-            command = BackfillSchedule(self.name, times[start : start + TIME_COUNT_MAX])
+            command = BackfillSchedule(times[start : start + TIME_COUNT_MAX], self.name)
             for answer in batch_answers(command, await self._client.send(command)):
                 if isinstance(answer, TaskqError):
                     raise answer

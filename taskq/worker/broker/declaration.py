@@ -32,8 +32,8 @@ async def declare(
             if code not in _PASSING or (
                 code == ErrorCode.UNKNOWN_MESSAGE and not command.schedules
             ):
-                level = logging.ERROR if command.schedules else logging.DEBUG
-                _log.log(level, "The cluster refused the schedules of %s: %s", command.app, error)
+                loud = logging.ERROR if command.schedules else logging.DEBUG
+                _log.log(loud, "The cluster refused the schedules of %s: %s", command.app, error)
                 return
             if command.schedules and not warned:
                 _log.warning(

@@ -104,7 +104,7 @@ def test_a_limited_key_reaches_only_the_schedules_of_its_queues() -> None:
         return refusal and refusal.code
 
     shapes = (DeleteSchedule, PauseSchedule, ResumeSchedule, TriggerSchedule, GetSchedule)
-    for shape in (*shapes, lambda name: BackfillSchedule(name, [1])):
+    for shape in (*shapes, lambda name: BackfillSchedule([1], name)):
         assert [refused(shape(name)) for name in "max"] == [None, "NOT_FOUND", "NOT_FOUND"]
     denied = [daily("m"), daily("a", "mail.out"), ListSchedules("q"), code("x", "blog")]
     denied += [code("", queue="mail.out", force=True), code("a", "blog", "mail.out", force=True)]

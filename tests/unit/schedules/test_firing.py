@@ -169,7 +169,7 @@ def test_a_trigger_can_be_repeated_and_counts_for_overlap(leader: Leader) -> Non
 def test_a_backfill_fills_only_gaps_of_the_past(leader: Leader) -> None:
     leader.put(every_ms=MINUTE_MS)
     leader.at(130)
-    reply = leader.do(BackfillSchedule("s", [START + MINUTE_MS * n for n in (1, 2, 3)]))
+    reply = leader.do(BackfillSchedule([START + MINUTE_MS * n for n in (1, 2, 3)], "s"))
     gap, ran, future = (answer for _, answer in reply.answers)
     assert (gap.made, ran.made, future.code) == (True, False, "WRONG_STATE")
     assert leader.dues() == [60, 120]

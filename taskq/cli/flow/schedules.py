@@ -1,0 +1,296 @@
+"""`taskq schedules`: list, show, put, pause, resume, trigger, backfill, delete, sync."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, BinaryIO
+
+import click
+from click.core import ParameterSource
+from click.shell_completion import CompletionItem
+
+from taskq.cli import exits
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected
+from taskq.cli.completion import PATIENCE_SECS, queue_names
+from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
+from taskq.cli.tasks.app_submission import load_app
+from taskq.cli.tasks.submit import headers_of, payload_of, priority_of
+from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.terminal.quantity import counted
+from taskq.client.features.schedule_options import ScheduleOptions, put_command, zone_name
+from taskq.client.features.schedules import BACKFILL_COUNT
+from taskq.client.submission import TaskSpec
+from taskq.due_times import zone_of
+from taskq.duration import parse_duration_ms
+from taskq.errors import TaskqError
+from taskq.messages.schedules import (
+    CATCH_UPS,
+    OVERLAPS,
+    TIME_COUNT_MAX,
+    ListSchedules,
+)
+from taskq.spelling import plain
+from taskq.worker.broker.declaration import sentences
+
+
+def _names(context: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
+    """Names of schedules that begin with `incomplete`; none if no node answers in time."""
+    try:
+        with connected(context.params.get("url"), PATIENCE_SECS) as client:
+            page = client.call(ListSchedules(after=incomplete.encode()[:-1] or None))
+    except (TaskqError, click.UsageError):
+        return []
+    return [CompletionItem(one.name) for one in page.schedules if one.name.startswith(incomplete)]
+
+
+name_argument = click.argument("name", shell_complete=_names)
+
+
+def _date(text: str, timezone: str, option: str) -> datetime:
+    """A date. If it names no zone, it is in that of the schedule."""
+    try:
+        moment = datetime.fromisoformat(plain(text).upper())
+    except ValueError:
+        what = f"{text} is not a date such as 2027-01-31, 2027-01-31T08:00 or 2027-01-31T08:00Z"
+        raise click.BadParameter(what, param_hint=option) from None
+    return moment if moment.tzinfo else moment.replace(tzinfo=zone_of(zone_name(timezone)))
+
+
+def _past(text: str, timezone: str, option: str) -> datetime:
+    """A date, or how long ago it was."""
+    try:
+        return datetime.now(UTC) - timedelta(milliseconds=float(parse_duration_ms(plain(text))))
+    except (ValueError, OverflowError):
+        return _date(text, timezone, option)
+
+
+@click.group("schedules", cls=CommandGroup)
+def schedules_command() -> None:
+    """List, make, pause and trigger schedules."""
+
+
+@schedules_command.command("list")
+@click.option("--queue", shell_complete=queue_names, help="Only the schedules of this queue.")
+@cluster_options
+def list_schedules(
+    queue: str | None, url: str | None, request_timeout: float, as_json: bool
+) -> None:
+    """Show all schedules with their next due time."""
+    with connected(url, request_timeout) as client:
+        found = client.schedules.list(queue=queue)
+    if as_json:
+        print_json({"schedules": found})
+    elif found:
+        show(schedule_rows(found))
+    else:
+        note("No schedules: `taskq schedules put` and @app.periodic make them.")
+
+
+@schedules_command.command("show")
+@name_argument
+@click.option(
+    "--next",
+    "count",
+    type=click.IntRange(1, TIME_COUNT_MAX),
+    default=3,
+    show_default=True,
+    help="How many due times.",
+)
+@cluster_options
+def show_schedule(
+    name: str, count: int, url: str | None, request_timeout: float, as_json: bool
+) -> None:
+    """Show a schedule, its next due times and its last runs."""
+    with connected(url, request_timeout) as client:
+        status = client.schedules[name].status(count)
+    print_json(status) if as_json else show(*schedule_parts(status))
+
+
+@schedules_command.command("put")
+@name_argument
+@click.argument("queue", shell_complete=queue_names)
+@click.argument("task", default="")
+@click.option("--cron", metavar="EXPRESSION", help="When it is due, e.g. '30 2 * * MON-FRI'.")
+@click.option("--every", type=DURATION, help="Time between two due times, e.g. 10m.")
+@click.option("--timezone", default="UTC", show_default=True, help="Of --cron, --start and --end.")
+@click.option("--start", metavar="DATE", help="No due time before this.")
+@click.option("--end", metavar="DATE", help="No due time after this.")
+@click.option("--jitter", type=DURATION, help="Submit each run up to this much later.")
+@click.option(
+    "--overlap",
+    type=click.Choice(OVERLAPS, case_sensitive=False),
+    help="If the run before has not ended. Default: all.",
+)
+@click.option(
+    "--catch-up",
+    type=click.Choice(CATCH_UPS, case_sensitive=False),
+    help="Which due times of an outage run. Default: last.",
+)
+@click.option("--grace", type=DURATION, help="A due time this late always runs. Default: 10s.")
+@click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
+@click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
+@click.option("--priority", default="normal", metavar="P", help="high, normal, low or 0 to 255.")
+@click.option("--ttl", type=DURATION, help="A run expires if it waits longer than this.")
+@click.option("--run-timeout", type=DURATION, help="How long one run may take.")
+@click.option("--max-retries", type=click.IntRange(0), default=3, show_default=True)
+@click.option("--header", "header_pairs", multiple=True, metavar="NAME=VALUE", help="Repeatable.")
+@click.option("--unique", metavar="KEY", help="Skip a due time while a task has this key.")
+@click.option("--lane", help="The lane of its tasks.")
+@click.option("--lane-concurrency", type=click.IntRange(1), help="Runs of the lane at once.")
+@click.option("--limit", "limits", multiple=True, metavar="NAME", help="Runs count against it.")
+@click.option("--notify", metavar="URL", help="A webhook that is told when a run ends.")
+@cluster_options
+def put_schedule(
+    name: str,
+    task: str,
+    json_args: str | None,
+    file: BinaryIO | None,
+    header_pairs: tuple[str, ...],
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Make or replace a schedule that submits TASK to QUEUE.
+
+    \b
+    taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
+    taskq schedules put sync-7 default shop.sync --json-args '[7]' --every 10m --overlap skip
+    """
+    given = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
+    when: Any = {option: value for option, value in given.items() if value is not None}
+    payload, headers = payload_of(json_args, file)
+    options["priority"] = priority_of(options["priority"])
+    spec = TaskSpec(
+        name=task, payload=payload, headers=headers | headers_of(header_pairs), **options
+    )
+    try:
+        for option in when.keys() & {"start", "end"}:
+            when[option] = _date(when[option], when["timezone"], f"--{option}")
+        command = put_command(name, spec, when)
+    except ValueError as error:
+        raise click.UsageError(f"{error}.") from None
+    with connected(url, request_timeout) as client:
+        client.call(command)
+        status = client.schedules[name].status()
+    print_json(status) if as_json else print_text(f"Schedule {name}, next: {next_text(status)}.")
+
+
+@schedules_command.command("pause")
+@name_argument
+@click.option("--note", "why", default="", help="Why, for others.")
+@cluster_options
+def pause_schedule(
+    name: str, why: str, url: str | None, request_timeout: float, as_json: bool
+) -> None:
+    """Give a schedule no more due times. Its tasks go on."""
+    with connected(url, request_timeout) as client:
+        client.schedules[name].pause(why)
+    _done(as_json, name, "paused")
+
+
+@schedules_command.command("resume")
+@name_argument
+@cluster_options
+def resume_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Go on with the first due time after now."""
+    with connected(url, request_timeout) as client:
+        client.schedules[name].resume()
+    _done(as_json, name, "resumed")
+
+
+@schedules_command.command("delete")
+@name_argument
+@cluster_options
+def delete_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Delete a schedule. Its tasks go on."""
+    with connected(url, request_timeout) as client:
+        app = client.schedules[name].status(0).app
+        client.schedules.delete(name)
+    _done(as_json, name, "deleted")
+    if app:
+        note(f"While it stands in the code of {app}, the next worker that starts puts it back.")
+
+
+@schedules_command.command("trigger")
+@name_argument
+@cluster_options
+def trigger_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+    """Submit a schedule's task now and print its id."""
+    with connected(url, request_timeout) as client:
+        handle = client.schedules[name].trigger()
+    print_json({"id": handle.id}) if as_json else print_text(str(handle.id))
+
+
+@schedules_command.command("backfill")
+@name_argument
+@click.option("--since", required=True, metavar="DATE", help="2027-01-31, or how long ago: 3d.")
+@click.option("--until", metavar="DATE", help="Default: now.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    default=BACKFILL_COUNT,
+    show_default=True,
+    help="With more due times than this, nothing is submitted.",
+)
+@cluster_options
+def backfill_schedule(
+    name: str,
+    since: str,
+    until: str | None,
+    limit: int,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
+    """Submit a task for each past due time that has none.
+
+    A date without a time zone is in that of the schedule.
+    """
+    with connected(url, request_timeout) as client:
+        schedule = client.schedules[name]
+        zone = schedule.status(0).timezone
+        last = None if until is None else _past(until, zone, "--until")
+        handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
+    if as_json:
+        print_json({"schedule": name, "ids": [handle.id for handle in handles]})
+    else:
+        print_text(f"Schedule {name}: {counted(len(handles), 'due time')}, each with a task.")
+
+
+@schedules_command.command("sync")
+@click.argument("target", metavar="MODULE:APP")
+@click.option("--force", is_flag=True, help="Also replace those of newer code, or of another app.")
+@cluster_options
+@click.pass_context
+def sync_schedules(
+    ctx: click.Context,
+    target: str,
+    force: bool,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
+    """Declare the schedules in an app's code, as a worker does.
+
+    The exit code is 1 if the cluster does not have them all afterwards.
+    """
+    app = load_app(target)
+    command = app.worker_schedules()._replace(force=force)
+    if ctx.get_parameter_source("url") is not ParameterSource.COMMANDLINE:
+        url = app.worker_url() or url
+    with connected(url, request_timeout) as client:
+        answer = client.call(command)
+    if as_json:
+        print_json({"app": command.app, **answer._asdict()})
+    else:
+        said = "\n".join(sentence for _, sentence in sentences(command, answer))
+        print_text(said or f"{command.app} has no schedules.")
+    ctx.exit(exits.FAILED if answer.outdated or answer.taken else exits.OK)
+
+
+def _done(as_json: bool, name: str, what: str) -> None:
+    if as_json:
+        print_json({"schedule": name, "done": what})
+    else:
+        print_text(f"Schedule {name} {what}.")

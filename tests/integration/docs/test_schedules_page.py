@@ -1,0 +1,17 @@
+"""docs/schedules.md, followed by a reader who has a broker and `TASKQ_URL`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+from tests.integration.serving import serving_node
+
+
+def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
+    with serving_node(tmp_path / "node") as node:
+        somebody = reader(PATH=beside(), TASKQ_URL=node.url)
+        somebody.follow((DOCS / "schedules.md").read_text("utf-8"))
+    assert "python week.py" in somebody.commands

@@ -1,0 +1,112 @@
+"""Clients and the command line, against the broker in memory."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+import taskq
+from taskq.cli.flow import schedules
+from taskq.cli.main import cli
+from taskq.testing import Broker
+from tests.unit.cli.documented import check
+
+START = datetime(2027, 1, 4, tzinfo=UTC)
+TICK = taskq.TaskSpec(queue="q", name="tick")
+
+
+@pytest.fixture
+def broker() -> Iterator[Broker]:
+    with Broker(start=START) as made:
+        yield made
+
+
+def test_moved_time_brings_each_run_at_its_own_moment(broker: Broker) -> None:
+    client = broker.client()
+    times = client.schedules.put("s", TICK, cron="0 9 * * *", timezone="Asia/Kolkata").next(3)
+    assert times[0].isoformat() == "2027-01-04T09:00:00+05:30"
+    broker.advance(timedelta(days=3))
+    assert [task.submitted_at for task in client.tasks()] == times
+
+
+def test_like_a_dictionary_over_several_pages(broker: Broker) -> None:
+    found = broker.client().schedules
+    names = [f"s{number:03}" for number in range(120)]
+    for name in names:
+        found.put(name, TICK, every=60)
+    del found["s000"]
+    assert list(found) == names[1:]
+    assert ("s000" in found, "s001" in found, found.delete("s000")) == (False, True, False)
+    assert found.list(queue="other") == []
+    with pytest.raises(taskq.NotFound, match="s000"):
+        found["s000"].pause()
+
+
+async def test_a_backfill_is_bounded_and_can_be_repeated(broker: Broker) -> None:
+    async with broker.async_client() as client:
+        hourly = await client.schedules.put("s", TICK, every=3600)
+        with pytest.raises(ValueError, match="more than 1000"):
+            await hourly.backfill(START - timedelta(days=365))
+        since = START - timedelta(hours=149)
+        assert await hourly.backfill(since) == await hourly.backfill(since, START + timedelta(1))
+        assert (await hourly.status()).runs == 150
+
+
+def test_the_task_has_its_terms(broker: Broker) -> None:
+    client = broker.client()
+    spec = taskq.TaskSpec(queue="q", unique="one", lane="acme", limits=["bank"])
+    schedule = client.schedules.put("s", spec, every=60)
+    broker.advance(60)
+    assert "there is no limit bank" in schedule.status().waits
+    client.limits.put("bank", concurrency=1)
+    broker.advance(60)
+    assert (schedule.status().runs, schedule.status().skipped) == (1, 1)
+    assert schedule.trigger().status().terms["lane"] == "acme"
+
+
+def typed(broker: Broker, line: str) -> Result:
+    words = ["schedules", *line.split(), "--url", broker.url, "--request-timeout", "30s"]
+    return CliRunner().invoke(cli, words, env={"COLUMNS": "160"})
+
+
+def document(broker: Broker, line: str) -> Any:
+    outcome = typed(broker, f"{line} --json")
+    assert outcome.exit_code == 0, outcome.output
+    return check(f"schedules {line.split(maxsplit=1)[0]}", json.loads(outcome.stdout))
+
+
+def test_every_command(broker: Broker) -> None:
+    put = document(broker, "put s q tick --cron @daily --timezone europe/berlin --end 2027-01-05")
+    assert put["next"] == ["2027-01-04T23:00:00.000Z"]
+    assert len(document(broker, "backfill s --since 2027-01-02")["ids"]) == 3
+    document(broker, "pause s --note stocktaking")
+    triggered = document(broker, "trigger s")["id"]
+    assert document(broker, "list")["schedules"] == [document(broker, "show s")]
+    assert "stocktaking" in typed(broker, "list").stdout
+    document(broker, "resume s")
+    shown = typed(broker, "show s").stdout
+    assert triggered in shown
+    assert "2027-01-05 00:00:00 CET" in shown
+    document(broker, "delete s")
+    assert "no schedule s" in typed(broker, "delete s").stderr
+
+
+@pytest.mark.parametrize("options", ["", "--cron daily", "--every 1s --start soon", "--every 1ms"])
+def test_mistakes_on_the_command_line(broker: Broker, options: str) -> None:
+    assert typed(broker, f"put s q {options}").exit_code == 2
+
+
+def test_a_rollback_needs_force(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    apps = {version: taskq.App(name="shop", version=version) for version in ("1", "2")}
+    for version, app in apps.items():
+        app.periodic(TICK, every=60, name=f"of-{version}")
+    monkeypatch.setattr(schedules, "load_app", apps.get)
+    assert document(broker, "sync 2")["changed"] == ["of-2"]
+    older = typed(broker, "sync 1")
+    assert (older.exit_code, "from version 2" in older.stdout) == (1, True)
+    assert document(broker, "sync 1 --force")["dropped"] == ["of-2"]
