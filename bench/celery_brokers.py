@@ -1,0 +1,167 @@
+"""One Celery program on three nodes of taskq and on one Redis, each as broker and result backend.
+
+Needs the program `redis-server`. Rewrites the table of figures in docs/celery.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from statistics import quantiles
+from typing import Any
+
+from celery import Celery
+
+from bench.broker import Cluster, free_port
+from bench.record import circumstances
+
+ROOT = Path(__file__).parents[1]
+PAGE = ROOT / "docs/celery.md"
+LONG_SECS = 600
+PATIENCE_SECS = 300
+
+app = Celery("bench")
+app.conf.update(task_acks_late=True, worker_proc_alive_timeout=60)
+
+
+def now() -> float:
+    return time.time()
+
+
+def long(path: str) -> None:
+    with Path(path).open("a") as file:
+        file.write(f"{time.time()}\n")
+    time.sleep(LONG_SECS)
+
+
+app.task(now, name="now")
+app.task(long, name="long")
+
+
+@contextmanager
+def running(*command: str, **environment: str) -> Iterator[None]:
+    """A program, killed with its children at the end of the block."""
+    process = subprocess.Popen(
+        command,
+        cwd=ROOT,
+        env={**os.environ, **environment},
+        stdout=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        yield
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def worker(url: str, queue: str) -> Any:
+    words = f"-m celery -A bench.celery_brokers worker -c 4 -Q {queue} --without-mingle"
+    return running(sys.executable, *words.split(), CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
+
+
+def rates(url: str, count: int) -> list[str]:
+    """Sent a second, run a second, and the time from sending to having the result."""
+    with Celery(broker=url, backend=url) as caller:
+        caller.connection_for_write().ensure_connection(timeout=PATIENCE_SECS).close()
+        began = time.perf_counter()
+        results = [caller.send_task("now") for _ in range(count)]
+        sent = count / (time.perf_counter() - began)
+        with worker(url, "celery"):
+            while not results[-1].ready():
+                time.sleep(0.2)
+            ran = sorted(result.get(PATIENCE_SECS) for result in results)
+            spans = []
+            for _ in range(max(count // 10, 2)):
+                began = time.perf_counter()
+                caller.send_task("now").get(PATIENCE_SECS)
+                spans.append((time.perf_counter() - began) * 1000)
+    cuts = quantiles(spans, n=100, method="inclusive")
+    return [
+        f"{sent:,.0f}",
+        f"{(count - 1) / (ran[-1] - ran[0]):,.0f}",
+        f"{cuts[49]:.1f}, {cuts[98]:.1f} ms",
+    ]
+
+
+def after_a_kill(url: str, secs: float) -> str:
+    """What becomes of a long task within `secs` after its worker was killed."""
+    with Celery(broker=url, backend=url) as caller, tempfile.NamedTemporaryFile() as file:
+        starts = Path(file.name)
+        task_id = caller.send_task("long", [file.name], queue="long").id
+        deadline = time.monotonic() + PATIENCE_SECS
+        with worker(url, "long"):
+            while not starts.read_text():
+                if time.monotonic() > deadline:
+                    raise SystemExit("the worker did not start the task")
+                time.sleep(0.1)
+        killed_at = time.time()
+        with worker(url, "long"):
+            time.sleep(secs)
+        again = [f"{float(line) - killed_at:.0f} s" for line in starts.read_text().split()[1:]]
+        ended = " and ends" if caller.backend.get_state(task_id) == "SUCCESS" else ""
+    if not again:
+        return f"not started again within {secs:.0f} s"
+    return f"starts again after {', '.join(again)}{ended}"
+
+
+def measure(redis: str, count: int, watch_secs: float) -> dict[str, list[str]]:
+    with ExitStack() as stack:
+        urls = {"taskq, 3 nodes, synced": stack.enter_context(Cluster(3, {})).url}
+        for name, synced in (("Redis, 1 node, in memory", "no"), ("Redis, 1 node, synced", "yes")):
+            port, home = free_port(), stack.enter_context(tempfile.TemporaryDirectory())
+            words = f"--bind 127.0.0.1 --port {port} --appendonly {synced} --appendfsync always"
+            stack.enter_context(running(redis, *words.split(), "--dir", home))
+            urls[name] = f"redis://127.0.0.1:{port}"
+        rows = {name: rates(url, count) for name, url in urls.items()}
+        with ThreadPoolExecutor(len(urls)) as pool:
+            fates = pool.map(lambda url: after_a_kill(url, watch_secs), urls.values())
+            return {name: [*rows[name], fate] for name, fate in zip(urls, fates, strict=True)}
+
+
+def table(rows: dict[str, list[str]]) -> str:
+    return "\n".join(
+        [
+            "| broker and backend | sent a second | run a second | `delay().get()`: p50, p99"
+            " | a task of 10 minutes whose worker is killed |",
+            "|---|---|---|---|---|",
+            *(f"| {' | '.join((name, *cells))} |" for name, cells in rows.items()),
+            "",
+            "Measured on {machine}, at a load average of {load_average}.".format(**circumstances()),
+        ]
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--redis", default="redis-server", help="the program")
+    parser.add_argument("--tasks", type=int, default=2_000)
+    parser.add_argument("--watch-secs", type=float, default=35, help="660 sees the long task end")
+    parser.add_argument("--no-keep", action="store_true", help="leave the page as it is")
+    given = parser.parse_args()
+    if shutil.which(given.redis) is None:
+        parser.error(f"--redis: there is no program {given.redis}")
+    # They would take the place of the URLs of the brokers that are started here.
+    for name in [name for name in os.environ if name.startswith("CELERY_")]:
+        del os.environ[name]
+    text = table(measure(given.redis, given.tasks, given.watch_secs))
+    print(text)
+    if not given.no_keep:
+        old = r"(?s)\| broker and backend \|.*?\nMeasured on [^\n]*"
+        PAGE.write_text(re.sub(old, text, PAGE.read_text()))
+
+
+if __name__ == "__main__":
+    main()

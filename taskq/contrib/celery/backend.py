@@ -1,0 +1,279 @@
+"""Celery's result backend for `taskq://` and `taskqs://`.
+
+Results are keys of one map. `get()` waits at the node and does not poll. Chords count in maps of
+their own (`chord.py`).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from celery import exceptions, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.canvas import maybe_signature
+from celery.result import GroupResult, ResultSet, allow_join_result, result_from_tuple
+from celery.utils.functional import _regen
+from kombu.exceptions import EncodeError
+from kombu.utils.encoding import bytes_to_str, str_to_bytes
+
+from taskq.client.features.maps import Map
+from taskq.contrib.celery.chord import Chord
+from taskq.contrib.celery.envelope import sent_once
+from taskq.contrib.celery.location import OUTAGES, locate, masked, patience, wait_for
+from taskq.contrib.celery.watch import Watch
+from taskq.errors import ErrorCode, InvalidRequest
+from taskq.limits import DURATION_MS_MAX
+
+# A chord's count is kept at least this long, however soon results expire. It is deleted when the
+# chord ends.
+CHORD_SECONDS_MIN = 7 * 86_400
+# Bounds of one wait at the node; between two waits Celery looks whether a parent has failed.
+_WAIT_SECONDS_MIN, _WAIT_SECONDS_MAX = 0.1, 20.0
+# How much longer than its `timeout` a `get` waits for a cluster that does not answer.
+_GRACE_SECONDS = 2.0
+
+_log = logging.getLogger("taskq.celery")
+
+Meta = dict[str, Any]
+
+
+class Backend(KeyValueStoreBackend):
+    """See the module."""
+
+    supports_autoexpire = True
+    supports_native_join = True
+    supports_result_compression = True
+    supports_failure_expires = True
+    counts_members_once = True  # `members.py` may report a member that has reported itself
+
+    def __init__(self, app: Any = None, url: str | None = None, **kwargs: Any) -> None:
+        super().__init__(app=app, url=url or "taskq://", **kwargs)
+        try:
+            self._location = locate(self.url)
+        except ValueError as error:
+            raise exceptions.ImproperlyConfigured(f"result_backend: {error}") from None
+        self._results = Map(self._location.map("results"))
+
+    def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
+        return super().__reduce__(
+            args, {**(kwargs or {}), "url": self.url, "expires": self.expires}
+        )
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url) if include_password else masked(self.url)
+
+    def exception_safe_to_retry(self, exc: BaseException) -> bool:
+        return isinstance(exc, OUTAGES)
+
+    # --- keys ------------------------------------------------------------------------------------
+
+    def get(self, key: bytes | str) -> bytes | None:
+        return self._results.get(bytes_to_str(key), timeout=patience())
+
+    def mget(self, keys: Iterable[bytes | str]) -> list[bytes | None]:
+        names = [bytes_to_str(key) for key in keys]
+        values = self._results.get_many(names, timeout=patience())
+        return [values.get(name) for name in names]
+
+    def set(self, key: bytes | str, value: bytes | str) -> None:
+        self._store(key, value, self._ttl())
+
+    def delete(self, key: bytes | str) -> None:
+        self._results.delete(bytes_to_str(key), timeout=patience())
+
+    def _store_result(
+        self,
+        task_id: str,
+        result: Any,
+        state: str,
+        traceback: str | None = None,
+        request: Any = None,
+        **_: Any,
+    ) -> Any:
+        """A success is never overwritten, also not by a second run at the same moment."""
+        meta = self._get_result_meta(result, state, traceback, request)
+        value = self.encode({**meta, "task_id": bytes_to_str(task_id)})
+        key = bytes_to_str(self.get_key_for_task(task_id))
+        ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
+        version = 0
+        while not self._store(key, value, ttl, version):
+            stored = self._results.pair(key, timeout=patience())
+            if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
+                break
+            version = 0 if stored is None else stored.version
+        return result
+
+    def _store(
+        self, key: bytes | str, value: bytes | str, ttl: float | None, version: int | None = None
+    ) -> bool:
+        with _too_large_fails_task():
+            stored = self._results.set(
+                bytes_to_str(key),
+                str_to_bytes(value),
+                ttl=ttl,
+                if_version=version,
+                evictable=ttl is not None,
+                timeout=patience(),
+                retry_full=True,
+            )
+        return stored is not None
+
+    def _ttl(self, setting: str | None = None) -> float | None:
+        """Seconds by a setting, or by `result_expires` if that is not set. None: for ever."""
+        given = self.app.conf.get(setting) if setting else None
+        seconds = float((self.expires if given is None else self.prepare_expires(given)) or 0)
+        return min(seconds, DURATION_MS_MAX / 1000) if seconds > 0 else None
+
+    # --- waiting ---------------------------------------------------------------------------------
+
+    def wait_for_pending(
+        self, result: Any, callback: Any = None, propagate: bool = True, **how: Any
+    ) -> Any:
+        self._ensure_not_eager()
+        for _, meta in self.get_many([result.id], **how):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def iter_native(self, result: Any, **how: Any) -> Iterator[tuple[str, Any]]:
+        self._ensure_not_eager()
+        waiting = {}
+        for member in result.results:
+            if isinstance(member, ResultSet):
+                yield member.id, member.results
+            elif member._cache:
+                yield member.id, member._cache
+            else:
+                waiting[member.id] = member
+        for task_id, meta in self.get_many(waiting, **how):
+            waiting[task_id]._maybe_set_cache(meta)
+            yield task_id, meta
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        no_ack: bool = True,
+        on_message: Callable[[Meta], Any] | None = None,
+        on_interval: Callable[[], Any] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: Collection[str] = states.READY_STATES,  # noqa: N803  # Celery's name
+    ) -> Iterator[tuple[str, Meta]]:
+        """Each task when it has ended. `on_message` also gets the states on the way."""
+        ids = {bytes_to_str(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
+        watch = Watch(self._location.client, self._results.name, ids)
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        longest = min(max(interval or 0, _WAIT_SECONDS_MIN), _WAIT_SECONDS_MAX)
+        count = 0
+        while watch.keys:
+            count += 1
+            rest = max(0.0, deadline - time.monotonic())
+            wait = 0 if count == max_iterations else min(rest, longest)
+            try:
+                pairs = wait_for(watch.changes(wait, min(patience(), rest + _GRACE_SECONDS)))
+            except OUTAGES as error:
+                if timeout is None:
+                    raise
+                if time.monotonic() >= deadline:
+                    raise exceptions.TimeoutError(f"The operation timed out: {error}") from error
+                time.sleep(_WAIT_SECONDS_MIN)
+                continue
+            for pair in pairs:
+                meta = self.decode_result(pair.value)
+                if on_message is not None:
+                    on_message(meta)
+                if meta["status"] in READY_STATES:
+                    del watch.keys[pair.key]
+                    yield ids[pair.key], meta
+            if not watch.keys or count == max_iterations:
+                return
+            if on_interval is not None:
+                on_interval()
+            if not rest:
+                raise exceptions.TimeoutError("The operation timed out.")
+
+    # --- chords ----------------------------------------------------------------------------------
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        """Keeps the shape of a header with groups inside. A generator is not run for that."""
+        group_id, members = header_result_args[:2]
+        if not isinstance(members, _regen) and any(isinstance(m, GroupResult) for m in members):
+            header = self.app.GroupResult(*header_result_args)
+            value = self.encode({"result": header.as_tuple()})
+            self._store(self.get_key_for_chord(group_id), value, self._chord_ttl())
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        wait_for(self._chord(group_id).set_size(chord_size))
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        wait_for(self._chord(chord_id).add_member())
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if not request.group or not request.id:
+            return
+        chord = self._chord(request.group)
+        part = str_to_bytes(self.encode([request.id, state, self.encode_result(result, state)]))
+        with _too_large_fails_task():
+            complete = wait_for(chord.end_member(request.group_index, request.id, part))
+        if complete is None:
+            return
+        body = maybe_signature(request.chord, app=self.app)
+        shape_key = self.get_key_for_chord(request.group)
+        shape = self.get(shape_key)
+        try:
+            values = self._values(complete.parts, shape)
+            with sent_once(complete.seed):
+                body.delay(values)
+        except Exception as error:  # noqa: BLE001  # it becomes the result of the chord
+            _log.exception("Chord %r raised: %r", request.group, error)
+            if not isinstance(error, exceptions.ChordError):
+                error = exceptions.ChordError(f"Callback error: {error!r}")
+            self.chord_error_from_stack(body, error)
+        wait_for(chord.forget())
+        if shape is not None:
+            self.delete(shape_key)
+
+    def _values(self, parts: list[bytes], shape: bytes | None) -> list[Any]:
+        """The argument of a chord's body. Raises ChordError if a member has failed."""
+        values = []
+        for task_id, state, value in map(self.decode, parts):
+            if state in states.PROPAGATE_STATES:
+                cause = self.exception_to_python(value)
+                raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
+            values.append((task_id, value))
+        if shape is None:
+            return [value for _, value in values]
+        by_id = dict(values)
+
+        def value_of(member: Any) -> Any:
+            if isinstance(member, ResultSet):
+                return [value_of(inner) for inner in member.results]
+            if member.id in by_id:
+                return by_id[member.id]
+            return member.get(timeout=self.app.conf.result_chord_join_timeout)
+
+        with allow_join_result():
+            return list(value_of(result_from_tuple(self.decode(shape)["result"], self.app)))
+
+    def _chord(self, group_id: str) -> Chord:
+        return Chord(self._location, str(group_id), self._chord_ttl(), patience())
+
+    def _chord_ttl(self) -> float | None:
+        ttl = self._ttl("result_chord_expires")
+        return ttl and max(ttl, CHORD_SECONDS_MIN)
+
+
+@contextmanager
+def _too_large_fails_task() -> Iterator[None]:
+    """After an EncodeError Celery stores a failure, so that the caller hears why."""
+    try:
+        yield
+    except InvalidRequest as error:
+        if error.code != ErrorCode.PAYLOAD_TOO_LARGE:
+            raise
+        raise EncodeError(f"the result is too large: {error.message}") from error

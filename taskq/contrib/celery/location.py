@@ -1,0 +1,137 @@
+"""What a URL in Celery's settings means: the cluster, and the names of queues and maps in it.
+
+    taskq://:KEY@host1:6379,host2:6379/PREFIX?lease=30&priorities=redis
+
+It is the URL of every client, with an optional prefix and options. The colon before the key is
+optional, too; Celery hides a key in its reports only if it looks like a password.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Coroutine
+from dataclasses import dataclass, field
+from functools import cache
+from hashlib import sha256
+from typing import Any, TypeVar
+from urllib.parse import quote, unquote
+
+from celery import current_task
+
+from taskq.client.address import parse_url
+from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
+from taskq.client.features.maps import AsyncMap
+from taskq.client.loop_thread import loop_thread
+from taskq.client.tls import TlsFiles
+from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
+from taskq.limits import NAME_PATTERN, QUEUE_NAME_PATTERN
+
+Reply = TypeVar("Reply")
+
+# Errors that say nothing about the request: the cluster cannot be reached, or has no leader.
+OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
+# How long a worker waits for the cluster: nearly as long as repeats are recognised.
+WORKER_TIMEOUT_SECONDS = 500.0
+
+_OPTIONS = ("lease", "priorities")
+_is_name = re.compile(QUEUE_NAME_PATTERN).fullmatch
+
+
+@dataclass(frozen=True)
+class Location:
+    """`url` is that of a client. `prefix` goes before the names of all queues and maps."""
+
+    url: str = field(repr=False)
+    prefix: str
+    options: dict[str, str]
+
+    @property
+    def client(self) -> AsyncClient:
+        """All of kombu's connections and all backends of a process share it."""
+        return _client(self.url)
+
+    def name(self, text: str) -> str:
+        """The name in the cluster of one of Celery's queues or maps."""
+        name = self.prefix + text
+        if _is_name(name):
+            return name
+        readable = re.sub(r"[^A-Za-z0-9._:-]", "_", name)[:180]
+        return f"{readable}:{sha256(name.encode()).hexdigest()[:16]}"
+
+    def map(self, text: str) -> AsyncMap:
+        """One of Celery's maps."""
+        return self.client.maps[self.name(f"celery.{text}")]
+
+
+def locate(url: str, global_keyprefix: str = "") -> Location:
+    """Reads a URL, or several with `;` between them. Raises ValueError."""
+    bare, key = split_key(joined(url.split(";")))
+    scheme, hosts, path, query = _parts(bare)
+    if path and not re.fullmatch(NAME_PATTERN, path):
+        raise ValueError("url: the prefix after '/' has 1 to 64 of A-Z a-z 0-9 . _ -")
+    options, files = {}, []
+    for part in filter(None, query.split("&")):
+        name, _, value = part.partition("=")
+        if name in _OPTIONS:
+            options[name] = value
+        elif name in TlsFiles._fields:
+            files.append(part)
+        else:
+            allowed = ", ".join((*_OPTIONS, *TlsFiles._fields))
+            raise ValueError(f"url: after '?' only these are allowed: {allowed}")
+    credential = f"{quote(key, safe='')}@" if key else ""
+    plain = f"{scheme}://{credential}{hosts or '127.0.0.1'}?{'&'.join(files)}".removesuffix("?")
+    parse_url(plain)
+    # "/0" is what URLs of Redis end with by habit.
+    return Location(plain, ("" if path in ("", "0") else f"{path}.") + global_keyprefix, options)
+
+
+def joined(urls: list[str]) -> str:
+    """The first URL with the hosts of all."""
+    bare, key = split_key(urls[0].strip())
+    scheme, _, path, query = _parts(bare)
+    hosts = dict.fromkeys(_parts(split_key(url.strip())[0])[1] for url in urls if url)
+    url = f"{scheme}://{','.join(hosts)}/{path}".removesuffix("/")
+    return with_key(f"{url}?{query}" if query else url, key)
+
+
+def split_key(url: str) -> tuple[str, str]:
+    """The URL without its key, and the key. A user name before the key means nothing."""
+    scheme, _, rest = url.partition("://")
+    credential, _, rest = rest.rpartition("@")
+    return f"{scheme}://{rest}", unquote(credential.split(":", 1)[-1])
+
+
+def with_key(url: str, key: str | None) -> str:
+    """The reverse of `split_key`."""
+    return url.replace("://", f"://:{quote(key, safe='*')}@", 1) if key else url
+
+
+def masked(url: str) -> str:
+    """The URL as it may be shown."""
+    parts = map(split_key, filter(None, url.split(";")))
+    return ";".join(with_key(bare, key and "**") for bare, key in parts)
+
+
+def wait_for(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
+    """Runs a coroutine on the event loop of the process's clients."""
+    return loop_thread().run(coroutine)
+
+
+def patience() -> float:
+    """The deadline of a request in seconds. A task waits long: it would lose its result, or the
+    rest of its chain."""
+    in_worker = current_task and not current_task.request.called_directly
+    return WORKER_TIMEOUT_SECONDS if in_worker else TIMEOUT_SECONDS
+
+
+def _parts(bare: str) -> tuple[str, str, str, str]:
+    scheme, _, rest = bare.partition("://")
+    rest, _, query = rest.partition("?")
+    hosts, _, path = rest.partition("/")
+    return scheme, hosts, path.strip("/"), query
+
+
+@cache
+def _client(url: str) -> AsyncClient:
+    return AsyncClient(url, name="celery")

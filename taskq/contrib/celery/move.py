@@ -1,0 +1,177 @@
+"""Moves waiting and delayed tasks of Celery from one broker to another.
+
+    python -m taskq.contrib.celery.move -A shop redis://localhost taskq://q1,q2,q3
+
+A task is removed from the source only when the target has it. If the program is killed, nothing is
+lost, and the task that was on its way may be in both.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import click
+from celery import Celery
+from celery.app.utils import find_app
+from kombu.exceptions import KombuError
+
+from taskq.client.blocking import Client
+from taskq.commands import DescribeTask
+from taskq.contrib.celery.envelope import HEADER, unpack
+from taskq.errors import TaskqError
+from taskq.limits import FRAME_SIZE_MAX
+
+# What a message keeps. Other properties belong to the broker that had it.
+_PROPERTIES = ("correlation_id", "reply_to", "delivery_mode")
+
+# A message, and what removes it from the source.
+Found = Iterator[tuple[Any, Callable[[], Any]]]
+
+
+def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> int:
+    """Moves what a queue holds now between two of kombu's connections; returns how many."""
+    producer, count = target.Producer(), 0
+    queue(producer.channel).declare()
+    # Delayed tasks first: one that becomes ready meanwhile is found among the others.
+    for found in (_delayed(source, queue), _ready(source, queue)):
+        for message, remove in found:
+            properties = message.properties
+            headers = dict(message.headers)
+            # kombu has unpacked the body, unless that failed.
+            compression = None if message.errors else headers.pop("compression", None)
+            producer.publish(
+                message.body,
+                exchange="",
+                routing_key=queue.name,
+                headers=headers,
+                content_type=message.content_type,
+                content_encoding=message.content_encoding,
+                compression=compression,
+                priority=properties.get("priority") or 0,
+                **{name: properties[name] for name in _PROPERTIES if properties.get(name)},
+            )
+            remove()
+            count += 1
+            if stop.is_set():
+                return count
+    return count
+
+
+def _ready(source: Any, queue: Any) -> Found:
+    bound = queue(source.default_channel)
+    for _ in range(bound.queue_declare().message_count):
+        if (message := bound.get(no_ack=False)) is None:
+            return
+        yield message, message.ack
+
+
+def _delayed(source: Any, queue: Any) -> Found:
+    """Only taskq keeps delayed tasks apart. They cannot be claimed: they are read and cancelled."""
+    if source.transport.driver_type != "taskq":
+        return
+    location, channel = source.transport.session.location, source.default_channel
+    with Client(location.url) as client:
+        for task in client.tasks(queue=location.name(queue.name), state="scheduled"):
+            payload = client.call(DescribeTask(task.id.bytes, FRAME_SIZE_MAX // 2)).payload
+            if HEADER in task.headers and len(payload or b"") == task.size:
+                fields = unpack(payload)
+                fields["properties"]["delivery_tag"] = 0
+                yield channel.Message(fields, channel=channel), partial(client.cancel, task.id)
+
+
+def _left(source: Any, queues: list[Any]) -> int:
+    """Tasks that the source still has: new ones, and those that workers hold."""
+    kind = source.transport.driver_type
+    if kind == "taskq":
+        location = source.transport.session.location
+        source.default_channel.close()  # waits for its acknowledgements
+        names = {location.name(queue.name) for queue in queues}
+        with Client(location.url) as client:
+            found = [queue for queue in client.queues() if queue.name in names]
+        return sum(queue.ready + queue.scheduled + queue.leased for queue in found)
+    channel = source.default_channel
+    held = 0
+    if kind == "redis":  # kombu puts its prefix only before the commands that it uses itself
+        held = channel.client.hlen(channel.global_keyprefix + channel.unacked_key)
+    return int(held + sum(queue(channel).queue_declare().message_count for queue in queues))
+
+
+def _restore_unacknowledged(source: Any) -> None:
+    """Redis would keep the tasks of killed workers until its visibility time-out."""
+    if source.transport.driver_type != "redis":
+        raise click.UsageError("--unacked is for Redis; other brokers give such tasks back")
+    channel = source.default_channel
+    channel.qos.visibility_timeout = 0
+    channel.qos.restore_visible(num=1 << 31, interval=1)
+
+
+def _queues(app: Any, names: tuple[str, ...]) -> list[Any]:
+    """Those named, or all that the app declares or sends a task to."""
+    if names:
+        return [app.amqp.queues[name] for text in names for name in text.split(",") if name]
+    app.loader.import_default_modules()
+    for name, task in app.tasks.items():
+        # Routing enters the queues that it meets.
+        app.amqp.router.route({"queue": getattr(task, "queue", None)}, name, task_type=task)
+    return [queue for queue in app.amqp.queues.values() if not queue.auto_delete]
+
+
+@click.command()
+@click.argument("source_url", metavar="SOURCE")
+@click.argument("target_url", metavar="TARGET")
+@click.option("-A", "--app", "app_name", help="The Celery app, for its queues and broker options.")
+@click.option("-Q", "--queues", "names", multiple=True, help="Default: all queues of the app.")
+@click.option("--unacked", is_flag=True, help="From Redis, also take what killed workers held.")
+@click.option("--json", "as_json", is_flag=True, help="Print the counts as JSON.")
+def main(
+    source_url: str,
+    target_url: str,
+    app_name: str | None,
+    names: tuple[str, ...],
+    unacked: bool,
+    as_json: bool,
+) -> None:
+    """Moves Celery's waiting and delayed tasks from the broker SOURCE to the broker TARGET.
+
+    Stop the workers of SOURCE first. The exit code is 1 if SOURCE still has tasks afterwards.
+    """
+    if source_url == target_url or "://" not in source_url or "://" not in target_url:
+        raise click.UsageError("SOURCE and TARGET are the URLs of two brokers")
+    try:
+        app = Celery() if app_name is None else find_app(app_name)
+        queues = _queues(app, names)
+        options = {"confirm_publish": True}  # RabbitMQ confirms only if asked
+        source = app.connection_for_write(source_url)
+        target = app.connection_for_write(target_url, transport_options=options)
+    except (ImportError, AttributeError, KeyError, ValueError) as error:
+        raise click.UsageError(str(error)) from None
+    errors: tuple[type[Exception], ...] = (KombuError, TaskqError, OSError, ValueError)
+    errors += source.recoverable_connection_errors + target.recoverable_connection_errors
+    stop = threading.Event()
+    moved: dict[str, int] = {}
+    try:
+        with source, target:
+            source.connect()
+            target.connect()
+            for number in (signal.SIGINT, signal.SIGTERM):
+                signal.signal(number, lambda *_: stop.set())
+            if unacked:
+                _restore_unacknowledged(source)
+            for queue in queues:
+                moved[queue.name] = 0 if stop.is_set() else move_queue(source, target, queue, stop)
+                if not as_json:
+                    click.echo(f"{queue.name}: {moved[queue.name]} moved")
+            left = _left(source, queues)
+    except errors as error:
+        raise click.ClickException(f"{error}\nNo task is lost. Run it again to go on.") from None
+    click.echo(json.dumps({"moved": moved, "left": left}) if as_json else f"Left: {left}")
+    raise SystemExit(130 if stop.is_set() else int(left > 0))
+
+
+if __name__ == "__main__":
+    main()

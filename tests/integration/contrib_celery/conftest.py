@@ -1,0 +1,56 @@
+"""One node for all tests of a file. Each test has a prefix of its own in it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+from chaos.live.node import LiveNode
+from taskq import Client
+from tests.integration.contrib_celery.programs import Programs, make_app
+from tests.integration.serving import serving_node
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveNode]:
+    with serving_node(tmp_path_factory.mktemp("node")) as made:
+        yield made
+
+
+@pytest.fixture
+def client(node: LiveNode) -> Iterator[Client]:
+    with Client(node.url) as made:
+        yield made
+
+
+@pytest.fixture
+def prefix() -> str:
+    return uuid4().hex[:8]
+
+
+@pytest.fixture
+def url(node: LiveNode, prefix: str) -> str:
+    return f"{node.url}/{prefix}"
+
+
+@pytest.fixture
+def app(url: str) -> Iterator[Any]:
+    with make_app(url) as made:
+        yield made
+
+
+@pytest.fixture
+def connection(app: Any) -> Iterator[Any]:
+    with app.connection_for_read() as made:
+        yield made
+
+
+@pytest.fixture
+def programs(tmp_path: Path) -> Iterator[Programs]:
+    with closing(Programs(tmp_path)) as made:
+        yield made

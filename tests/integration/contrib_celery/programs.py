@@ -1,0 +1,69 @@
+"""Celery's own commands as processes, and an app that talks to them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+PATIENCE = 120.0
+
+
+def until(condition: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + PATIENCE
+    while not (found := condition()):
+        assert time.monotonic() < deadline, "waited in vain"
+        time.sleep(0.05)
+    return found
+
+
+def make_app(url: str) -> Any:
+    from celery import Celery
+
+    return Celery(broker=url, backend=url, set_as_current=False, fixups=[])
+
+
+class Programs:
+    """Runs `shop.py` in `home`."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self._started: list[subprocess.Popen[bytes]] = []
+        shutil.copy(Path(__file__).with_name("shop.py"), home)
+        (home / "runs").touch()
+
+    def start(
+        self, url: str, words: str, program: str = "celery -A shop"
+    ) -> subprocess.Popen[bytes]:
+        """What it prints is shown if the test fails."""
+        environment = {**os.environ, "CELERY_BROKER_URL": url, "CELERY_RESULT_BACKEND": url}
+        environment["TASKQ_URL"] = url
+        environment["FLOWER_UNAUTHENTICATED_API"] = "true"
+        environment.pop("DJANGO_SETTINGS_MODULE", None)
+        command = [sys.executable, "-m", *program.split(), *words.split()]
+        process = subprocess.Popen(command, cwd=self.home, env=environment, start_new_session=True)
+        self._started.append(process)
+        return process
+
+    def runs(self, prefix: str = "") -> list[str]:
+        return [word for word, _ in self.timed_runs(prefix)]
+
+    def timed_runs(self, prefix: str) -> list[tuple[str, float]]:
+        lines = [line.split() for line in (self.home / "runs").read_text().split("\n")[:-1]]
+        return [(word, float(when)) for word, when in lines if word.startswith(prefix)]
+
+    def kill(self, process: subprocess.Popen[bytes]) -> None:
+        """With its pool."""
+        if process.returncode is None:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+    def close(self) -> None:
+        for process in self._started:
+            self.kill(process)

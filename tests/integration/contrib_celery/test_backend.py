@@ -1,0 +1,87 @@
+"""The result backend. The test plays the workers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from taskq import Client
+from tests.integration.contrib_celery.programs import PATIENCE
+
+
+def member(app: Any, index: int) -> Any:
+    from celery.app.task import Context
+
+    body = app.signature("body", task_id="body")
+    return Context(id=f"member{index}", group="group", group_index=index, chord=body)
+
+
+def bodies(connection: Any) -> list[Any]:
+    messages = iter(lambda: connection.default_channel.basic_get("celery"), None)
+    return [message.payload[0][0] for message in messages]
+
+
+def test_states_on_the_way_are_told_and_a_success_stays(app: Any) -> None:
+    from celery.exceptions import TimeoutError as CeleryTimeout
+
+    backend, seen = app.backend, []
+    backend.store_result("id", 1, "PROGRESS")
+    with pytest.raises(CeleryTimeout):
+        app.AsyncResult("id").get(timeout=0.01)
+
+    def told(meta: dict[str, Any]) -> None:
+        seen.append(meta["status"])
+        backend.mark_as_done("id", len(seen))
+
+    assert app.AsyncResult("id").get(PATIENCE, on_message=told) == 1
+    assert seen == ["PROGRESS", "SUCCESS"]
+    backend.mark_as_failure("id", KeyError())
+    assert app.AsyncResult("id").result == 1
+    app.AsyncResult("id").forget()
+    assert app.AsyncResult("id").state == "PENDING"
+
+
+def test_a_failure_at_the_end_of_a_large_group_is_seen_first(app: Any) -> None:
+    group = app.GroupResult("group", [app.AsyncResult(f"id{number}") for number in range(250)])
+    with pytest.raises(KeyError):
+        group.get(PATIENCE, on_interval=lambda: app.backend.mark_as_failure("id249", KeyError()))
+
+
+def test_large_results(app: Any) -> None:
+    from kombu.exceptions import EncodeError
+
+    for name in "abcdef":
+        app.backend.mark_as_done(name, name * 900_000)
+    group = app.GroupResult("group", [app.AsyncResult(name) for name in "abcdef"])
+    assert [text[0] for text in group.get(PATIENCE)] == list("abcdef")
+    with pytest.raises(EncodeError, match="result_size_max"):
+        app.backend.mark_as_done("id", "x" * 2_000_000)
+
+
+def test_a_member_that_runs_twice_counts_once(app: Any, connection: Any) -> None:
+    app.backend.set_chord_size("group", 2)
+    app.backend.add_to_chord("group", None)
+    for index in (10, 10, 2, 2):
+        app.backend.on_chord_part_return(member(app, index), "SUCCESS", index)
+    assert bodies(connection) == []
+    for index in (0, 0, 2):
+        app.backend.on_chord_part_return(member(app, index), "SUCCESS", index)
+    assert bodies(connection) == [[0, 2, 10]]
+
+
+@pytest.mark.parametrize("step", ["backend.Backend._values", "chord.Chord.forget"])
+def test_the_body_is_sent_once_if_the_last_member_dies_before_or_after_sending_it(
+    app: Any, connection: Any, client: Client, prefix: str, step: str
+) -> None:
+    def die(*_: Any) -> None:
+        raise SystemExit
+
+    app.backend.set_chord_size("group", 1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(f"taskq.contrib.celery.{step}", die)
+        with pytest.raises(SystemExit):
+            app.backend.on_chord_part_return(member(app, 0), "SUCCESS", "first")
+    app.backend.on_chord_part_return(member(app, 0), "SUCCESS", "second")
+    assert bodies(connection) == [["first"]]
+    assert list(client.maps[f"{prefix}.celery.chord.group"].pairs()) == []

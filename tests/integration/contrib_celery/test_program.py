@@ -1,0 +1,181 @@
+"""A Celery program on real workers and nodes, with nothing changed but its two URLs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pytest
+
+from chaos.live.cluster import LiveCluster, free_ports
+from taskq import Client
+from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app, until
+from tests.integration.serving import whole_cluster
+
+pytestmark = pytest.mark.timeout(300)
+
+ALONE = "--without-mingle --without-gossip"
+
+
+def task(app: Any, name: str, *arguments: Any) -> Any:
+    return app.signature(f"shop.{name}", arguments)
+
+
+def start_chord(app: Any, members: list[Any], word: str) -> Any:
+    from celery import chord
+
+    return chord(members, task(app, "collect", word), app=app).delay()
+
+
+def flower(port: int, path: str) -> dict[str, Any]:
+    try:
+        with urlopen(f"http://127.0.0.1:{port}/api/{path}", timeout=PATIENCE) as answer:
+            return json.load(answer)
+    except OSError:
+        return {}
+
+
+def produce(app: Any, stop: threading.Event, expected: list[str]) -> None:
+    """Rounds of work, each waited for. Notes the runs that they should make."""
+    while not stop.is_set():
+        name = f"round{len(expected)}"
+        words = [f"{name}-{number}" for number in range(8)]
+        members = [task(app, "stubborn", words[0]), *(task(app, "echo", w) for w in words[1:])]
+        assert start_chord(app, members, name).get(PATIENCE) == words
+        expected += [name, *words[1:], *(f"{words[0]}-{retry}" for retry in range(3))]
+
+
+def strike(cluster: LiveCluster, app: Any) -> list[str]:
+    """Kills the leader, then restarts every node, while work goes on."""
+    expected: list[str] = []
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        producing = pool.submit(produce, app, stop, expected)
+        try:
+            for name in (None, *cluster.nodes):
+                if name is None:
+                    until(lambda: expected or producing.done())
+                    name = asyncio.run(cluster.leader())
+                    cluster.kill(name)
+                else:
+                    cluster.nodes[name].terminate()
+                before = len(expected)
+                until(lambda before=before: len(expected) > before or producing.done())
+                cluster.start([name])
+                asyncio.run(cluster.whole())
+        finally:
+            stop.set()
+        producing.result()
+    return expected
+
+
+@pytest.mark.slow
+def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_path: Path) -> None:
+    with whole_cluster(tmp_path / "cluster") as cluster, make_app(cluster.url) as app:
+        (port,) = free_ports(1)
+        programs.start(cluster.url, f"flower --address=127.0.0.1 --port={port}")
+        names = ["pool@shop", "solo@shop"]
+        workers = [
+            programs.start(cluster.url, "worker -n pool@shop -c 3"),
+            programs.start(cluster.url, "worker -n solo@shop -P solo -Q idle"),
+        ]
+        programs.start(cluster.url, "beat")
+        until(lambda: len(app.control.ping(names)) == 2)
+        until(lambda: set(flower(port, "workers?status=1")) == set(names))
+        for priority in (3, 0, 9, 5):
+            task(app, "echo", f"rank{priority}").apply_async(queue="ranked", priority=priority)
+        revoked = task(app, "echo", "revoked").apply_async(queue="ranked", priority=9)
+        revoked.revoke()
+        long = task(app, "long", "long", "gate").delay()
+        until(lambda: programs.runs("long"))
+        sent_at = time.time()
+        others = [task(app, "limited", f"limited{number}").delay() for number in range(11)]
+        others.append(task(app, "echo", "later").apply_async(countdown=3))
+
+        expected = strike(cluster, app)
+
+        active = app.control.inspect(names, timeout=PATIENCE).active()
+        assert long.id in [one["id"] for one in active["pool@shop"]]
+        (tmp_path / "gate").touch()
+        expected += [result.get(PATIENCE) for result in (long, *others)]
+        assert programs.timed_runs("later")[0][1] >= sent_at + 3
+        assert programs.timed_runs("limited")[-1][1] >= sent_at + 1.9
+        app.control.add_consumer("ranked", destination=["solo@shop"])
+        until(lambda: len(programs.runs("rank")) == 4)
+        assert programs.runs("rank") == ["rank9", "rank5", "rank3", "rank0"]
+        assert revoked.state == "REVOKED"
+        ticks = len(programs.runs("tick"))
+        until(lambda: len(programs.runs("tick")) > ticks)
+        bodies = [word for word in expected if word.startswith("round") and "-" not in word]
+        seen = "tasks?taskname=shop.collect&state=SUCCESS"
+        until(lambda: len(flower(port, seen)) == len(bodies))
+        app.control.shutdown()
+        assert [worker.wait(PATIENCE) for worker in workers] == [0, 0]
+        expected += {*programs.runs("tick"), *programs.runs("rank")}
+        assert Counter(programs.runs()) == Counter(expected)
+        with Client(cluster.url) as client:
+            assert client.workers() == []
+            assert [one for one in client.maps.list() if "chord" in one.map] == []
+
+
+@pytest.mark.slow
+def test_chords_end_when_a_whole_worker_is_killed(
+    programs: Programs, app: Any, url: str, client: Client, prefix: str
+) -> None:
+    from celery.exceptions import ChordError
+
+    victim = programs.start(f"{url}?lease=8", f"worker -c 2 {ALONE}")
+    again = start_chord(app, [task(app, "long", "late", "gate")], "body")
+    lost = start_chord(app, [task(app, "long_at_most_once", "early", "gate")], "never")
+    until(lambda: len(programs.runs()) == 2)
+    until(lambda: list(client.maps[f"{prefix}.celery.started"].pairs()))
+    programs.kill(victim)
+    (programs.home / "gate").touch()
+    programs.start(url, f"worker -P threads -c 2 {ALONE}")
+    assert again.get(PATIENCE) == ["late"]
+    until(lost.ready)
+    assert isinstance(lost.result, ChordError)
+    assert "WorkerLostError" in str(lost.result)
+    assert Counter(programs.runs()) == {"late": 2, "early": 1, "body": 1}
+
+
+@pytest.mark.parametrize("pool", ["prefork", pytest.param("gevent", marks=pytest.mark.slow)])
+def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
+    programs: Programs, app: Any, url: str, client: Client, prefix: str, pool: str
+) -> None:
+    worker = programs.start(url, f"worker -P {pool} -c 2 -n w@shop {ALONE}")
+    assert task(app, "has_event_loop").delay().get(PATIENCE) is False
+    members = [task(app, "long_at_most_once", word, "runs") for word in "ab"]
+    assert start_chord(app, members, "body").get(PATIENCE) == ["a", "b"]
+    results = [task(app, "long", f"long{number}", "gate").delay() for number in range(4)]
+    until(lambda: len(programs.runs("long")) == 2)
+    until(lambda: app.control.ping(["w@shop"]))
+    worker.terminate()
+    (programs.home / "gate").touch()
+    assert worker.wait(PATIENCE) == 0
+    (queue,) = [one for one in client.queues() if one.name.startswith(prefix)]
+    done = sum(result.successful() for result in results)
+    assert (queue.leased, queue.ready, len(programs.runs("long"))) == (0, 4 - done, done)
+
+
+@pytest.mark.slow
+def test_both_kinds_of_worker_as_the_page_shows_them(
+    programs: Programs, node: Any, client: Client
+) -> None:
+    page = (Path(__file__).parents[3] / "docs/celery.md").read_text("utf-8")
+    (source,) = re.findall(r"```python\n(# shop.py.*?)```", page, re.DOTALL)
+    (programs.home / "shop.py").write_text(source)
+    programs.start(node.url, f"worker -P solo {ALONE}")
+    programs.start(node.url, "worker shop:native --concurrency 1", "taskq.cli")
+    with make_app(node.url) as app:
+        task(app, "send_invoice", 7).delay().get(PATIENCE)
+    (moved,) = client.tasks(queue="native")
+    assert b"invoice 7" in client.result(moved.id, timeout=PATIENCE)
