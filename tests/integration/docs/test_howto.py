@@ -5,7 +5,9 @@ docs/howto/testing.md needs no broker: tests/integration/testing/test_page.py.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
+from importlib.metadata import version
 
 import pytest
 
@@ -13,7 +15,11 @@ from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 from tests.integration.serving import serving_node
 
-PAGES = {path.stem: path for path in (DOCS / "howto").glob("*.md") if path.stem != "testing"}
+# These have tests of their own.
+APART = {"testing", "sentry", "services"}
+PAGES = {path.stem: path for path in (DOCS / "howto").glob("*.md") if path.stem not in APART}
+# Web servers take free ports. `taskq dev` has its page, which other tests switch off.
+SERVERS = {"FLASK_RUN_PORT": "0", "UVICORN_PORT": "0", "TASKQ_API__ENABLE_REST": "true"}
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +31,9 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.parametrize("name", sorted(PAGES))
 def test_the_page(reader: Callable[..., Reader], url: str, name: str) -> None:
-    somebody = reader(PATH=beside(), TASKQ_URL=url)
-    somebody.follow(PAGES[name].read_text("utf-8"))
-    assert any(line.startswith("taskq worker ") for line in somebody.commands)
+    page = PAGES[name].read_text("utf-8")
+    if version("django").startswith("5."):  # as the page about Django says
+        page = page.replace("from django.tasks ", "from django_tasks ")
+    somebody = reader(PATH=beside(), TASKQ_URL=url, **SERVERS)
+    somebody.follow(page)
+    assert any(re.search("taskq[ _]worker ", line) for line in somebody.commands)

@@ -1,0 +1,160 @@
+"""The backend of Django's tasks: submits them to the cluster, and reads their results."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+from uuid import UUID
+
+from django.core import checks
+from django.db import connections
+from django.utils import timezone
+
+from taskq.app.application import App
+from taskq.client import Client
+from taskq.client.identifier import new_task_id
+from taskq.client.moment import Duration
+from taskq.client.submission import TaskSpec
+from taskq.client.views import TaskStatus
+from taskq.commands import DescribeTask
+from taskq.contrib.django import discovery, results
+from taskq.contrib.django.framework import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    signals,
+)
+from taskq.contrib.django.options import TaskWithOptions, read_options
+from taskq.errors import InvalidRequest, NotFound
+from taskq.limits import FRAME_SIZE_MAX, PRIORITY_DEFAULT
+from taskq.results import TaskState
+from taskq.worker.functions.codec import JSON
+
+
+class Backend(BaseTaskBackend):
+    """Named in the setting `TASKS`. Raises ImproperlyConfigured for invalid `OPTIONS`."""
+
+    task_class = TaskWithOptions
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        self.configured = read_options(alias, params)
+        # `queues` is a set, and a worker serves queues in order.
+        self.queue_order: list[str] = list(params.get("QUEUES", self.queues))
+
+    @property
+    def client(self) -> Client:
+        """The client of the cluster, for what Django's tasks lack: `client.cancel(result.id)`."""
+        return _shared_app(self.configured.url, self.configured.request_timeout).client
+
+    def check(self, **kwargs: Any) -> Iterator[Any]:
+        """For `manage.py check`: whether the url is valid. Connects to nothing."""
+        try:
+            Client(self.configured.url).close()
+        except (TypeError, ValueError) as error:
+            yield checks.Error(f"TASKS[{self.alias!r}]: {error}", id="taskq.E001")
+
+    def validate_task(self, task: Task[..., Any]) -> None:
+        """Raises InvalidTask if Django or the cluster would refuse the task's options."""
+        super().validate_task(task)
+        try:
+            self.configured.spec(task).command()
+        except (TypeError, ValueError, InvalidRequest) as error:
+            raise InvalidTask(f"{task.module_path}: {error}") from None
+        discovery.note(task)
+
+    def enqueue(
+        self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> TaskResult[Any]:
+        """Submits a task; inside a transaction at its commit. Raises as `Client.submit`."""
+        self.validate_task(task)
+        result = results.new_result(task, str(UUID(bytes=new_task_id())), args, kwargs)
+        results.update(result, backend=self.alias)
+        spec = self._spec(result)
+
+        def submit() -> None:
+            self.client.submit_spec(spec)
+            results.update(result, enqueued_at=timezone.now())
+            signals.task_enqueued.send(type(self), task_result=result)
+
+        if self.configured.of(task, "enqueue_on_commit"):
+            _after_commit(submit)
+        else:
+            submit()
+        return result
+
+    def _spec(self, result: TaskResult[Any]) -> TaskSpec:
+        task, at = result.task, result.task.run_after
+        if at is not None and timezone.is_naive(at):
+            at = timezone.make_aware(at, timezone.get_default_timezone())
+        return replace(
+            self.configured.spec(task),
+            payload=results.payload_of(result),
+            headers=results.headers_of(task),
+            priority=PRIORITY_DEFAULT + int(task.priority),
+            run_at=at,
+            task_id=result.id,
+        )
+
+    def get_result(self, result_id: str) -> TaskResult[Any]:
+        """What the cluster knows of a task. Raises TaskResultDoesNotExist, also for a task that is
+        not one of this project's."""
+        try:
+            task_id = UUID(str(result_id))
+        except ValueError:
+            raise TaskResultDoesNotExist(result_id) from None
+        try:
+            return self._result_of(self.client.status(task_id))
+        except NotFound:
+            raise TaskResultDoesNotExist(result_id) from None
+
+    def _result_of(self, status: TaskStatus) -> TaskResult[Any]:
+        task = discovery.find_task(status.name, self.configured.include)
+        if task is None:
+            raise TaskResultDoesNotExist(f"{status.id}: the project has no task {status.name!r}")
+        task = results.as_enqueued(task, self.alias, status.queue, status.headers)
+        kept = JSON.decode(self._kept(status) or b"{}")
+        args, kwargs = kept.get("args", ()), kept.get("kwargs", {})
+        result = results.new_result(task, str(status.id), args, kwargs)
+        results.take_status(result, status)
+        results.update(result, _return_value=kept.get("return_value"))
+        return result
+
+    def _kept(self, status: TaskStatus) -> bytes | None:
+        """The result of a completed task, else its whole payload if that can be read."""
+        if status.state is TaskState.COMPLETED:
+            return self.client.result(status.id)
+        payload = status.payload
+        if payload is not None and len(payload) < status.size:
+            payload = self.client.call(DescribeTask(status.id.bytes, FRAME_SIZE_MAX // 2)).payload
+        return payload if payload is not None and len(payload) == status.size else None
+
+
+@functools.cache
+def _shared_app(url: str | None, timeout: Duration) -> App:
+    """Django makes a backend for each thread and each async request. They share a connection."""
+    return App(url, timeout=timeout)
+
+
+def _after_commit(act: Callable[[], None]) -> None:
+    """Acts when the open transactions of all databases are committed; at once if there is none."""
+    waiting = {one for one in connections.all(initialized_only=True) if one.in_atomic_block}
+
+    def committed(connection: object) -> None:
+        waiting.discard(connection)
+        if not waiting:
+            act()
+
+    if not waiting:
+        act()
+    for connection in waiting:
+        connection.on_commit(functools.partial(committed, connection))

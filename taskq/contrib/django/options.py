@@ -1,0 +1,85 @@
+"""What a project may set beyond Django's own options: in `TASKS`, and in `@task(...)`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+
+from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.moment import Duration, duration_ms
+from taskq.client.submission import TaskSpec
+from taskq.contrib.django.framework import Task
+from taskq.errors import InvalidRequest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's class is generic
+    """What `@task` makes. None stands for the value in the backend's `OPTIONS`."""
+
+    max_retries: int | None = None
+    backoff: Duration | None = None
+    backoff_max: Duration | None = None
+    timeout: Duration | None = None
+    ttl: Duration | None = None
+    enqueue_on_commit: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The `OPTIONS` of a backend."""
+
+    url: str | None = None
+    # The deadline of each request to the cluster, repeats included.
+    request_timeout: Duration = TIMEOUT_SECONDS
+    # Modules and packages with tasks that belong to no installed app.
+    include: Sequence[str] = ()
+    enqueue_on_commit: bool = True
+    # Django's tasks are written for backends that do not retry.
+    max_retries: int = 0
+    backoff: Duration = 1.0
+    backoff_max: Duration = 3600.0
+    timeout: Duration | None = None
+    ttl: Duration | None = None
+
+    def of(self, task: Task[..., Any] | None, name: str) -> Any:
+        """The task's own value of an option, or else the backend's."""
+        own = getattr(task, name, None)
+        return getattr(self, name) if own is None else own
+
+    def spec(self, task: Task[..., Any] | None) -> TaskSpec:
+        """A task without its call: where it goes, and how it is retried and limited."""
+        return TaskSpec(
+            queue="default" if task is None else task.queue_name,
+            name="" if task is None else task.module_path,
+            payload=b"",
+            max_retries=self.of(task, "max_retries"),
+            backoff=self.of(task, "backoff"),
+            backoff_max=self.of(task, "backoff_max"),
+            run_timeout=self.of(task, "timeout"),
+            ttl=self.of(task, "ttl"),
+        )
+
+
+def read_options(alias: str, params: Mapping[str, Any]) -> Options:
+    """The options in an entry of `TASKS`, in either case. Raises ImproperlyConfigured."""
+    place = f"TASKS[{alias!r}]['OPTIONS']"
+    given = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
+    if "ENQUEUE_ON_COMMIT" in params:  # where early versions of the backport had it
+        given.setdefault("enqueue_on_commit", params["ENQUEUE_ON_COMMIT"])
+    known = [field.name for field in fields(Options)]
+    if unknown := sorted(given.keys() - known):
+        raise ImproperlyConfigured(
+            f"{place}: there is no option {unknown[0]!r}; allowed are {', '.join(known)}"
+        )
+    options = Options(**given)
+    try:
+        options.spec(None).command()
+        duration_ms(options.request_timeout, "request_timeout")
+    except (TypeError, ValueError, InvalidRequest) as error:
+        raise ImproperlyConfigured(f"{place}: {error}") from None
+    if isinstance(options.include, str):
+        return replace(options, include=[options.include])
+    return options

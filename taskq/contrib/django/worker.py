@@ -1,0 +1,85 @@
+"""The tasks of a Django project as an app that `taskq worker` and its pool processes can load.
+
+taskq worker taskq.contrib.django.worker:backends.default
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from django.db import connections
+
+from taskq.app.application import App
+from taskq.contrib.django import discovery
+from taskq.contrib.django.backend import Backend
+from taskq.contrib.django.framework import Task, signals, task_backends
+from taskq.contrib.django.run import runner
+from taskq.worker.functions.failure import describe
+from taskq.worker.functions.target import WorkerError
+
+_log = logging.getLogger("taskq.worker")
+
+
+class ProjectApp(App):
+    """The tasks of one backend. Raises WorkerError if a module with tasks cannot be imported."""
+
+    def __init__(self, backend: Backend) -> None:
+        super().__init__(backend.configured.url)
+        self._backend = backend
+        try:
+            found = discovery.load_tasks(backend.configured.include)
+        except Exception as error:
+            raise WorkerError(f"Cannot load the project's tasks:\n{describe(error)}") from error
+        connections.close_all()
+        for task in found:
+            if task.backend == backend.alias:
+                self._add(task.module_path, task)
+        # The worker has a line of its own for each run.
+        if signals.logger.level == logging.NOTSET:
+            signals.logger.setLevel(logging.WARNING)
+
+    def _add(self, name: str, task: Task[..., Any]) -> None:
+        self.task(name=name, queue=task.queue_name)(runner(self._backend, task))
+
+    def worker_queues(self) -> list[str]:
+        """The backend's `QUEUES` in order. If that is empty, the queues that the tasks name."""
+        return self._backend.queue_order or super().worker_queues() or ["default"]
+
+    def worker_discover(self, name: str) -> bool:
+        """Adds a task whose module was not loaded at the start. Returns whether there is one."""
+        try:
+            task = discovery.find_task(name, self._backend.configured.include)
+        except (Exception, SystemExit):  # noqa: BLE001 - the user's module; other tasks go on
+            _log.exception("The module of the task %s cannot be imported.", name)
+            return False
+        if task is not None and name not in self.tasks:
+            self._add(name, task)
+        return task is not None
+
+
+def backend_of(alias: str) -> Backend:
+    """The backend of an entry in `TASKS`. Raises WorkerError if it is not taskq's."""
+    if alias not in task_backends:
+        raise WorkerError(f"TASKS has no backend {alias!r}; it has {', '.join(task_backends)}.")
+    backend = task_backends[alias]
+    if not isinstance(backend, Backend):
+        raise WorkerError(
+            f"TASKS[{alias!r}]['BACKEND'] is {type(backend).__name__}; a worker needs "
+            "'taskq.contrib.django.Backend'."
+        )
+    return backend
+
+
+class _Backends:
+    """Has the app of each backend under its alias, made at the first use."""
+
+    def __getattr__(self, alias: str) -> ProjectApp:
+        if alias.startswith("_"):
+            raise AttributeError(alias)
+        app = ProjectApp(backend_of(alias))
+        setattr(self, alias, app)
+        return app
+
+
+backends = _Backends()

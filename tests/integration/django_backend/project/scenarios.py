@@ -1,0 +1,160 @@
+"""What a Django project expects of a backend. A worker with one slot runs meanwhile."""
+
+import asyncio
+import contextlib
+import sys
+import time
+import uuid
+from datetime import timedelta
+from pathlib import Path
+
+import django
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.db import transaction
+from django.test import override_settings
+from django.utils import timezone
+from shop import elsewhere, tasks
+
+import taskq
+from taskq.contrib.django import Backend
+from taskq.contrib.django.framework import InvalidTask, TaskResultDoesNotExist, signals
+
+django.setup()
+backend = tasks.echo.get_backend()
+unserved = tasks.echo.using(queue_name="unserved")
+
+
+def finished(result):
+    deadline = time.monotonic() + 40
+    while not result.is_finished:
+        assert time.monotonic() < deadline, result
+        time.sleep(0.02)
+        result.refresh()
+    return result
+
+
+def heard(result):
+    return Path(f"{result.id}.signals").read_text().split()
+
+
+def exists(result):
+    with contextlib.suppress(TaskResultDoesNotExist):
+        return bool(backend.get_result(result.id))
+    return False
+
+
+def test_a_result_tells_all_of_its_task():
+    made = tasks.echo.using(priority=7).enqueue("ä", (1, 2), task={3: None})
+    assert (made.status, made.attempts, made.started_at) == ("READY", 0, None)
+    result = tasks.echo.get_result(finished(made).id)
+    assert result.return_value == [["ä", [1, 2]], {"task": {"3": None}}]
+    assert [result.args, result.kwargs] == result.return_value
+    assert result.task == tasks.echo.using(priority=7)
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert (result.attempts, result.errors) == (1, [])
+    assert heard(result) == ["RUNNING", "SUCCESSFUL"]
+
+
+def test_coroutines():
+    result = finished(asyncio.run(tasks.halve.aenqueue(3)))
+    assert asyncio.run(tasks.halve.aget_result(result.id)).return_value == 1.5
+    assert heard(result) == ["RUNNING", "SUCCESSFUL"]
+    assert heard(finished(tasks.halve.enqueue("x"))) == ["RUNNING", "FAILED"]
+
+
+@pytest.mark.parametrize(
+    ("task", "args", "kind"),
+    [
+        (tasks.order, ["tea"], tasks.OutOfStock),
+        (tasks.order, [], TypeError),
+        (tasks.return_a_set, [], TypeError),
+        (tasks.crash, [], taskq.TaskFailed),
+    ],
+)
+def test_a_failure_has_its_class_and_is_not_retried(task, args, kind):
+    result = task.get_result(finished(task.enqueue(*args)).id)
+    assert (result.status, result.attempts, result.args) == ("FAILED", 1, args)
+    assert [error.exception_class for error in result.errors] == [kind]
+
+
+def test_a_task_that_is_retried_finishes_once():
+    lucky, unlucky = finished(tasks.succeed_at.enqueue(3)), finished(tasks.succeed_at.enqueue(4))
+    assert lucky.return_value == [lucky.id, "RUNNING", 2]
+    assert heard(lucky) == ["RUNNING"] * 3 + ["SUCCESSFUL"]
+    assert heard(unlucky) == ["RUNNING"] * 3 + ["FAILED"]
+    assert [error.exception_class for error in unlucky.errors] == [KeyError] * 3
+
+
+def test_priorities():
+    for priority in (0, -100, 100, 1):
+        tasks.echo.using(queue_name="ordered", priority=priority).enqueue()
+    found = backend.client.tasks(queue="ordered")
+    assert [task.priority for task in found] == [150, 50, 250, 151]
+
+
+@pytest.mark.parametrize("zones", [True, False])
+def test_run_after_and_cancel(zones):
+    with override_settings(USE_TZ=zones):
+        moment = timezone.now() + timedelta(hours=1)
+        result = backend.get_result(tasks.echo.using(run_after=moment).enqueue().id)
+        assert (result.status, result.task.run_after) == ("READY", moment)
+        assert timezone.is_aware(result.enqueued_at) is zones
+    assert abs(backend.client.status(result.id).due_at.timestamp() - moment.timestamp()) < 60
+    backend.client.cancel(result.id)
+    assert finished(result).errors[0].exception_class is taskq.TaskCancelled
+
+
+def test_large_arguments():
+    text = "x" * 600_000
+    assert backend.get_result(unserved.enqueue(text).id).args == [text]
+    assert finished(tasks.echo.enqueue(text)).return_value == [[text], {}]
+
+
+def test_a_task_waits_for_all_commits():
+    sent = []
+    signals.task_enqueued.connect(lambda task_result, **_: sent.append(task_result), weak=False)
+    with transaction.atomic("other"):
+        with transaction.atomic():
+            kept = unserved.enqueue()
+            with transaction.atomic():
+                dropped = unserved.enqueue()
+                transaction.set_rollback(True)
+            with pytest.raises(TypeError):
+                unserved.enqueue(object())
+        assert (exists(kept), kept.enqueued_at, sent) == (False, None, [])
+    assert (exists(kept), exists(dropped), sent) == (True, False, [kept])
+    with transaction.atomic():
+        assert exists(tasks.break_the_connection.enqueue())
+
+
+def test_each_run_has_a_working_connection():
+    for _ in range(2):
+        assert finished(tasks.break_the_connection.enqueue()).status == "SUCCESSFUL"
+
+
+def test_a_task_in_any_module_of_an_app_is_found():
+    assert finished(elsewhere.found.enqueue()).return_value == "found"
+
+
+def test_other_ids_and_names_have_no_result():
+    names = ("this.s", "shop.tasks.write_down", "shop.missing.task", "")
+    foreign = [backend.client.submit("unserved", b"", name=name).id for name in names]
+    for task_id in ("123", uuid.uuid4(), *foreign):
+        with pytest.raises(TaskResultDoesNotExist):
+            backend.get_result(task_id)
+    assert "this" not in sys.modules
+
+
+def test_mistakes_are_named():
+    for name, value in {"retries": 1, "timeout": [], "max_retries": -1}.items():
+        with pytest.raises(ImproperlyConfigured, match=name):
+            Backend("default", {"OPTIONS": {name: value}})
+    with pytest.raises(InvalidTask, match="max_retries"):
+        tasks.task(max_retries=-1)(tasks.write_down)
+    (problem,) = Backend("default", {"OPTIONS": {"URL": "redis://127.0.0.1"}}).check()
+    assert "taskq://" in problem.msg
+    for options in ({"backend": "mails"}, {"concurrency": 0}):
+        with pytest.raises(CommandError, match=next(iter(options))):
+            call_command("taskq_worker", **options)

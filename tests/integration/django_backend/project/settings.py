@@ -1,0 +1,22 @@
+"""A project for both task frameworks. The test copies it, and names the cluster in SHOP_URL."""
+
+import os
+
+import django
+
+SECRET_KEY = "only for tests"
+TIME_ZONE = "Asia/Tokyo"
+INSTALLED_APPS = ["taskq.contrib.django", "shop"]
+if django.VERSION < (6,):
+    INSTALLED_APPS.append("django_tasks")
+DATABASES = {
+    alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{alias}.sqlite3"}
+    for alias in ("default", "other")
+}
+TASKS = {
+    "default": {
+        "BACKEND": "taskq.contrib.django.Backend",
+        "QUEUES": ["default", "ordered", "unserved"],
+        "OPTIONS": {"url": os.environ["SHOP_URL"]},
+    }
+}
