@@ -19,7 +19,7 @@ from taskq.cli.version import version_text
 
 # The headings of `taskq --help`. Below each, the commands with the modules that hold them.
 SECTIONS: dict[str, dict[str, str]] = {
-    "Try it": {"demo": "local.demo", "up": "local.up"},
+    "Try it": {"demo": "local.demo", "up": "local.up", "dev": "local.dev"},
     "Tasks": {
         "submit": "tasks.submit",
         "status": "tasks.task",

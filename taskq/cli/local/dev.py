@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
+from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli.command import Command, Failure
 from taskq.cli.local.process import require_broker
 from taskq.cli.local.reloader import LOOK_SECS, Reloader
@@ -50,6 +52,8 @@ def dev_command(
         try:
             broker = start_broker(stops, ends, data, port, "warning")
             _announce(events, rest=broker.wait_ready().get("rest"), url=broker.url, data=data)
+            # Tasks that submit tasks must not reach a cluster that the app itself names.
+            os.environ[APP_URL_VARIABLE] = broker.url
             arguments = [f"--url={broker.url}", *(["--json"] if as_json else []), *arguments]
             reloader = Reloader(arguments, folders_of(target), events, stops)
             ends.callback(reloader.stop)
