@@ -23,7 +23,7 @@ def list_functions(path: str) -> list[str]:
 
     Raises SyntaxError, OSError.
     """
-    found = []
+    found: list[str] = []
     rest: list[ast.AST] = [ast.parse(Path(path).read_bytes())]
     while rest:
         node = rest.pop()

@@ -36,7 +36,8 @@ def count_words_of(client: taskq.Client, paths: list[str]) -> tuple[Counter[str]
 
     A task may run twice, but has one result: each piece is counted once.
     """
-    whose, specs = [], []
+    whose: list[str] = []
+    specs: list[taskq.TaskSpec] = []
     for path in paths:
         for number, piece in enumerate(pieces(Path(path).read_bytes())):
             whose.append(path)

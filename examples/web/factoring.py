@@ -17,7 +17,7 @@ def factor(number: int) -> list[int]:
     Raises InterruptedError where it was cancelled; a large prime takes minutes.
     """
     task = taskq.current_task()
-    found = []
+    found: list[int] = []
     divisor = 2
     while divisor * divisor <= number:
         while number % divisor == 0:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Annotated
 from uuid import UUID, uuid4
@@ -31,7 +31,7 @@ REQUEST_SECS = 2.0
 # How long a GET may wait for the end of a task. Seconds.
 WAIT_SECS_MAX = 30.0
 
-ENDINGS = {
+ENDINGS: dict[type[taskq.TaskError], str] = {
     taskq.TaskFailed: "failed",
     taskq.TaskCancelled: "cancelled",
     taskq.TaskExpired: "expired",
@@ -46,7 +46,7 @@ STATUSES = {
 
 
 @asynccontextmanager
-async def lifespan(web: FastAPI) -> AsyncIterator[None]:
+async def lifespan(web: FastAPI) -> AsyncGenerator[None, None]:
     """One client for all requests. It connects at the first one, so that the application starts
     without the cluster, too."""
     async with taskq.AsyncClient(timeout=REQUEST_SECS, name="web") as client:

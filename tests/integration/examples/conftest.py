@@ -21,6 +21,7 @@ EXAMPLES = ROOT / "examples"
 PROGRAMS = {
     "taskq": [sys.executable, "-P", "-m", "taskq.cli"],
     "python": [sys.executable],
+    "flask": [sys.executable, "-m", "flask"],
     "uvicorn": [sys.executable, "-m", "uvicorn"],
     "node": [shutil.which("node") or "node"],
     "sh": ["sh"],
