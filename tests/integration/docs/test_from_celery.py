@@ -1,0 +1,21 @@
+"""docs/from-celery.md: both programs, each with its own kind of worker, on one node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+from tests.integration.serving import serving_node
+
+
+@pytest.mark.slow
+def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
+    with serving_node(tmp_path) as node:
+        urls = dict.fromkeys(("TASKQ_URL", "CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"), node.url)
+        somebody = reader(PATH=beside(), **urls)
+        somebody.follow((DOCS / "from-celery.md").read_text("utf-8"))
+    assert {"python with_celery.py", "python with_taskq.py"} <= set(somebody.commands)
