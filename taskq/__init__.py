@@ -23,6 +23,7 @@ from taskq.client.blocking import Client, WorkerSession
 from taskq.client.features.blocks import AsyncBlocks, Blocks, BlockStatus
 from taskq.client.features.lanes import AsyncLanes, Lanes, LaneStatus
 from taskq.client.features.limits import AsyncLimits, Limits, LimitStatus
+from taskq.client.features.maps import AsyncMap, AsyncMaps, Map, Maps
 from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
 from taskq.client.features.schedules import AsyncSchedule, AsyncSchedules, Schedule, Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
@@ -55,6 +56,7 @@ from taskq.errors import (
     TaskqError,
     Unavailable,
 )
+from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.broker.heartbeats import WorkerLost
 from taskq.worker.functions.context import TaskContext, current_task
@@ -72,6 +74,8 @@ __all__ = [
     "AsyncHandle",
     "AsyncLanes",
     "AsyncLimits",
+    "AsyncMap",
+    "AsyncMaps",
     "AsyncSchedule",
     "AsyncSchedules",
     "AsyncTaskHandle",
@@ -92,9 +96,13 @@ __all__ = [
     "Lanes",
     "LimitStatus",
     "Limits",
+    "Map",
+    "MapView",
+    "Maps",
     "NoRetry",
     "NotFound",
     "OutcomeUnknown",
+    "Pair",
     "Pause",
     "PendingSubmit",
     "PermissionDenied",

@@ -35,6 +35,8 @@ This page is generated from the docstrings. After a change, run `make docs`.
 TWINS = {
     "AsyncSchedules": "Schedules",
     "AsyncSchedule": "Schedule",
+    "AsyncMaps": "Maps",
+    "AsyncMap": "Map",
     "AsyncLimits": "Limits",
     "AsyncLanes": "Lanes",
     "AsyncBlocks": "Blocks",
@@ -56,6 +58,7 @@ CHAPTERS = {
         "ScheduleStatus",
         "ScheduledRun",
     ],
+    "Maps": ["Maps", "AsyncMaps", "Map", "AsyncMap", "Pair", "MapView"],
     "Flow control": [
         "Limits",
         "AsyncLimits",

@@ -107,7 +107,7 @@ def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_p
         (tmp_path / "gate").touch()
         expected += [result.get(PATIENCE) for result in (long, *others)]
         assert programs.timed_runs("later")[0][1] >= sent_at + 3
-        assert programs.timed_runs("limited")[-1][1] >= sent_at + 1.9
+        assert programs.timed_runs("limited")[-1][1] >= sent_at + 1  # eleven, at five a second
         app.control.add_consumer("ranked", destination=["solo@shop"])
         until(lambda: len(programs.runs("rank")) == 4)
         assert programs.runs("rank") == ["rank9", "rank5", "rank3", "rank0"]

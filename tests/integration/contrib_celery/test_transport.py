@@ -157,11 +157,11 @@ def test_urls_connect_and_do_not_show_their_key(node: Any, form: str) -> None:
     with make_app(form.format(f"{node.host}:{node.port}")) as app:
         with app.connection_for_read().clone() as connection:
             connection.connect()
+            assert connection.transport.driver_version()
             fields = connection.info()
             assert fields.pop("password") == "s3cret"
             assert "s3cret" not in f"{fields} {connection!r} {app.backend.as_uri()}"
         assert app.AsyncResult("none").state == "PENDING"
-        assert "taskq:" in app.bugreport()
 
 
 @pytest.mark.parametrize(
