@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -98,3 +99,9 @@ class Limits:
     close = blocking(AsyncLimits.close)
     open = blocking(AsyncLimits.open)
     list = blocking(AsyncLimits.list)
+
+    def __iter__(self) -> Iterator[str]:
+        return (limit.name for limit in self.list())
+
+    def __getitem__(self, name: str) -> LimitStatus:
+        return {limit.name: limit for limit in self.list()}[name]

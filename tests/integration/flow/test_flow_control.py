@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from taskq import AsyncClient, TaskSpec
+from taskq import AsyncClient, Client, TaskSpec
 from taskq.cli.main import run
 from tests.integration.serving import whole_cluster
 from tests.unit.cli.documented import check
@@ -89,6 +89,9 @@ def test_the_commands_print_what_their_page_says(cluster, capsys):
     assert json.loads(capsys.readouterr().out) == {"id": task["id"], "joined": True}
     assert taskq("status", task["id"])["waits"]["held_by"] == "db"
     assert taskq("limits list")["limits"][-1]["rate"] == "5/m"
+    with Client(cluster.url) as client:
+        assert "db" in client.limits
+        assert client.limits["db"].holding == "limit_closed"
     taskq("limits open", "db")
     taskq("block", "charge --for 1h")
     assert taskq("blocks")["blocks"][0]["waiting"] == 1
