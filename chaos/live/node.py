@@ -20,6 +20,7 @@ START_SECS = 30.0
 STOP_SECS = 20.0
 # How often to look for the ready file.
 LOOK_SECS = 0.005
+NO_GATEWAY = {"TASKQ_API__ENABLE_REST": "false", "TASKQ_API__ENABLE_GRPC": "false"}
 # Tests have a quicker one.
 start: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
@@ -65,11 +66,12 @@ class LiveNode:
         self._process: subprocess.Popen[bytes] | None = None
         self.config: Path | None = None
         self.output: int | None = None
+        # The released version has no gateway, and refuses the settings that switch it off.
+        self.knows_gateway = True
         self.settings = {
             "broker.host": host,
             "broker.port": self.port,
             "monitoring.prometheus_port": 0,
-            "api.enable_rest": "false",
             "persistence.data_dir": self.folder,
             **(settings or {}),
         }
@@ -104,7 +106,8 @@ class LiveNode:
     def _variables(self) -> dict[str, str]:
         """Of the next process. Several libraries may be put in front of libc."""
         sources = [self.environment, self.disk.environment if self.disk is not None else {}]
-        found = {**os.environ, **sources[0], **sources[1]}
+        found = {name: text for name, text in os.environ.items() if name not in NO_GATEWAY}
+        found |= {**(NO_GATEWAY if self.knows_gateway else {}), **sources[0], **sources[1]}
         libraries = [one["LD_PRELOAD"] for one in (os.environ, *sources) if one.get("LD_PRELOAD")]
         return {**found, "LD_PRELOAD": ":".join(libraries)} if libraries else found
 

@@ -28,6 +28,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.ending import finish
 from chaos.live.gaps import longest_gap
 from chaos.live.load import Load
+from chaos.live.node import LiveNode
 from chaos.live.probe import Probe
 from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
@@ -97,7 +98,7 @@ async def run_upgrade(run: Run) -> None:
     """Carries it out. Raises NotWhole or NodeDied where the cluster breaks."""
     with LiveCluster(run.home, settings=SETTINGS) as cluster:
         for node in cluster.nodes.values():
-            node.environment = environment(run.earlier)
+            _install(run, node, run.earlier)
         cluster.start()
         await cluster.whole()
         recorder = Recorder(run.history)
@@ -130,7 +131,7 @@ class _Rolling:
 
     async def carry_out(self) -> None:
         run, names = self._run, list(self._cluster.nodes)
-        later = environment(run.later)
+        later = run.later
         await self._look("old")
         for number in range(run.rounds):
             for name in names:
@@ -141,7 +142,7 @@ class _Rolling:
             if not number:
                 await self._look("all new")
             for name in names:
-                await self._roll(name, environment(run.earlier))
+                await self._roll(name, run.earlier)
         await self._look("all old again")
         for name in names:
             await self._roll(name, later)
@@ -152,13 +153,13 @@ class _Rolling:
         await self._roll(names[1], later)
         await self._look("after")
 
-    async def _roll(self, name: str, variables: dict[str, str]) -> None:
-        """Stops the node, and starts it with the version that these variables name."""
+    async def _roll(self, name: str, version: Path | None) -> None:
+        """Stops the node, and starts it with this version."""
         node, started = self._cluster.nodes[name], time.monotonic()
         if node.running:
             await asyncio.to_thread(node.terminate)
             assert node.returncode == 0, node.log_tail()
-        node.environment = variables
+        _install(self._run, node, version)
         node.spawn()
         await self._cluster.whole()
         self._run.rolls.append((started, time.monotonic()))
@@ -196,13 +197,19 @@ class _Rolling:
         node = self._cluster.nodes[name]
         await asyncio.to_thread(node.terminate)
         lines = len(node.log_lines())
-        node.environment = environment(self._run.earlier)
+        _install(self._run, node, self._run.earlier)
         node.spawn()
         await asyncio.to_thread(node.wait, START_SECS)
         self._run.old_code = node.returncode
         self._run.old_said = json.dumps(node.log_lines()[lines:])
         if node.returncode != 1:
             self._run.violations.append(f"refuses: the old version ended with {node.returncode}")
+
+
+def _install(run: Run, node: LiveNode, version: Path | None) -> None:
+    """The node runs this version from its next start on."""
+    node.environment = environment(version)
+    node.knows_gateway = version in (None, run.later)
 
 
 def _client(script: str, version: Path | None, url: str) -> str:

@@ -104,8 +104,10 @@ def _free_while_running(stack: ExitStack) -> None:
 
 @build("a key that is kept for ever", "left behind")
 def _kept_for_ever(stack: ExitStack) -> None:
-    stack.enter_context(patch.object(enqueue, "find_hold", unique._read))
-    _after(stack, Flow, "__init__", lambda one, _: setattr(one.kept_keys, "next", lambda: 1 << 60))
+    read = enqueue._terms_of
+    stack.enter_context(
+        patch.object(enqueue, "_terms_of", lambda terms: read(terms)._replace(unique_for_ms=10**9))
+    )
 
 
 @build("a late due time that is fired twice", "doubled")
