@@ -66,7 +66,9 @@ def _work(url: str, stop: threading.Event) -> None:
     with Client(url) as client:
         worker = client.worker()
         worker.register()
+        client.limits.put("printer", rate="5/h", concurrency=2)
         while not stop.is_set():
+            client.submit(QUEUE, limits=["printer"], priority="high", max_retries=0)
             for _ in range(20):
                 client.submit(QUEUE, b"x" * 100, max_retries=0)
             tasks = worker.claim([QUEUE], 10)

@@ -277,3 +277,67 @@ tests:
             exp_annotations:
               summary: There is no new backup of taskq in never
               description: "kubectl get jobs, kubectl logs job/...: is the claim taskq-backups full?"
+
+  - name: a schedule of taskq in taskq is late
+    interval: 15s
+    input_series:
+      - series: tq_schedules_late{namespace="taskq",pod="taskq-0"}
+        values: 0x20 1x60
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: TaskqScheduleLate
+      - eval_time: 12m
+        alertname: TaskqScheduleLate
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: A schedule of taskq in taskq is late
+              description: taskq schedules list says which, and what it waits for.
+
+  - name: schedules of taskq in taskq have left out due times
+    interval: 15s
+    input_series:
+      - series: tq_schedule_due_times_total{namespace="taskq",pod="taskq-0",outcome="missed"}
+        values: 3x20 5x60
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: TaskqDueTimesMissed
+      - eval_time: 7m
+        alertname: TaskqDueTimesMissed
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Schedules of taskq in taskq have left out due times
+              description: Their catch_up says so. A backfill runs them.
+
+  - name: the limit openai in taskq has held tasks back for 30 minutes
+    interval: 15s
+    input_series:
+      - series: tq_limit_held_tasks{namespace="taskq",pod="taskq-0",limit="openai"}
+        values: 9x60 0 9x80
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: TaskqLimitHoldsWork
+      - eval_time: 32m
+        alertname: TaskqLimitHoldsWork
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, limit: openai}
+            exp_annotations:
+              summary: The limit openai in taskq has held tasks back for 30 minutes
+              description: More work comes than it allows, or it is closed. See taskq limits list.
+
+  - name: tasks in taskq have been blocked for an hour
+    interval: 15s
+    input_series:
+      - series: tq_blocked_tasks{namespace="taskq",pod="taskq-0"}
+        values: 4x250
+    alert_rule_test:
+      - eval_time: 59m
+        alertname: TaskqTasksBlocked
+      - eval_time: 61m
+        alertname: TaskqTasksBlocked
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Tasks in taskq have been blocked for an hour
+              description: Was a block forgotten? The page lists blocks under Limits.

@@ -66,6 +66,7 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> set[tuple[str, frozenset[t
             (task,) = worker.claim([QUEUE], 1)
             worker.complete(task, b"done")
             client.submit(QUEUE, b"2")
+            client.limits.put("printer", rate="1/h")
         families = text_string_to_metric_families(page(node))
         return {
             (sample.name, frozenset(sample.labels.items()))

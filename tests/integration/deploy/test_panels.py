@@ -12,8 +12,8 @@ from deploy.harness.queries import queries
 from deploy.harness.rendering import ROOT, no_kubectl, render
 
 # What is true while the example is at work: one task in ten fails for good; and seconds say nothing
-# of a disk in twelve hours, so that alert has to be true for half an hour.
-MEANT = {"alert TaskqDeadLetters", "alert TaskqDiskFilling"}
+# of a disk in twelve hours, so that alert has to be true for half an hour. Its limit holds work.
+MEANT = {"alert TaskqDeadLetters", "alert TaskqDiskFilling", "alert TaskqLimitHoldsWork"}
 
 
 @pytest.fixture(scope="module")

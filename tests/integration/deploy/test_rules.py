@@ -44,7 +44,7 @@ def promtool(*words: Any) -> subprocess.CompletedProcess[str]:
 def test_the_rules_are_well_formed(rules: Path) -> None:
     done = promtool("check", "rules", rules)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "16 rules found" in done.stdout
+    assert "20 rules found" in done.stdout
 
 
 def test_alerts_fire_when_they_should(rules: Path) -> None:

@@ -151,6 +151,40 @@ spec:
           annotations:
             summary: Tasks of taskq in {{ $labels.namespace }} have failed for good
             description: "taskq dead list; taskq dead redrive."
+    - name: taskq-flow
+      rules:
+        - alert: TaskqScheduleLate
+          expr: max by (namespace) (tq_schedules_late) > 0
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: A schedule of taskq in {{ $labels.namespace }} is late
+            description: taskq schedules list says which, and what it waits for.
+        - alert: TaskqDueTimesMissed
+          expr: max by (namespace) (increase(tq_schedule_due_times_total{outcome="missed"}[15m])) > 0
+          labels:
+            severity: info
+          annotations:
+            summary: Schedules of taskq in {{ $labels.namespace }} have left out due times
+            description: Their catch_up says so. A backfill runs them.
+        # A busy limit has room for a moment after each run, and a scrape may meet that moment.
+        - alert: TaskqLimitHoldsWork
+          expr: max by (namespace, limit) (max_over_time(tq_limit_held_tasks[2m])) > 0
+          for: 30m
+          labels:
+            severity: warning
+          annotations:
+            summary: The limit {{ $labels.limit }} in {{ $labels.namespace }} has held tasks back for 30 minutes
+            description: More work comes than it allows, or it is closed. See taskq limits list.
+        - alert: TaskqTasksBlocked
+          expr: max by (namespace) (tq_blocked_tasks) > 0
+          for: 1h
+          labels:
+            severity: info
+          annotations:
+            summary: Tasks in {{ $labels.namespace }} have been blocked for an hour
+            description: Was a block forgotten? The page lists blocks under Limits.
     - name: taskq-backups
       rules:
         # By kube-state-metrics. A night may be missed, not two.
