@@ -12,14 +12,15 @@ const HOLDING = {
 const NOTE = { name: "note", label: "Note" };
 const number = (name, label, value, min = 0, step = 1) => ({ name, label, value, min, step, type: "number", required: true });
 const used = (value, most) => (most ? `${count(value)} of ${count(most)}` : figure(value));
+const started = (one) => `${used(one.started, one.rate)} in ${duration(one.period_ms)}`;
 const until = (one, now) => one.until_wall_ms > 0 && [" until ", moment(one.until_wall_ms, now)];
 
 // Each kind of row: its columns, a name, why its tasks wait, its figures, and its buttons.
 const LIMITS = {
   title: "Limits", none: "There are no limits.", columns: [["Started", "wide"], ["Running", ""], ["Waiting", ""]],
-  name: (one) => one.name,
+  name: (one) => [one.name, one.rate > 0 && h("small", { class: "narrow" }, started(one))],
   why: (one, now) => one.holding && [HOLDING[one.holding] ?? one.holding, until(one, now), one.holding === "limit_closed" && one.note && `: ${one.note}`],
-  cells: (one) => [one.rate ? `${used(one.started, one.rate)} in ${duration(one.period_ms)}` : figure(0), used(one.running, one.concurrency), figure(one.waiting)],
+  cells: (one) => [one.rate ? started(one) : figure(0), used(one.running, one.concurrency), figure(one.waiting)],
   acts(page, { name, rate, period_ms: period, concurrency, holding }) {
     const fields = [number("rate", "Starts in a period", rate), number("period", "Period in seconds", period / 1000, 0.001, "any"), number("concurrency", "Running at once", concurrency)];
     const closing = [number("pause", "For how many seconds", 600, 1), NOTE];

@@ -32,7 +32,7 @@ const COLUMNS = [
 function tiers({ high, normal, low }) {
   const found = [[high, "high"], [normal, "normal"], [low, "low"]].filter(([value]) => value);
   const usual = found.length === 1 && normal > 0;
-  return found.length > 0 && !usual && h("small", {}, found.map(([value, name]) => `${count(value)} ${name}`).join(", "));
+  return found.length > 0 && !usual && h("small", {}, found.map(([value, name]) => `${count(value)}\u00a0${name}`).join(", "));
 }
 
 export function queueTable(page, queues, orderAt = null) {
@@ -97,7 +97,7 @@ export const queue = {
       ["Scheduled", figure(one.scheduled)], ["Retrying", figure(one.retrying)], ["Dead", figure(one.dead)],
     ];
     return [
-      one.waiting > 0 && one.text && h("p", { class: `notice ${one.level}` }, one.text),
+      one.waiting > 0 && one.text && h("p", { class: `notice ${one.level}` }, one.text.replace(/^It /, "Its next task ")),
       h("section", {}, h("h2", {}, "Now"), h("dl", { class: "figures" }, figures.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))))),
       ...plots(page),
       h("section", {},

@@ -6,6 +6,7 @@ const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+const year = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
 
 export const count = (value) => whole.format(value);
@@ -45,7 +46,8 @@ export const brief = (ms) => duration(ms).split(" ").slice(0, 2).join(" ");
 export function moment(ms, now) {
   if (!ms) return "–";
   const date = new Date(ms);
-  const text = Math.abs(now - ms) < 12 * 3_600_000 ? clock.format(date) : day.format(date);
+  const days = Math.abs(now - ms) / 86_400_000;
+  const text = (days < 0.5 ? clock : days < 180 ? day : year).format(date);
   return h("time", { datetime: date.toISOString(), title: date.toString() }, text);
 }
 

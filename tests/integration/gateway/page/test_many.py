@@ -82,4 +82,4 @@ def test_a_queue_is_paused_by_keyboard_alone(browser: Browser, url: str) -> None
         assert button.evaluate("one => one === document.activeElement")
         page.keyboard.press("Enter")
         confirm(page, "Pause")
-        page.get_by_text("Queue queue-007 is paused.").wait_for()
+        page.get_by_text("Queue queue-007 is paused.").first.wait_for()
