@@ -29,6 +29,8 @@ BURST_COUNT = 3
 # Puts under way at once.
 WINDOW = 500
 PATIENCE_SECS = 60
+# Each leader lives at least this long: one that has fired nothing shows nothing.
+WORK_SECS = 0.3
 
 
 async def put_all(client: AsyncClient, queue: str, count: int, **options: Any) -> None:
@@ -45,7 +47,8 @@ async def kills(cluster: LiveCluster, count: int, kill_count: int) -> dict[str, 
         await put_all(client, "kills", count, cron="* * * * * *", catch_up="all")
         began = time.time()
         for number in range(1, kill_count + 1):
-            await asyncio.sleep(began + number - time.time())
+            await client.stats()  # a leader serves
+            await asyncio.sleep(max(began + number - time.time(), WORK_SECS))
             leader = await cluster.leader(timeout_secs=PATIENCE_SECS)
             cluster.kill(leader)
             cluster.start([leader])

@@ -6,7 +6,6 @@ exist, but its name is taken.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from taskq.due_times import check_cron
@@ -43,7 +42,7 @@ def by_name(state: State, message: Any, limit: Limit) -> Refusal | None:
 
 def by_filter(_: State, question: ListSchedules, limit: Limit) -> Refusal | None:
     """A listing leaves out the schedules of other queues."""
-    return _uncovered([question.queue] if question.queue else [], limit)
+    return None if question.queue is None else _uncovered(question.queue, limit)
 
 
 def by_put(state: State, command: PutSchedule, limit: Limit) -> Refusal | None:
@@ -51,7 +50,7 @@ def by_put(state: State, command: PutSchedule, limit: Limit) -> Refusal | None:
     known = state.schedules.by_name.get(command.name)
     if known is not None and not limit.covers(known.queue):
         return _in_use(command.name)
-    return _uncovered([command.queue], limit)
+    return _uncovered(command.queue, limit)
 
 
 def by_declaration(state: State, command: DeclareSchedules, limit: Limit) -> Refusal | None:
@@ -64,12 +63,10 @@ def by_declaration(state: State, command: DeclareSchedules, limit: Limit) -> Ref
     return next(filter(None, (by_put(state, put, limit) for put in puts_of(command))), None)
 
 
-def _uncovered(queues: Iterable[str], limit: Limit) -> Refusal | None:
-    for queue in queues:
-        if not limit.covers(queue):
-            text = f"the key is limited to other queues than {queue}"
-            return refuse(ErrorCode.PERMISSION_DENIED, text)
-    return None
+def _uncovered(queue: str, limit: Limit) -> Refusal | None:
+    if limit.covers(queue):
+        return None
+    return refuse(ErrorCode.PERMISSION_DENIED, f"the key is limited to other queues than {queue}")
 
 
 def _in_use(name: str) -> Refusal:
