@@ -267,7 +267,7 @@ def _measure(
     brokers: list[int],
     left_of: Left,
 ) -> Measured:
-    module = f"work_{system.name}"
+    module = f"work_{system.name.removesuffix('_before')}"
     (home / f"{module}.py").write_text(system.source)
     given = {**os.environ, **environment}
     fill = f"import sys; sys.path.append('.'); import {module}; {module}.fill({count})"
