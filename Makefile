@@ -40,15 +40,22 @@ run: $(READY) ## Start three nodes and a worker and run a demo, until Ctrl-C (ON
 	@$(BIN)/taskq demo $(if $(ONCE),--once)
 
 .PHONY: test
-test: $(READY) ## Run every test that needs neither root nor Docker nor minutes (at most 6 minutes on 2 cores)
+test: $(READY) ## Run every test that needs neither root nor Docker and is not marked as slow
 	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist worksteal \
 		-m "not root and not docker and not slow" $(ARGS)
 
+# These only compute.
+SIMULATED := tests/integration/sim tests/unit/chaos/models
+.PHONY: test-sim
+test-sim: $(READY) ## Explore the models, and show that the simulator catches each broken build
+	@$(BIN)/python -m pytest $(SIMULATED) -q -n $(or $(JOBS),auto) -m slow $(ARGS)
+
+# A file stays with one worker, because its tests often judge one long run.
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root
 .PHONY: test-long
-test-long: $(READY) ## Run the tests that take minutes, and those that need root (ROOT= without; 3 minutes)
-	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist worksteal \
+test-long: $(READY) ## Run the slow tests, and those that need root (ROOT= without)
+	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker $(if $(ROOT),,and not root)" $(ARGS)
 
 # What keeps data, or reads dates. ARGS=tests for all.
@@ -74,6 +81,9 @@ lint: $(READY) ## Format, lint and types, also as macOS and Windows have them
 	@$(BIN)/mypy --no-error-summary
 	@$(BIN)/mypy --no-error-summary --platform darwin --cache-dir .mypy_cache/darwin taskq cluster
 	@$(BIN)/mypy --no-error-summary --platform win32 --cache-dir .mypy_cache/win32 taskq
+	@if command -v node >/dev/null; then \
+		PYRIGHT_PYTHON_IGNORE_WARNINGS=1 $(BIN)/pyright -p examples --pythonpath $(BIN)/python; \
+		else echo "pyright: SKIPPED, it needs Node.js"; fi
 
 .PHONY: check
 check: lint ## Lint and unit tests: what must be green before a commit

@@ -16,7 +16,7 @@ import psutil
 from docker.errors import DockerException
 from testcontainers.core.container import DockerContainer
 
-from chaos.live.node import STOP_SECS, LiveNode
+from chaos.live.node import NO_GATEWAY, STOP_SECS, LiveNode
 
 if TYPE_CHECKING:
     from chaos.live.containers import Containers
@@ -79,6 +79,7 @@ class ContainerNode(LiveNode):
         self.home.mkdir(parents=True, exist_ok=True)
         ours = self._variables()
         ours = {name: text for name, text in ours.items() if os.environ.get(name) != text}
+        ours = NO_GATEWAY | ours
         self._carry_libraries(ours)
         self._give_away()
         # Not of the container: process 1 would have them, too, with the libraries in front of it.

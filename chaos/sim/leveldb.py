@@ -1,4 +1,4 @@
-"""LevelDB's files as they behave (`shared/leveldb.md`), and a handle with the face of plyvel's.
+"""LevelDB's files as they behave (`docs/internals/storage.md`), and a handle like plyvel's.
 
     write --> newest write-ahead file --full--> a new one, the old one is closed, not synced
                                                 --a few writes later--> tables, old one gone
