@@ -16,7 +16,9 @@ from taskq.cli.tasks.app_submission import app_spec
 from taskq.cli.tasks.arguments import parse_arguments
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.terminal.output import note, print_json, print_text
+from taskq.client.features.terms import TERM_ARGUMENTS, with_terms
 from taskq.client.submission import TaskSpec
+from taskq.commands import SubmitTask
 from taskq.spelling import plain
 from taskq.terms import JOIN, REFUSE, REPLACE
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
@@ -50,6 +52,14 @@ def _is_said(option: str) -> bool:
     """Whether an option is on the command line."""
     name = "header_pairs" if option == "headers" else option
     return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _check_terms(options: dict[str, Any]) -> None:
+    """Raises click.UsageError if the options of flow control do not fit together."""
+    try:
+        with_terms(SubmitTask(None, ""), {name: options[name] for name in TERM_ARGUMENTS})
+    except ValueError as error:
+        raise click.UsageError(f"{error}.") from None
 
 
 def priority_of(text: str) -> str | int:
@@ -161,6 +171,8 @@ def submit_command(
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app_url = app_spec(app_name, (queue, name), arguments, said)
         url = url if _is_said("url") else app_url or url
+    else:
+        _check_terms(options)
     with connected(url, request_timeout) as client:
         if spec is None:
             handle = client.submit(queue, payload, name=name, **options)
