@@ -112,6 +112,7 @@ def test_a_crashed_process_fails_its_task_with_the_reason_and_is_replaced(shop: 
     assert shop.module.add.submit(1).result(timeout=30)["sum"] == 2
 
 
+@pytest.mark.slow
 def test_a_task_that_holds_the_interpreter_lock_keeps_its_lease(shop: Shop) -> None:
     # As 60 s are to a lease of 30 s; at full length below.
     worker = shop.work("--concurrency=1", "--lease=2s")

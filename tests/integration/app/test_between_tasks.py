@@ -93,6 +93,7 @@ def test_coroutines_share_a_loop(lab: Lab, executor: str) -> None:
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
+@pytest.mark.slow
 def test_what_goes_on_in_the_background_is_named_at_the_end(lab: Lab, executor: str) -> None:
     worker = work(lab, executor)
     lab.result("state.leave_coroutine")
@@ -106,6 +107,7 @@ def test_what_goes_on_in_the_background_is_named_at_the_end(lab: Lab, executor: 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
 @pytest.mark.parametrize("task", ["state.whole", "state.whole_async", "state.whole_by_client"])
+@pytest.mark.slow
 def test_a_wait_that_can_never_end_is_an_error(lab: Lab, executor: str, task: str) -> None:
     work(lab, executor)
     handle = lab.submit(task)

@@ -115,6 +115,7 @@ def convert_apart(mark):
 
 @pytest.mark.parametrize("executor", EXECUTORS)
 @pytest.mark.parametrize("task", ["long.wait", "long.wait_async"])
+@pytest.mark.slow
 def test_finally_runs_before_others_hear_of_the_end(lab: Lab, executor: str, task: str) -> None:
     lab.write(long=LONG)
     worker = lab.work(
@@ -168,6 +169,7 @@ def children(pid: int) -> list[int]:
     # At a time limit a thread goes on waiting for its program.
     [("process", "limit"), *((one, how) for one in EXECUTORS for how in ("twice", "kill"))],
 )
+@pytest.mark.slow
 def test_programs_end_with_the_run_that_started_them(
     lab: Lab, executor: str, task: str, how: str
 ) -> None:

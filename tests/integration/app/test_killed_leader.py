@@ -15,6 +15,7 @@ COUNT = 300
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
+@pytest.mark.slow
 def test_tasks_survive_a_killed_leader(tmp_path: Path, executor: str) -> None:
     with whole_cluster(tmp_path / "cluster") as cluster:
         shop = Shop(tmp_path, cluster.url)

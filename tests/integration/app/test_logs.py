@@ -80,6 +80,7 @@ def test_the_log_of_a_task_and_of_its_end(lab: Lab, executor: str) -> None:
 @pytest.mark.parametrize("executor", EXECUTORS)
 @pytest.mark.parametrize("config", [BASIC, DICT], ids=["basic", "dict"])
 @pytest.mark.parametrize("where", ["module", "guard", "command"])
+@pytest.mark.slow
 def test_the_configuration_of_the_app_counts(
     lab: Lab, executor: str, config: str, where: str
 ) -> None:
@@ -130,6 +131,7 @@ def test_a_worker_without_a_broker_says_so(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
+@pytest.mark.slow
 def test_a_reader_that_hangs_stops_no_heartbeat(lab: Lab, executor: str) -> None:
     lab.write(**shop())
     reader, writer = os.pipe()

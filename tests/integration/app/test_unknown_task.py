@@ -79,6 +79,7 @@ def assert_nobody_knew(handle: taskq.TaskHandle) -> None:
     assert status.reason == status.attempts[0].error
 
 
+@pytest.mark.slow
 def test_releases_are_counted_across_restarts_of_the_worker(shop: Shop) -> None:
     # The second worker would need seconds to come to the tenth release before it is stopped.
     slow, fast = version(shop, "slow", OLD, 10), version(shop, "fast", OLD, 1)
@@ -94,6 +95,7 @@ def test_releases_are_counted_across_restarts_of_the_worker(shop: Shop) -> None:
     assert met(shop, "gone", 0, 1, 2) == UNKNOWN_RELEASES_MAX
 
 
+@pytest.mark.slow
 def test_a_rolling_deploy_goes_on_without_the_leader(shop: Shop, cluster: LiveCluster) -> None:
     old, new = version(shop, "old", OLD, 50), version(shop, "new", NEW, 1)
     workers = [shop.work("--concurrency=1", target=old) for _ in range(2)]
