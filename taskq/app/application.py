@@ -139,14 +139,15 @@ class App:
     @property
     def client(self) -> Client:
         """The client that the app submits with; for everything else that clusters can do."""
-        url = self.worker_url()
-        if self._client is None or url != self._client_url:
-            if self._client is not None:
-                _abandon(self._client)
-            self._client_url = url
-            self._client = Client(url, timeout=self._timeout)
-            weakref.finalize(self, _abandon, self._client)
-        return self._client
+        url, client = self.worker_url(), self._client
+        if client is not None and url != self._client_url:
+            _abandon(client)
+            client = None
+        if client is None:
+            client = Client(url, timeout=self._timeout)
+            weakref.finalize(self, _abandon, client)
+            self._client_url, self._client = url, client
+        return client
 
     @property
     def tasks(self) -> Mapping[str, Task[..., Any]]:

@@ -44,13 +44,15 @@ class Arguments:
             if not isinstance(payload, bytes | bytearray | memoryview):
                 raise TypeError(f"{self._title}: a raw task takes one argument, bytes")
             return bytes(payload)
+        if not (args or kwargs):
+            return b""
         args, kwargs = self.data(args, kwargs)
         body: dict[str, Any] = {}
         if args:
             body["args"] = args
         if kwargs:
             body["kwargs"] = kwargs
-        return self.codec.encode(body) if body else b""
+        return self.codec.encode(body)
 
     def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """The arguments as plain data. Raises TypeError."""

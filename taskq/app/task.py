@@ -37,6 +37,12 @@ P = ParamSpec("P")
 R = TypeVar("R")
 Awaited = TypeVar("Awaited")
 
+# Methods of other task queues -> ours.
+_HABITS = {
+    **dict.fromkeys(("delay", "send", "enqueue"), "submit(...)"),
+    "apply_async": "options(delay=..., at=..., queue=...).submit(...)",
+}
+
 
 class Submission(Generic[P, Result]):
     """A task with the options of one submit, or of several. Made by `Task.options`."""
@@ -245,3 +251,9 @@ class Task(Submission[P, R]):
 
     def __repr__(self) -> str:
         return f"<Task {self._name}>"
+
+    if not TYPE_CHECKING:  # type checkers would allow every name
+
+        def __getattr__(self, name):
+            hint = f"; write .{_HABITS[name]}" if name in _HABITS else ""
+            raise AttributeError(f"'Task' object has no attribute {name!r}{hint}")

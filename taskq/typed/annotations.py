@@ -6,7 +6,7 @@ import dataclasses
 import inspect
 import sys
 import typing
-from collections import Counter, OrderedDict, abc, deque
+from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Mapping
 from enum import Enum
 from types import NoneType, SimpleNamespace, UnionType
@@ -27,7 +27,7 @@ _COLLECTIONS: dict[type, type] = {
 }
 _TABLES: dict[type, type] = {
     **{kind: kind for kind in (dict, OrderedDict, Counter)},
-    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping, defaultdict), dict),
 }
 # They say nothing about the value. By name, as `typing_extensions` has some of its own.
 _WRAPPERS = {"Annotated", "Final", "Required", "NotRequired", "ReadOnly"}

@@ -11,6 +11,7 @@ import json
 import sys
 from typing import Any
 
+from taskq.typed.scalars import textual
 from taskq.typed.shape import Mismatch, Shape, kind_of
 
 # What pydantic writes in place of a secret.
@@ -49,7 +50,9 @@ class _Model(Shape):
             if isinstance(value, self._kind):
                 text = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
                 raise Mismatch(text)
-            value = self.read(value)
+            # Not every class has objects of its own: an AwareDatetime is a datetime.
+            text = textual(type(value))
+            value = self.read(text.write(value) if text else value)
         try:
             return self._dump(value)
         except (TypeError, ValueError) as error:

@@ -6,6 +6,7 @@ Fields that a reader does not know are no error: the writer may be a newer versi
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -61,18 +62,31 @@ class Dataclass(Record):
         super().__init__(kind)
         # Fields that `__init__` does not take.
         self._late = [field.name for field in dataclasses.fields(kind) if not field.init]
+        # What `__init__` needs, and an object does not keep.
+        self._lost = [
+            name
+            for name, one in inspect.signature(kind).parameters.items()
+            if name not in self.names() and one.default is one.empty and "*" not in str(one)
+        ]
 
     def names(self) -> list[str]:
         return [field.name for field in dataclasses.fields(self._kind)]
 
     def write(self, value: Any) -> Any:
-        if self.owns(value):
+        if self._lost:
+            raise Mismatch(f"is needed to make {self.title}, but is no field", f".{self._lost[0]}")
+        if self.owns(value) or self._is_twin(type(value)):
             return self._write_fields(value)
         if isinstance(value, self._kind):
             raise Mismatch(f"is {kind_of(value)}, but would arrive as its base class {self.title}")
         if isinstance(value, dict) and (unknown := value.keys() - self._fields.keys()):
             raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
         return self._write_fields(self.read(value))
+
+    def _is_twin(self, kind: type) -> bool:
+        """Whether it is the same class defined again: by a notebook, or in an imported script."""
+        same_name = dataclasses.is_dataclass(kind) and kind.__qualname__ == self._kind.__qualname__
+        return same_name and {field.name for field in dataclasses.fields(kind)} == self.keys
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, dict):

@@ -31,10 +31,11 @@ from typing import Any
 
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ErrorCode, RequestRefused, StaleToken, TaskqError, Unavailable
-from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, LIMITS_HEADER, WORKER_NAME_SIZE_MAX
 from taskq.messages.flow import PauseRun
 from taskq.results import ClaimedTask
 from taskq.telemetry import points as telemetry
+from taskq.terms import limit_names
 from taskq.worker.broker.claims import WAIT_SECS, Claims
 from taskq.worker.broker.declaration import declare
 from taskq.worker.broker.heartbeats import Heartbeats, WorkerLost
@@ -317,7 +318,7 @@ class Worker:
             lambda count, wait: self._repeat(self._link.claim, self.queues, count, wait),
             self._take,
             self._room,
-            lambda asked: len(self._held.unfinished()) + asked <= self._concurrency,
+            lambda asked: self._held.unfinished_count() + asked <= self._concurrency,
             self._changed,
             min(WAIT_SECS, self._inactivity_secs / 2),
         )
@@ -393,31 +394,35 @@ class Worker:
         self._forget_limit(token)
         if holding := self._held.get(token):
             holding.run_secs = secs
+            if ended.died:
+                self._tell_death(holding.task, ended.error)
         task = self._held.ended(token)
         if task is None:
             _log.warning("The run with token %d had lost its lease: outcome dropped.", token)
             self.counts["dropped"] += 1
         elif ended.again_ms is not None:
-            _log.info(
-                "Task %s %s starts again in %g s: %s",
-                task.name,
-                uuid.UUID(bytes=task.task_id),
-                ended.again_ms / 1000,
-                first_line(ended.error),
-            )
-            if ended.limit:
-                self._releases.put(PauseRun(task.task_id, token, ended.limit, ended.again_ms))
-            else:
-                self._releases.put(Nack(task.task_id, token, ended.again_ms))
+            self._put_off(task, ended, ended.again_ms)
         else:
             telemetry.run_ended(task, ended, secs)
-            if ended.died:
-                self._tell_death(task, ended.error)
             self._outcomes.put(
                 TaskResult(task.task_id, token, ended.ok, ended.result, ended.error, ended.retry),
                 ended.retry_ms,
             )
         self._changed.set()
+
+    def _put_off(self, task: ClaimedTask, ended: Ended, delay_ms: int) -> None:
+        """The function has raised Retry or Pause."""
+        title = f"{task.name} {uuid.UUID(bytes=task.task_id)}"
+        _log.info(
+            "Task %s starts again in %g s: %s", title, delay_ms / 1000, first_line(ended.error)
+        )
+        if not ended.limit:
+            self._releases.put(Nack(task.task_id, task.token, delay_ms))
+            return
+        if ended.limit not in limit_names(task.headers.get(LIMITS_HEADER, "")):
+            text = "Task %s pauses %r, which is not among its limits. Is the name right?"
+            _log.warning(text, title, ended.limit)
+        self._releases.put(PauseRun(task.task_id, task.token, ended.limit, delay_ms))
 
     def _tell_death(self, task: ClaimedTask, reason: str) -> None:
         """Tells the hooks in place of a pool process that has died."""

@@ -77,6 +77,10 @@ class Held:
         """Everything whose run has not ended, lost ones included."""
         return [held for held in self._holdings.values() if held.phase is not Phase.SENDING]
 
+    def unfinished_count(self) -> int:
+        """How many those are."""
+        return len(self._holdings) - self._sending
+
     def blocked(self) -> bool:
         """Whether so many outcomes wait for an answer that nothing may be claimed."""
         return self._sending >= OUTCOMES_AHEAD_MAX

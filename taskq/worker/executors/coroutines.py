@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import threading
 import time
 
 from taskq.worker.executors.executor import CANCELLED, Run, Runs
 from taskq.worker.executors.line import Line
 from taskq.worker.executors.pace import Pace
-from taskq.worker.executors.shared_loop import SharedLoop
+from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.executors.started_programs import MARK_VARIABLE, Guard, worker_mark
 from taskq.worker.executors.threads import Threads
 from taskq.worker.executors.waits import Waits
@@ -148,7 +149,10 @@ class Coroutines:
         while self._tasks and time.monotonic() < deadline:  # noqa: ASYNC110 - of another loop
             await asyncio.sleep(0.01)
         self._threads.close()
-        await asyncio.to_thread(self._workload.stop)
+        # A daemon: a hook that hangs must not keep the process from ending.
+        stopping = threading.Thread(target=self._workload.stop, name="taskq-hook", daemon=True)
+        stopping.start()
+        await asyncio.to_thread(stopping.join, BACKGROUND_SECS)
         await asyncio.to_thread(self._shared.close)
         self._guard.close(all_ended=not (self._line.held or self._threads.line.held))
         if self._mark_before is None:

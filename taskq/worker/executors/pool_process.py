@@ -73,6 +73,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self.signalled = False  # by us, so that its end is no surprise
         self.taken = 0  # tasks that it was sent and has not given back
         self.stopped = False  # RunStopped was raised in it
+        self.overdue = ""  # the time limit for which it was killed
         self.spent = False  # it runs no other task
         self.reports = False  # it tells Sentry of failed runs by itself
         self.mark = new_mark()

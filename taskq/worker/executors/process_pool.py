@@ -179,6 +179,7 @@ class ProcessPool:
         process.send([pipe.STOP, token])
         process.flush()
         await asyncio.sleep(self._grace_secs)
+        process.overdue = "" if reason == STOPPING_REASON else reason
         process.kill()
 
     def kill(self) -> None:
@@ -385,9 +386,11 @@ class ProcessPool:
         if line:
             kill_marked(process.mark)
             reason = f"The pool process {process.how_it_ended()} while running the task."
+            if process.overdue:
+                reason = f"The pool process was killed: {process.overdue}."
             token = line[0].task.token
             self._unwanted.discard(token)
-            stopped = self._stopped(token)
+            stopped = self._stopped(token) and not process.overdue
             self._progress_at = self._loop.time()
             secs = self._progress_at - process.since
             process_died(line[0].task, reason, secs)

@@ -10,6 +10,7 @@ any other exception     as the task's `retry_on` and `give_up_on` say
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from taskq.client.moment import Duration, duration_ms, seconds_of
@@ -33,16 +34,16 @@ class Retry(Exception):
     With `after` it starts again after that time and loses no retry, for instance because a server
     has asked for a pause. Without, it counts as a failure: it uses a retry and waits for the task's
     backoff. `counts` says otherwise: with `after=30, counts=True` the task starts again in 30 s if
-    it has a retry left.
+    it has a retry left. `after` may be the text of the HTTP header Retry-After.
     """
 
     __module__ = "taskq"
 
     def __init__(
-        self, reason: str = "", *, after: Duration | None = None, counts: bool | None = None
+        self, reason: str = "", *, after: Duration | str | None = None, counts: bool | None = None
     ) -> None:
         super().__init__(reason)
-        self.after_ms = None if after is None else duration_ms(after, "after")
+        self.after_ms = None if after is None else duration_ms(_seconds(after, "after"), "after")
         self.counts = after is None if counts is None else counts
         if after is None and not self.counts:
             raise ValueError("counts: a retry that does not count needs `after`")
@@ -60,15 +61,30 @@ class Pause(Retry):
 
     __module__ = "taskq"
 
-    def __init__(self, limit: str, duration: Duration) -> None:
+    def __init__(self, limit: str, duration: Duration | str) -> None:
         if type(limit) is not str or not re.fullmatch(QUEUE_NAME_PATTERN, limit):
             raise ValueError(f"limit: the name of a limit, not {limit!r}")
-        super().__init__(after=seconds_of(duration, "duration"))
+        super().__init__(after=_seconds(duration, "duration"))
         self.args = (limit, duration)
         self.limit = limit
 
     def __str__(self) -> str:
         return f"the limit {self.limit} is closed"
+
+
+def _seconds(value: Duration | str, name: str) -> float:
+    """Text is seconds or a date (RFC 9110, 10.2.3). Raises TypeError or ValueError."""
+    if not isinstance(value, str):
+        return seconds_of(value, name)
+    if re.fullmatch(r"\s*[0-9]+(\.[0-9]+)?\s*", value):
+        return float(value)
+    from email.utils import parsedate_to_datetime  # slow to import, and rarely needed
+
+    try:
+        until = parsedate_to_datetime(value)
+    except ValueError:
+        raise ValueError(f"{name}: seconds or an HTTP date, not {value!r}") from None
+    return max(0.0, (until.replace(tzinfo=until.tzinfo or UTC) - datetime.now(UTC)).total_seconds())
 
 
 class Rules(NamedTuple):

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import signal
 import time
 from contextvars import ContextVar
 from decimal import Decimal
@@ -88,6 +89,9 @@ def act(how):
         sentry_sdk.set_tag("marked", "yes")
     elif how == "die":
         os._exit(1)
+    elif how == "hang":
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        time.sleep(600)
     elif how:
         raise {"key": KeyError, "value": ValueError}[how]
     return [tenant.get(), path.get()]

@@ -70,6 +70,15 @@ def test_one_worker_with_everything(lab: Lab, broker: Broker, executor: str) -> 
     assert (lab.folder / "notes").read_text().endswith('["stopped"]\n["closed"]\n')
 
 
+@pytest.mark.slow
+def test_hooks_hear_of_a_run_that_was_killed_at_its_time_limit(lab: Lab) -> None:
+    lab.work("hooked:app", "--concurrency=1", "--cancel-grace=100ms")
+    lab.result("plain")
+    handle = lab.submit("plain", "hang", timeout=3)
+    assert failure(handle) == "The pool process was killed: the time limit of 3 s is over."
+    until(lambda: ["failed", "ChildProcessError"] in notes(lab, handle))
+
+
 def check_hooks(lab: Lab, broker: Broker, name: str) -> None:
     tenant, context = ContextVar("tenant"), copy_context()
     context.run(tenant.set, {"id": 7})

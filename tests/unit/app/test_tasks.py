@@ -84,6 +84,11 @@ def test_unknown_argument_says_where_options_go(app: App) -> None:
         app.task(one).submit(1, delay=5)  # type: ignore[call-arg]
 
 
+def test_a_method_of_celery_names_ours(app: App) -> None:
+    with pytest.raises(AttributeError, match=r"'delay'; write \.submit"):
+        app.task(function).delay(1)
+
+
 def test_an_argument_may_have_the_name_of_an_option(app: App) -> None:
     def waits(delay: int, queue: str) -> None:
         """Takes what options are called."""

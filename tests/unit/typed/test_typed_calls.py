@@ -6,7 +6,7 @@ import enum
 import json
 from collections import deque
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -179,10 +179,17 @@ def test_a_submit_takes_the_plain_form_too() -> None:
     assert travel(Line, {"count": 1, "price": 9.9})[0] == Line(1, Decimal("9.9"))
 
 
+def test_values_of_an_equivalent_class() -> None:
+    assert travel(pydantic.AwareDatetime, NOW) == [NOW, NOW]
+    assert travel(Count, make_dataclass("Count", ["count"])(1))[0] == Count(1)
+
+
+Salted = make_dataclass("Salted", [("salt", InitVar[int])])
 ENDLESS = Order([])
 ENDLESS.parent = ENDLESS
 REFUSED = [
     (Order, Order([Line("1")]), "value.lines[0].count is a str, not an int"),
+    (Salted, Salted(1), "value.salt is needed to make Salted, but is no field"),
     (Order, 5, "value is an int, not an Order"),
     (Order, ENDLESS, "value is nested too deep"),
     (Line, {"count": 1, "pirce": 2}, "value.pirce is not a field of Line"),

@@ -45,6 +45,8 @@ def test_a_retry_after_a_time_counts_as_nothing() -> None:
     assert ended.again_ms == 30_000
     assert ended.error.startswith("taskq.Retry: too many requests\n")
     assert copy.copy(Retry("x", after=2)).after_ms == 2_000
+    assert Retry(after="30").after_ms == copy.copy(taskq.Pause("api", "30")).after_ms == 30_000
+    assert Retry(after="Sun, 06 Nov 1994 08:49:37 GMT").after_ms == 0
     with pytest.raises(ValueError, match="after"):
         Retry(after=-1)
 
