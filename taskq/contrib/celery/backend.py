@@ -11,6 +11,8 @@ import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from celery import exceptions, states
@@ -40,6 +42,8 @@ _GRACE_SECONDS = 2.0
 _log = logging.getLogger("taskq.celery")
 
 Meta = dict[str, Any]
+
+_read_ahead: ContextVar[dict[Any, bytes | None] | None] = ContextVar("read_ahead", default=None)
 
 
 class Backend(KeyValueStoreBackend):
@@ -73,6 +77,8 @@ class Backend(KeyValueStoreBackend):
     # --- keys ------------------------------------------------------------------------------------
 
     def get(self, key: bytes | str) -> bytes | None:
+        if (ahead := _read_ahead.get()) and key in ahead:
+            return ahead.pop(key)
         return self._results.get(bytes_to_str(key), timeout=patience())
 
     def mget(self, keys: Iterable[bytes | str]) -> list[bytes | None]:
@@ -135,9 +141,24 @@ class Backend(KeyValueStoreBackend):
         self, result: Any, callback: Any = None, propagate: bool = True, **how: Any
     ) -> Any:
         self._ensure_not_eager()
-        for _, meta in self.get_many([result.id], **how):
+        look = partial(self._look_at_parents, result, how.pop("on_interval", None))
+        for _, meta in self.get_many([result.id], on_interval=look, **how):
             result._maybe_set_cache(meta)
+            if meta["status"] != states.SUCCESS:
+                look()  # as on Redis, a member's own exception comes before the ChordError
         return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def _look_at_parents(self, result: Any, on_interval: Callable[[], Any] | None) -> None:
+        """In `on_interval` Celery reads each parent, and a chord may have thousands. They are read
+        together before."""
+        if on_interval is None:
+            return
+        keys = [self.get_key_for_task(one.id) for one in _unread(result._parents())]
+        token = _read_ahead.set(dict(zip(keys, self.mget(keys), strict=True)))
+        try:
+            on_interval()
+        finally:
+            _read_ahead.reset(token)
 
     def iter_native(self, result: Any, **how: Any) -> Iterator[tuple[str, Any]]:
         self._ensure_not_eager()
@@ -266,6 +287,15 @@ class Backend(KeyValueStoreBackend):
     def _chord_ttl(self) -> float | None:
         ttl = self._ttl("result_chord_expires")
         return ttl and max(ttl, CHORD_SECONDS_MIN)
+
+
+def _unread(results: Iterable[Any]) -> Iterator[Any]:
+    """The single results, also inside groups, whose end is not known yet."""
+    for result in results:
+        if isinstance(result, ResultSet):
+            yield from _unread(result.results)
+        elif not result._cache:
+            yield result
 
 
 @contextmanager

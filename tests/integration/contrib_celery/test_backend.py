@@ -48,6 +48,18 @@ def test_a_failure_at_the_end_of_a_large_group_is_seen_first(app: Any) -> None:
         group.get(PATIENCE, on_interval=lambda: app.backend.mark_as_failure("id249", KeyError()))
 
 
+def test_a_failed_chord_raises_the_exception_of_its_member(app: Any) -> None:
+    app.backend.set_chord_size("group", 1)
+    body = app.AsyncResult("body", parent=app.GroupResult("group", [app.AsyncResult("member0")]))
+
+    def fail(*_: Any) -> None:
+        app.backend.mark_as_failure("member0", KeyError(), request=member(app, 0))
+
+    with pytest.raises(KeyError):
+        body.get(PATIENCE, interval=0, on_interval=fail)
+    assert type(body.result).__name__ == "ChordError"
+
+
 def test_large_results(app: Any) -> None:
     from kombu.exceptions import EncodeError
 
