@@ -100,6 +100,8 @@ class Driver:
             on_written=self.wake,
             on_failure=self.fail,
         )
+        # Gets the commands of the next entries. What it proposes goes into them, too.
+        self.on_packing: Callable[[list[Any]], None] = lambda commands: None
         self._inbox: list[tuple[str, bytes | memoryview]] = []
         self._proposals: list[Proposal] = []
         self._proposed: dict[int, list[Proposal]] = {}
@@ -265,6 +267,8 @@ class Driver:
             return
         if not self.raft.is_leader or self.consensus.transfer.holding:
             return  # they wait for the no-op (A6), or for the next leader (A7)
+        if not self._stopping:
+            self.on_packing([proposal[0] for proposal in self._proposals])
         elapsed, wall = self.clock.elapsed_ms, self.clock.wall_ms
         parts = pack(elapsed, wall, self._proposals, self.applier.machine.level)
         self._proposals = []

@@ -77,6 +77,7 @@ class Replica:
         space.on_failure = self._keeper.fail
         self._listeners: list[Callable[[Applied], None]] = []
         self._leadership: Listeners[[bool]] = Listeners()
+        self._packing: Listeners[[list[Any]]] = Listeners()
         self._leaders: Listeners[[str]] = Listeners()
         self._forwards: Listeners[[str, bytes]] = Listeners()
         self._losses: Listeners[[str]] = Listeners()
@@ -181,6 +182,7 @@ class Replica:
 
     def _opened(self, core: Core) -> None:
         self._machine = core.applier.machine
+        core.driver.on_packing = self._packing.tell
         for listener in self._listeners:
             core.applier.subscribe(listener)
 
@@ -342,6 +344,11 @@ class Replica:
         self._listeners.append(listener)
         if self._core is not None:
             self._core.applier.subscribe(listener)
+
+    def on_packing(self, listener: Callable[[list[Any]], None]) -> None:
+        """Calls `listener` with the commands that are about to be written to the log. Commands
+        that it proposes follow them in the same write."""
+        self._packing.append(listener)
 
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
         """Calls `listener(true)` when this node begins to lead, `listener(false)` when it ends."""

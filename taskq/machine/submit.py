@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 RETRY_AFTER_MS = 1_000
 # A task that no frame can carry could never be claimed.
-CONTENT_SIZE_MAX: Final[int] = FRAME_SIZE_MAX - FRAME_MARGIN
+CONTENT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
 _DEFAULTS: Final[tuple[Any, ...]] = tuple(SubmitTask(None, ""))
 # Those of a `SubmitTask`, in order and all of them.
 Fields = tuple[Any, ...]

@@ -202,6 +202,13 @@ class LogJournal(Journal):  # type: ignore[misc]  # PySyncObj is not typed
         """Index of the newest entry, flushed or not."""
         return self._last
 
+    @property
+    def last_term(self) -> int:
+        """Its term; 0 for an empty log."""
+        if self._recent:
+            return self._recent[-1][2]
+        return self.entries(self._last, 1)[0][2] if len(self) else 0
+
     def entries(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
         """At most `count` entries from index `first` on. `size_max` limits their bytes, but one
         entry is always returned. Entries that are not in memory are read from disk."""

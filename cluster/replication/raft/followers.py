@@ -46,6 +46,8 @@ class Followers:
         for one in [one for one, index in self._leaving.items() if self._has_left(one, index)]:
             del self._leaving[one]
         wanted = {*raft.others, *self._learners(), *self._leaving}
+        if wanted == self.peers.keys():
+            return []
         gone = sorted(set(self.peers) - wanted)
         for one in gone:
             del self.peers[one]

@@ -172,7 +172,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     @property
     def last_term(self) -> int:
         """Its term; 0 for an empty log, which only the constructor sees."""
-        return int(self.journal[-1][2]) if len(self.journal) else 0
+        return self.journal.last_term
 
     @property
     def role(self) -> int:
@@ -386,7 +386,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         """A2 (Raft figure 2, leaders). This node counts only up to its flushed index. An entry of
         an older term is committed only together with a later one of this term. Nothing is committed
         while the newest set of members may not be sent yet (L4)."""
-        if self.tellable_index < self.last_index:
+        last = self.last_index
+        if self.commit_index >= last or self.tellable_index < last:
             return
         held = self.held_by_others()
         if self.own_disk_counts and self.is_member:
@@ -414,7 +415,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         if not self.applies:
             self.journal.forget_applied(self.commit_index)
             return False
-        started = self._clock()
+        started = self._clock() if self.behind else 0.0  # that clock costs a system call
         waiting = self._SyncObj__commandsWaitingCommit
         spent = False
         while self.behind and not spent:

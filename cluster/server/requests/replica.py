@@ -113,6 +113,10 @@ class ReplicaPort(Protocol):
     def subscribe(self, listener: Callable[[Applied], None]) -> None:
         """Calls after each applied entry, after its results were delivered."""
 
+    def on_packing(self, listener: Callable[[list[Any]], None]) -> None:
+        """Calls `listener` with the commands that are about to be written to the log. Commands
+        that it proposes follow them in the same write."""
+
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
         """Calls when this node became leader (true) or stopped leading (false)."""
 

@@ -8,8 +8,9 @@
                                 worker deregisters--> answered
 
 Each queue serves claims in the order of their arrival. Claims are proposed only if there are ready
-tasks for them. `_expected` counts the tasks that proposed claims will take from a queue. All claims
-pass here, also those that do not wait, because each reserves room for its answer in its session.
+tasks for them, or submits just ahead of them. `_expected` counts the tasks that proposed claims
+will take from a queue. All claims pass here, also those that do not wait, because each reserves
+room for its answer in its session.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
+from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
 from taskq.machine.claim import why_no_claim
@@ -51,6 +53,7 @@ class ParkedClaims:
         self._recheck: set[str] = set()
         self._losers: list[Waiter] = []
         self.count = 0
+        replica.on_packing(self.anticipate)
 
     def claim(self, session: Requester, tag: Tag) -> None:
         """A claim arrived. Proposes it if there is a task for it or it does not wait, else parks
@@ -88,7 +91,8 @@ class ParkedClaims:
             return
         self._park(waiter, front=False)
 
-    def _propose(self, waiter: Waiter, queue: str) -> None:
+    def _propose(self, waiter: Waiter, queue: str, coming_size: int = 0) -> None:
+        """`coming_size`: bytes of tasks that it may get and that do not wait yet, at most."""
         waiter.queue = queue
         if queue:
             self._expected[queue] = self._expected.get(queue, 0) + waiter.want
@@ -96,7 +100,7 @@ class ParkedClaims:
         machine, command = self._replica.machine, waiter.tag[1].command
         size = FRAME_SIZE_MAX
         if not machine.has_claim(command.worker_id, command.claim_number):
-            size = min(size, machine.claim_size_max(waiter.want) + ANSWER_SIZE)
+            size = min(size, machine.claim_size_max(waiter.want) + coming_size + ANSWER_SIZE)
         waiter.reserve = min(size, waiter.want * machine.settings.payload_size_max)
         waiter.session.account.reserve(waiter.reserve)
         self._registrations.renew(command.worker_id)
@@ -157,6 +161,19 @@ class ParkedClaims:
             self._propose(repeat, "")
 
     # --- waking -----------------------------------------------------------------------------------
+
+    def anticipate(self, commands: list[Any]) -> None:
+        """Puts the first parked claim of a queue right behind submits to it. Their task then starts
+        after one write to the log instead of two. If the claim finds none, it is parked again."""
+        if not self.count:
+            return
+        for queue in map(_queue_filled_by, commands):
+            line = self._queues.get(queue)
+            if line is not None and queue not in self._expected:
+                waiter = next(iter(line))
+                if not waiter.session.is_full():
+                    self._unpark(waiter)
+                    self._propose(waiter, queue, FRAME_SIZE_MAX)
 
     def applied(self, applied: Applied) -> None:
         """An entry was applied: parks claims that found no task, wakes claims that have one now."""
@@ -270,6 +287,15 @@ class ParkedClaims:
                 if waiter.parked:
                     self._unpark(waiter)
                     self._answer(waiter, refusal)
+
+
+def _queue_filled_by(command: Any) -> str:
+    """The queue in which a command will probably make a task ready; empty if there is none."""
+    if type(command) is SubmitTasks and command.tasks:
+        command = SubmitTask(*command.tasks[0])
+    if type(command) is SubmitTask and not command.delay_ms and command.run_at_wall_ms is None:
+        return command.queue
+    return ""
 
 
 def _worker(waiter: Waiter) -> bytes:

@@ -147,6 +147,9 @@ class MemoryReplica:
     def subscribe(self, listener: Callable[[Applied], None]) -> None:
         self._listeners.append(listener)
 
+    def on_packing(self, listener: Callable[[list[Any]], None]) -> None:
+        """Not called: the entries of these tests have only what was proposed before."""
+
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
         self._leadership.append(listener)
 
