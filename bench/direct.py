@@ -30,10 +30,15 @@ class DirectConnection:
             raise ConnectionError("the node closed the connection")
         return data
 
-    def ask(self, command: Any) -> Any:
-        """Sends a command and waits for its answer."""
+    def send(self, command: Any) -> int:
+        """Sends a command, and returns the id of its request."""
         request_id, frame = self._connection.request(command)
         self._socket.sendall(frame)
+        return request_id
+
+    def ask(self, command: Any) -> Any:
+        """Sends a command and waits for its answer."""
+        request_id = self.send(command)
         while True:
             for event in self._connection.receive(self._read()):
                 if isinstance(event, Reply) and event.request_id == request_id:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any
 
-Row = Mapping[str, Any]
+from bench.markdown import Row, goal, head, line
+from bench.peers.tables import tables
 
 # The most memory that a node may take in MiB, by (tasks, bytes of payload).
 MEMORY_GOALS = {(1_000_000, 1024): 200, (10_000_000, 100): 300}
@@ -24,14 +24,15 @@ BURST_GOAL_SECS = 1
 
 def page(found: Mapping[str, str]) -> str:
     """The page for the content of the files of measurements, by name."""
-    rows = {name: [json.loads(line) for line in text.splitlines()] for name, text in found.items()}
+    rows = {name: [json.loads(one) for one in text.splitlines()] for name, text in found.items()}
     lines = [
+        *_peers(rows.get("peers", ())),
         *_loads(rows["results"]),
         "",
         *_backlogs(rows["backlog"]),
         "",
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
-        *(line for row in rows.get("flow", ()) for line in _flow(row)),
+        *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
         "",
         *_shares(rows["where"]),
@@ -49,9 +50,13 @@ def page(found: Mapping[str, str]) -> str:
     )
 
 
-def goal(text: str, met: bool) -> str:
-    """A goal, and whether it was met."""
-    return f"{text}: {'met' if met else 'missed'}"
+def _peers(rows: Iterable[Row]) -> list[str]:
+    lines = []
+    for row in sorted(rows, key=lambda one: one["part"]):
+        if row["part"] == "comparison":
+            lines += ["## Beside RabbitMQ and NATS", "", "![Life cycles per second](peers.svg)", ""]
+        lines += tables(row)
+    return lines
 
 
 def _loads(rows: Iterable[Row]) -> list[str]:
@@ -61,7 +66,7 @@ def _loads(rows: Iterable[Row]) -> list[str]:
         "`make bench`: the median of five runs. A life cycle is a task submitted, claimed and"
         " completed.",
         "",
-        *_head("load", "rate", "p50, p99", "goal", "CPU of the nodes", "commit"),
+        *head("load", "rate", "p50, p99", "goal", "CPU of the nodes", "commit"),
     ]
     for row in rows:
         wanted = ""
@@ -72,7 +77,7 @@ def _loads(rows: Iterable[Row]) -> list[str]:
         times = f"{row['p50_ms']:.1f}, {row['p99_ms']:.1f} ms" if row["p50_ms"] else ""
         rate = f"{row['rate']:,.0f} {row['unit']}"
         lines.append(
-            _line(row["load"], rate, times, wanted, f"{row['broker_us']:.0f} us", row["commit"])
+            line(row["load"], rate, times, wanted, f"{row['broker_us']:.0f} us", row["commit"])
         )
     return lines
 
@@ -84,14 +89,14 @@ def _backlogs(rows: Iterable[Row]) -> list[str]:
         "`python -m bench.backlog`, three nodes: the most memory that a node takes; the rate of"
         " claims, as part of that from a short queue; how long killed nodes take to serve again.",
         "",
-        *_head("tasks", "queues", "memory", "goal", "claims", "goal", "start", "goal", "commit"),
+        *head("tasks", "queues", "memory", "goal", "claims", "goal", "start", "goal", "commit"),
     ]
     for row in rows:
         memory = max(row.get(f"memory_{name}", 0) for name in ("filling", "at_rest", "claiming"))
         most = MEMORY_GOALS.get((row["tasks"], row["size"]))
         ratio, secs = row["claims_ratio"], row["restart_secs"]
         lines.append(
-            _line(
+            line(
                 f"{row['tasks']:,} of {row['size']:,} B",
                 row["queues"],
                 f"{memory:.0f} MiB",
@@ -114,21 +119,21 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
     return [
         "## Listings, workers, backups, REST",
         "",
-        *_head("command", "measured", "goal", "commit"),
-        _line(
+        *head("command", "measured", "goal", "commit"),
+        line(
             "`python -m bench.listing`",
             f"ten tasks among {listing['kept']:,}, first answer after a start: {slowest:.0f} ms",
             goal(f"{LISTING_GOAL_MS} ms", slowest <= LISTING_GOAL_MS),
             listing["commit"],
         ),
-        _line(
+        line(
             "`python -m bench.workers`",
             f"{ours['rate']:,.0f} no-op tasks/s with two slots and three nodes that sync; with one"
             f" Redis that keeps nothing: {rates}",
             "",
             workers["commit"],
         ),
-        _line(
+        line(
             "`python -m bench.backup`",
             f"{backup['tasks']:,} tasks, {backup['file_size'] / 2**20:.0f} MiB: written in"
             f" {backup['leader_secs']:.0f} s, restored in {backup['restore_secs']:.0f} s; meanwhile"
@@ -136,7 +141,7 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
             "",
             backup["commit"],
         ),
-        _line(
+        line(
             "`python -m bench.rest`",
             f"{rest['single_rate']:,} submits/s one by one, {rest['single_us']:.0f} us of the"
             f" gateway each; in hundreds {rest['batch_rate']:,}, {rest['batch_us']:.0f} us each."
@@ -155,8 +160,8 @@ def _flow(row: Row) -> list[str]:
     held = f"beside {row['held']:,} tasks that are held back, others cost {cost:.2f} x as much"
     command, commit = "`python -m bench.flow`", row["commit"]
     return [
-        _line(command, lanes, goal(f"{LANES_GOAL} x", ratio >= LANES_GOAL), commit),
-        _line(command, held, goal(f"{HELD_GOAL} x", cost <= HELD_GOAL), commit),
+        line(command, lanes, goal(f"{LANES_GOAL} x", ratio >= LANES_GOAL), commit),
+        line(command, held, goal(f"{HELD_GOAL} x", cost <= HELD_GOAL), commit),
     ]
 
 
@@ -172,7 +177,7 @@ def _schedules(row: Row) -> str:
             f" {row['doubled']} doubled"
         )
         wanted = goal("none", not row["missed"] and not row["doubled"])
-    return _line(f"`python -m bench.schedules {row['experiment']}`", text, wanted, row["commit"])
+    return line(f"`python -m bench.schedules {row['experiment']}`", text, wanted, row["commit"])
 
 
 def _by_grpc(row: Row) -> str:
@@ -194,17 +199,9 @@ def _shares(rows: Iterable[Row]) -> list[str]:
     return [
         "## Where the time of a node goes",
         "",
-        *_head("", *loads),
+        *head("", *loads),
         *(
-            _line(name, *(f"{each.get(name, 0):.0%}" for each in loads.values()))
+            line(name, *(f"{each.get(name, 0):.0%}" for each in loads.values()))
             for name in sorted(names, key=lambda one: -names[one])
         ),
     ]
-
-
-def _head(*cells: str) -> list[str]:
-    return [_line(*cells), "|" + "---|" * len(cells)]
-
-
-def _line(*cells: object) -> str:
-    return "| " + " | ".join(str(cell) for cell in cells) + " |"

@@ -1,0 +1,1 @@
+"""taskq beside RabbitMQ and NATS JetStream, in turns on one machine: `python -m bench.peers`."""

@@ -1,0 +1,99 @@
+"""NATS JetStream: a work queue in files on three nodes, and the client nats-py.
+
+It confirms a task before the task is synced to disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import nats
+
+from bench.broker import free_port
+from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, START_SECS, System, start_server
+
+PROGRAM = "/usr/sbin/nats-server"
+_CONSUMER = "workers"
+# Fetches that a worker has under way, so that it works while it waits.
+_FETCH_COUNT = 2
+
+
+def start(stack: ExitStack, home: Path) -> System:
+    """Three nodes. The name of each is its port for clients."""
+    routes = [f"nats://{HOST}:{free_port()}" for _ in range(NODE_COUNT)]
+    ports = [free_port() for _ in routes]
+    pids = []
+    for route, port in zip(routes, ports, strict=True):
+        command = [
+            PROGRAM,
+            "--jetstream",
+            f"--addr={HOST}",
+            f"--port={port}",
+            f"--name={port}",
+            f"--store_dir={home / f'nats{port}'}",
+            "--cluster_name=bench",
+            f"--cluster={route}",
+            f"--routes={','.join(routes)}",
+        ]
+        pids.append(start_server(stack, command, port, home / f"nats{port}.log", {}))
+    version = subprocess.check_output([PROGRAM, "--version"], text=True).rpartition("v")[2].strip()
+    return System("NATS JetStream", version, str(ports[0]), connect, pids)
+
+
+async def connect(port: str, queue: str) -> Stream:
+    return Stream(await nats.connect(f"nats://{HOST}:{port}"), queue)
+
+
+class Stream:
+    """A `Connection`."""
+
+    def __init__(self, client: Any, queue: str) -> None:
+        self._client = client
+        self._stream = client.jetstream()
+        self._queue = queue
+
+    async def create(self) -> str:
+        deadline = time.monotonic() + START_SECS
+        while True:
+            try:
+                made = await self._stream.add_stream(
+                    name=self._queue, retention="workqueue", storage="file", num_replicas=NODE_COUNT
+                )
+                await self._stream.add_consumer(
+                    self._queue, durable_name=_CONSUMER, max_ack_pending=-1
+                )
+                return str(made.cluster.leader)
+            except nats.errors.Error:  # new nodes elect first
+                if time.monotonic() > deadline:
+                    raise
+                await asyncio.sleep(0.5)
+
+    async def submit(self, payload: bytes, count: int) -> None:
+        sent = [await self._stream.publish_async(self._queue, payload) for _ in range(count)]
+        for confirmed in sent:
+            await confirmed
+
+    async def work(self, done: Callable[[int], None]) -> None:
+        await asyncio.gather(*(self._fetch(done) for _ in range(_FETCH_COUNT)))
+
+    async def _fetch(self, done: Callable[[int], None]) -> None:
+        pulling = await self._stream.pull_subscribe_bind(_CONSUMER, self._queue)
+        while True:
+            with contextlib.suppress(TimeoutError):
+                messages = await pulling.fetch(HELD_COUNT // _FETCH_COUNT)
+                for message in messages:
+                    await message.ack()
+                done(len(messages))
+
+    async def discard(self) -> None:
+        await self._stream.delete_stream(self._queue)
+
+    async def close(self) -> None:
+        await self._client.close()

@@ -1,0 +1,110 @@
+"""taskq: three nodes with default settings, through the public client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import Any
+
+from bench.broker import Cluster
+from bench.peers.system import HELD_COUNT, NODE_COUNT, System
+from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskqError, TaskSpec
+from taskq.client.worker_session import completed
+from taskq.commands import TaskResult
+from taskq.compiled import BUILD
+
+NAME = "taskq"
+SINGLE_CALLS = "taskq, a call for each task"
+# The default of `broker.max_batch_claim`.
+CLAIM_COUNT = 10
+
+
+def start(stack: ExitStack, settings: Mapping[str, Any]) -> System:
+    cluster = stack.enter_context(Cluster(NODE_COUNT, settings))
+    pids = [broker.pid for broker in cluster.brokers.values()]
+    leader = f"taskq://{cluster.brokers[cluster.leader].address}"
+    return System(NAME, "compiled" if BUILD.is_compiled else "pure", leader, Batches.connect, pids)
+
+
+def with_single_calls(system: System) -> System:
+    """The same nodes, used by programs that make no batches."""
+    return system._replace(name=SINGLE_CALLS, connect=SingleCalls.connect)
+
+
+class Batches:
+    """A `Connection` that uses `submit_many` and `complete_many`."""
+
+    def __init__(self, url: str, queue: str) -> None:
+        self._url = url
+        self._client = AsyncClient(url)
+        self._queue = queue
+        self._outcomes: list[TaskResult] = []  # for the next report
+        self._report: asyncio.Task[None]
+
+    @classmethod
+    async def connect(cls, url: str, queue: str) -> Batches:
+        connection = cls(url, queue)
+        await connection._client.ping()
+        return connection
+
+    async def create(self) -> str:
+        await self._client.create_queue(self._queue)
+        return self._url
+
+    async def submit(self, payload: bytes, count: int) -> None:
+        if count == 1:
+            await self._client.submit(self._queue, payload)
+        else:
+            await self._submit_many(payload, count)
+
+    async def _submit_many(self, payload: bytes, count: int) -> None:
+        tasks = [TaskSpec(queue=self._queue, payload=payload) for _ in range(count)]
+        _check(await self._client.submit_many(tasks))
+
+    async def work(self, done: Callable[[int], None]) -> None:
+        session = self._client.worker(concurrency=HELD_COUNT)
+
+        async def claim() -> None:
+            while True:
+                tasks = await session.claim([self._queue], CLAIM_COUNT, wait=20)
+                await self._complete(session, tasks)
+                done(len(tasks))
+
+        try:
+            await asyncio.gather(*(claim() for _ in range(HELD_COUNT // CLAIM_COUNT)))
+        finally:
+            await session.deregister()
+
+    async def _complete(self, session: AsyncWorkerSession, tasks: list[ClaimedTask]) -> None:
+        """One request for the tasks of all claims that were answered together, as `Worker` does."""
+        if not self._outcomes:
+            self._report = asyncio.create_task(self._send_outcomes(session))
+        self._outcomes += map(completed, tasks)
+        await self._report
+
+    async def _send_outcomes(self, session: AsyncWorkerSession) -> None:
+        outcomes, self._outcomes = self._outcomes, []
+        _check(await session.complete_many(outcomes))
+
+    async def discard(self) -> None:
+        await self._client.purge_queue(self._queue)
+
+    async def close(self) -> None:
+        await self._client.close()
+
+
+class SingleCalls(Batches):
+    """A `Connection` that awaits `submit` and `complete` in an asyncio task for each task."""
+
+    async def _submit_many(self, payload: bytes, count: int) -> None:
+        await asyncio.gather(*(self._client.submit(self._queue, payload) for _ in range(count)))
+
+    async def _complete(self, session: AsyncWorkerSession, tasks: list[ClaimedTask]) -> None:
+        await asyncio.gather(*map(session.complete, tasks))
+
+
+def _check(answers: list[Any]) -> None:
+    for answer in answers:
+        if isinstance(answer, TaskqError):
+            raise answer
