@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -155,7 +156,7 @@ def shop(tmp_path: Any, monkeypatch: pytest.MonkeyPatch, request: Any) -> str:
 
 
 def test_submit_takes_the_options_of_the_app(shop: str, fake: Any, taskq: Any) -> None:
-    fake.answers["submit_spec"] = WAITING
+    fake.answers["submit_spec"] = SimpleNamespace(id=ID, joined=False)
     submit = ("submit", "--app", f"{shop}:app")
     outcome = taskq(*submit, f"{shop}.greet", "--json-args", '["Ann"]', "--priority", "3")
     assert outcome.stdout == f"{ID}\n", outcome.stderr

@@ -73,7 +73,7 @@ def queue(name: str = "mails", **counts: int) -> QueueStatus:
 
 @pytest.fixture
 def submits(fake: Any) -> Any:
-    fake.answers["submit"] = SimpleNamespace(id=ID)
+    fake.answers["submit"] = SimpleNamespace(id=ID, joined=False)
     return fake
 
 
@@ -90,11 +90,10 @@ def test_submit_passes_on_what_was_said(submits: Any, taskq: Any) -> None:
     )  # fmt: skip
     _, args, options = submits.calls[0]
     assert args == ("mails", b'{"args": ["ann"]}')
-    assert options == {
+    assert {name: value for name, value in options.items() if value not in (None, ())} == {
         "name": "send",
         "priority": "high",
         "delay": 300.0,
-        "run_at": None,
         "ttl": 86400.0,
         "run_timeout": 30.0,
         "max_retries": 0,
