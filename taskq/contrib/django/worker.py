@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from django.conf import settings
 from django.db import connections
 
 from taskq.app.application import App
@@ -35,9 +36,7 @@ class ProjectApp(App):
         for task in found:
             if task.backend == backend.alias:
                 self._add(task.module_path, task)
-        # The worker has a line of its own for each run.
-        if signals.logger.level == logging.NOTSET:
-            signals.logger.setLevel(logging.WARNING)
+        _log_once()
 
     def _add(self, name: str, task: Task[..., Any]) -> None:
         self.task(name=name, queue=task.queue_name)(runner(self._backend, task))
@@ -56,6 +55,14 @@ class ProjectApp(App):
         if task is not None and name not in self.tasks:
             self._add(name, task)
         return task is not None
+
+
+def _log_once() -> None:
+    """Keeps Django's default logging from repeating what the worker's log has."""
+    if signals.logger.level == logging.NOTSET:
+        signals.logger.setLevel(logging.WARNING)  # the worker has a line for each success
+    if settings.DEBUG and not settings.LOGGING:
+        logging.getLogger("django").propagate = False  # Django prints these itself
 
 
 def backend_of(alias: str) -> Backend:
