@@ -92,6 +92,13 @@ class CommandGroup(click.Group):
 
     command_class = Command
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Reads the command line. Without a subcommand, `list` is meant if there is one."""
+        named = bool(args) and (args[0] in ctx.help_option_names or not args[0].startswith("-"))
+        if not named and not ctx.resilient_parsing and "list" in self.commands:
+            args = ["list", *args]
+        return super().parse_args(ctx, args)
+
 
 def concerns(task_id: UUID) -> None:
     """Sets the task of the running command. With `--json`, an error names it from now on."""

@@ -50,7 +50,8 @@ def dev_command(
     events = Events(as_json)
     with StopSignals() as stops, contextlib.ExitStack() as ends:
         try:
-            broker = start_broker(stops, ends, data, port, "warning")
+            # A node warns of what is meant here, such as an empty data folder.
+            broker = start_broker(stops, ends, data, port, "error")
             _announce(events, rest=broker.wait_ready().get("rest"), url=broker.url, data=data)
             # Tasks that submit tasks must not reach a cluster that the app itself names.
             os.environ[APP_URL_VARIABLE] = broker.url

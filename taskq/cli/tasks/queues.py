@@ -66,16 +66,7 @@ def _why(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> str:
     return reasons[queue.name].words if queue.name in reasons else ""
 
 
-class ListsByDefault(CommandGroup):
-    """Without a subcommand it runs `list`, as `taskq tasks` and `taskq workers` list."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Reads the command line."""
-        named = bool(args) and (args[0] in ctx.help_option_names or not args[0].startswith("-"))
-        return super().parse_args(ctx, args if named or ctx.resilient_parsing else ["list", *args])
-
-
-@click.group("queues", cls=ListsByDefault)
+@click.group("queues", cls=CommandGroup)
 def queues_command() -> None:
     """List, create, pause, resume, purge and delete queues."""
 

@@ -40,6 +40,12 @@ _REASONS = {
     WaitCode.NO_WORKER.value: "no worker",
     WaitCode.DISK_FULL.value: "disk full",
     WaitCode.UNKNOWN_NAME.value: "not known",
+    WaitCode.BLOCKED.value: "blocked",
+    WaitCode.LANE_FULL.value: "lane full",
+    WaitCode.LIMIT_FULL.value: "limit full",
+    WaitCode.RATE_USED.value: "rate used",
+    WaitCode.LIMIT_CLOSED.value: "closed",
+    WaitCode.KEY_HELD.value: "key held",
 }
 _ROLE_STYLES = {
     MemberRole.LEADER.value: "bold green",

@@ -108,6 +108,15 @@ def test_numbers_never_need_more_than_six_columns() -> None:
 # --- the picture ----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("code", "words"),
+    [("no_worker", "no worker"), ("unknown_name", "not known"), ("limit_full", "limit full")],
+)
+def test_a_queue_says_why_it_waits(code: str, words: str) -> None:
+    (row,) = [line for line in shown(look(2.0, reasons={"mails": code})) if "mails " in line]
+    assert words in row
+
+
 def test_it_fills_80_by_24_and_says_what_matters() -> None:
     lines = shown(look(2.0), 80, 24, look(0.0))
     assert len(lines) == 24
