@@ -77,6 +77,10 @@ def parse_path(text: str) -> Path:
         raise ValueError("empty")
     if "\0" in path:
         raise ValueError("no path of any system")
+    try:
+        os.fsencode(path)
+    except UnicodeEncodeError:
+        raise misspelt("the locale lacks one of its letters: set LC_ALL=C.UTF-8") from None
     if path.startswith("~"):
         home = os.path.expanduser(path)
         if home == path:

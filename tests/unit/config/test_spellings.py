@@ -209,3 +209,9 @@ def test_a_file_that_sets_nothing_is_told(tmp_path: Path) -> None:
     file = tmp_path / "taskq.yaml"
     file.write_text("# broker:\n")
     assert f"{file} sets nothing" in load_config(file, {}, LOCAL).warnings()[0]
+
+
+def test_a_path_that_the_locale_cannot_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.fsencode", lambda path: str(path).encode("ascii"))
+    with pytest.raises(ConfigError, match=r"persistence\.data_dir.*LC_ALL=C\.UTF-8"):
+        load_config(None, {}, {"persistence.data_dir": "/srv/zürich"})
