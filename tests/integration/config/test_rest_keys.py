@@ -33,10 +33,10 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
 
 def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
     try:
-        taken = socket.create_server(("127.0.0.1", 8080))
+        taken = socket.create_server(("127.0.0.3", 8080))  # other tests use it on 127.0.0.1
     except OSError:
         pytest.skip("another program has port 8080")
-    with taken, serving(tmp_path, {"api.enable_rest": "true"}) as node:
+    with taken, serving(tmp_path, {"api.enable_rest": "true", "api.host": "127.0.0.3"}) as node:
         assert node.served["rest"] == ""
         line = next(line for line in node.log() if "REST is not served" in line)
         assert "change api.rest_port" in line

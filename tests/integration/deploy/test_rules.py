@@ -13,7 +13,8 @@ import yaml
 from deploy.harness.queries import queries, runnable
 from deploy.harness.rendering import ROOT, Objects, no_kubectl, render
 
-HERE = Path(__file__).parent
+# All values as texts: 0x60 is a series of zeros here, not a number.
+ALERTS = yaml.load(Path(__file__).with_name("alerts.yaml").read_text("utf-8"), yaml.BaseLoader)
 PROMTOOL = shutil.which("promtool")
 
 pytestmark = pytest.mark.skipif(
@@ -47,9 +48,21 @@ def test_the_rules_are_well_formed(rules: Path) -> None:
     assert "20 rules found" in done.stdout
 
 
-def test_alerts_fire_when_they_should(rules: Path) -> None:
-    shutil.copy(HERE / "alerts.yaml", rules.parent)
-    done = promtool("test", "rules", rules.parent / "alerts.yaml")
+def play(rules: Path, case: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+    """One case of alerts.yaml, with only the alerts that it asks for: each costs at every step."""
+    asked = {one["alertname"] for one in case["alert_rule_test"]}
+    groups = yaml.safe_load(rules.read_text())["groups"]
+    kept = [rule for group in groups for rule in group["rules"] if rule["alert"] in asked]
+    assert len(kept) == len(asked)
+    rules.write_text(yaml.safe_dump({"groups": [{"name": "asked", "rules": kept}]}))
+    path = rules.with_name("case.yaml")
+    path.write_text(yaml.safe_dump({**ALERTS, "tests": [case]}))
+    return promtool("test", "rules", path)
+
+
+@pytest.mark.parametrize("case", ALERTS["tests"], ids=lambda case: case["name"])
+def test_alerts_fire_when_they_should(rules: Path, case: dict[str, Any]) -> None:
+    done = play(rules, case)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -57,8 +70,13 @@ def test_an_alert_that_does_not_fire_is_seen(rules: Path) -> None:
     text = rules.read_text()
     rules.write_text(text.replace("(tq_is_leader) == 0", "(tq_is_leader) == 7"))
     assert text != rules.read_text()
-    shutil.copy(HERE / "alerts.yaml", rules.parent)
-    done = promtool("test", "rules", rules.parent / "alerts.yaml")
+    firing = (
+        case
+        for case in ALERTS["tests"]
+        for one in case["alert_rule_test"]
+        if one["alertname"] == "TaskqNoLeader" and one.get("exp_alerts")
+    )
+    done = play(rules, next(firing))
     assert done.returncode != 0
     assert "TaskqNoLeader" in done.stdout + done.stderr
 

@@ -25,7 +25,7 @@ def test_it_works_and_says_what_failed(tmp_path: Path) -> None:
     folder = tmp_path / "example"
     shutil.copytree(EXAMPLE, folder)
     shutil.copy(PROTO, folder)
-    install = ["npm", "install", "--no-audit", "--no-fund"]
+    install = ["npm", "install", "--no-audit", "--no-fund", "--prefer-offline"]
     subprocess.run(install, cwd=folder, check=True, capture_output=True, timeout=50)
     with grpc_node(tmp_path) as (node, _):
         environment = {**os.environ, "TASKQ_GRPC": node.served["grpc"]}
