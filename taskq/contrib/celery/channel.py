@@ -281,7 +281,7 @@ class Channel(virtual.Channel):
         """Without `requeue` the message becomes a dead letter, which can be redriven."""
         task = self._unacknowledged.pop(delivery_tag, None)
         if task is not None and requeue:
-            _soon(self._leases.settle, Nack(task.task_id, task.token))
+            _soon(self._leases.requeue, task)
         elif task is not None:
             self._bury(task, "rejected by the consumer; its log says why")
 

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
+from uuid import UUID
 
 from kombu.utils import json
 from kombu.utils.encoding import str_to_bytes
@@ -30,6 +31,7 @@ TRANSIENT = 1  # a delivery mode of AMQP
 TRANSIENT_TTL_MS = 86_400_000
 
 _ID_PROPERTY = "taskq_id"
+_PLAIN = (str, bytes, int, float, dict, list, tuple, datetime, UUID, type(None))
 _fixed_ids: ContextVar[Iterator[bytes] | None] = ContextVar("fixed_ids", default=None)
 
 
@@ -72,7 +74,8 @@ def as_task(message: dict[str, Any], queue: str, options: Options) -> SubmitTask
         priority=options.priority_of(properties.get("priority")),
         run_at_wall_ms=_eta(headers.get("eta")) if is_task(message) else None,
         ttl_ms=_ttl_ms(message),
-        max_retries=0,
+        max_retries=1,  # for the first requeue
+        backoff_ms=0,
         headers=task_headers,
         keep_result=False,
     )
@@ -94,7 +97,10 @@ def unpack(payload: bytes) -> dict[str, Any]:
 
 
 def _pack(message: dict[str, Any]) -> bytes:
-    head = {**message, "properties": dict(message["properties"])}
+    # kombu makes a property of each argument that it does not know. RabbitMQ ignores those, so a
+    # program may pass any object.
+    properties = message["properties"].items()
+    head = {**message, "properties": {k: v for k, v in properties if isinstance(v, _PLAIN)}}
     del head["body"], head["properties"][_ID_PROPERTY]
     return b"\n".join((json.dumps(head).encode(), str_to_bytes(message["body"] or b"")))
 

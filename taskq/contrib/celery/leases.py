@@ -35,6 +35,8 @@ CLAIM_SIZE = 10
 # Claims under way: room that opens need not wait for the answer to the claim before.
 CLAIM_COUNT_MAX = 4
 HEARTBEATS_PER_LEASE = 6
+# A retry without delay is ready a moment later. The next `get` waits at most this long for it.
+RETRY_SECONDS = 1.0
 
 _log = logging.getLogger("taskq.celery")
 
@@ -58,6 +60,7 @@ class Leases:
         # For each hundred queues: the claims under way, and how many tasks each asks for.
         self._claims: dict[Queues, dict[asyncio.Task[None], int]] = {}
         self._turn = 0
+        self._retried: set[str] = set()  # queues
         self._held: dict[int, ClaimedTask] = {}  # by token: in the inbox, or delivered
         self._lost: set[int] = set()  # those of them that are no longer valid
         self._watched: dict[int, asyncio.Task[None]] = {}  # members of chords that run
@@ -97,7 +100,9 @@ class Leases:
         """The next task of a queue, without waiting for one."""
         await self.flush()
         session = await self._registered()
-        for task in await session.claim([queue], lease=self._options.lease):
+        wait = RETRY_SECONDS if queue in self._retried else 0
+        self._retried.discard(queue)
+        for task in await session.claim([queue], wait=wait, lease=self._options.lease):
             self._held[task.token] = task
             return task
         return None
@@ -110,6 +115,15 @@ class Leases:
         elif task is not None:
             self._send(task, outcome)
         self.claim_more()
+
+    def requeue(self, task: ClaimedTask) -> None:
+        """Gives a task back so that the next consumer sees `redelivered`. A release leaves no
+        trace, so the first time it is a retry."""
+        if task.attempt > 1:
+            self.settle(Nack(task.task_id, task.token))
+        else:
+            self._retried.add(task.queue)
+            self.settle(TaskResult(task.task_id, task.token, ok=False, error="requeued"))
 
     def settle_member(self, task: ClaimedTask, request: Any) -> None:
         """Makes room at once, but acknowledges when the request has ended; see `members.py`."""

@@ -93,7 +93,7 @@ def _left(source: Any, queues: list[Any]) -> int:
         names = {location.name(queue.name) for queue in queues}
         with Client(location.url) as client:
             found = [queue for queue in client.queues() if queue.name in names]
-        return sum(queue.ready + queue.scheduled + queue.leased for queue in found)
+        return sum(queue.ready + queue.scheduled + queue.retrying + queue.leased for queue in found)
     channel = source.default_channel
     held = 0
     if kind == "redis":  # kombu puts its prefix only before the commands that it uses itself

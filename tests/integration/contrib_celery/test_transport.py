@@ -69,6 +69,7 @@ def test_what_becomes_of_messages(app: Any, client: Client, prefix: str) -> None
         b.reject()
         c.requeue()
     foreign.cancel()
+    until(lambda: not list(client.tasks(queue=queue, state="retrying")))
     assert {task.name: task.state.name for task in client.tasks(queue=queue)} == {
         "foreign": "CANCELLED",
         "damaged": "DEAD",
@@ -78,6 +79,14 @@ def test_what_becomes_of_messages(app: Any, client: Client, prefix: str) -> None
         "d": "READY",
     }
     assert app.control.purge() == 2
+
+
+def test_a_message_can_be_requeued_again_and_again(app: Any, connection: Any) -> None:
+    app.send_task("a", unknown_to_kombu=object())
+    for number in range(4):
+        (message,) = until(lambda: take(connection))
+        assert message.delivery_info["redelivered"] == (number > 0)
+        message.requeue()
 
 
 def test_prefetch_holds_over_many_queues_of_any_name(connection: Any, client: Client) -> None:
