@@ -8,8 +8,8 @@ all other modules have the type `Any`: the extension depends on no other source.
 
 _PACKAGES = {
     "taskq.machine": (
-        "claim counters deadline_heap due ending entry finished keys lease outcome queue ready"
-        " record state submit task task_index ttl worker"
+        "claim counters deadline_heap due ending entry finished id_sets keys lease outcome queue"
+        " ready record removal state submit task task_index ttl worker"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
     "cluster.replication.state": "newest_id overlay",

@@ -144,8 +144,11 @@ class Overlay:
     def put(self, key: bytes, value: bytes) -> None:
         family = _family_of(key)
         made = self._made[family]
-        if key in made:
+        old = made.get(key)
+        if old is not None:
             made[key] = value
+            if len(old) > SMALL_SIZE:
+                self._large -= len(old)
         else:
             self._changed[family][key] = value
         said = self._said

@@ -153,7 +153,7 @@ def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
     if len(state.flow.lines) + len(names) > LINE_COUNT_MAX:
         text = f"tasks of {LINE_COUNT_MAX} different lanes, names and limits have not ended"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    for (queue, name), count in Counter((one.queue, one.lane) for one in names).items():
+    for (queue, name), count in Counter([(one.queue, one.lane) for one in names]).items():
         lane = state.flow.lanes.get(queue, {}).get(name)
         if name and count + (len(lane.lines) if lane else 0) > LINES_PER_LANE_MAX:
             text = f"lane {name} has {LINES_PER_LANE_MAX} different names, priorities and limits"

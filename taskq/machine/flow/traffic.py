@@ -159,7 +159,7 @@ def startable_count(bands: dict[int, Band], ready: int) -> int:
         ready -= band.ready
         for ranking in (band.with_lane, band.without_lane):
             for kind in islice(ranking.at.values(), _KINDS_SEEN):
-                ready += min([kind.free, *(limit.room() for limit in kind.limits)])
+                ready += min([kind.free, *[limit.room() for limit in kind.limits]])
     return ready
 
 
