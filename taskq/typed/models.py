@@ -51,8 +51,8 @@ class _Model(Shape):
                 text = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
                 raise Mismatch(text)
             # Not every class has objects of its own: an AwareDatetime is a datetime.
-            text = textual(type(value))
-            value = self.read(text.write(value) if text else value)
+            form = textual(type(value))
+            value = self.read(form.write(value) if form else value)
         try:
             return self._dump(value)
         except (TypeError, ValueError) as error:

@@ -86,7 +86,7 @@ class Dataclass(Record):
     def _is_twin(self, kind: type) -> bool:
         """Whether it is the same class defined again: by a notebook, or in an imported script."""
         same_name = dataclasses.is_dataclass(kind) and kind.__qualname__ == self._kind.__qualname__
-        return same_name and {field.name for field in dataclasses.fields(kind)} == self.keys
+        return same_name and [field.name for field in dataclasses.fields(kind)] == self.names()
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, dict):

@@ -25,8 +25,9 @@ async def declare(
     warned = False
     while True:
         try:
-            answer = await send(command)
-            break
+            for level, sentence in sentences(command, await send(command)):
+                _log.log(level, "%s", sentence)
+            return
         except TaskqError as error:
             code = error.code if isinstance(error, RequestRefused) else ErrorCode.UNAVAILABLE
             if code not in _PASSING or (
@@ -41,8 +42,6 @@ async def declare(
                 )
                 warned = True
         await asyncio.sleep(RETRY_SECS)
-    for level, sentence in sentences(command, answer):
-        _log.log(level, "%s", sentence)
 
 
 def sentences(command: DeclareSchedules, answer: Declared) -> Iterator[tuple[int, str]]:

@@ -6,6 +6,7 @@ The limit travels in a header. The cluster knows nothing of it, and older worker
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
@@ -40,14 +41,25 @@ def soft_limit_ms(headers: Mapping[str, str], default_ms: int) -> int:
 
 def call_within(limit_ms: int, call: Callable[[], Any], interruption: Interruption) -> Any:
     """Calls a plain function. A call that has ended is not interrupted any more."""
-    timer = threading.Timer(limit_ms / 1000, interruption.warn, (SoftTimeout, _text(limit_ms)))
-    timer.daemon = True
-    timer.start()
+    # Says that the call begins, then that it has ended. Not a Timer: its locks are Python code,
+    # which the exception could leave half done.
+    steps: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    def watch() -> None:
+        steps.get()
+        try:
+            steps.get(timeout=min(limit_ms / 1000, threading.TIMEOUT_MAX))
+        except queue.Empty:
+            interruption.warn(SoftTimeout, _text(limit_ms))
+
+    watcher = threading.Thread(target=watch, name="taskq-soft-limit", daemon=True)
+    watcher.start()
     try:
+        steps.put(None)
         return call()
     finally:
-        timer.cancel()
-        timer.join()
+        steps.put(None)
+        watcher.join()
 
 
 async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> Any:
