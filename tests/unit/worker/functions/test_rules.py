@@ -27,7 +27,6 @@ NETWORK = Rules(retry_on=(OSError,), give_up_on=(FileNotFoundError,))
         (NETWORK, RunStopped("the time limit is over"), True),
         (Rules(retry_on=()), ValueError(), False),
     ],
-    ids=repr,
 )
 def test_rules(rules: Rules, error: BaseException, retried: bool) -> None:
     def fail() -> None:
