@@ -15,6 +15,7 @@ from taskq.client.call import Call
 from taskq.commands import Ack, SubmitTask, SubmitTasks, TaskResult, TaskResults
 from taskq.errors import ProtocolError, Refusal
 from taskq.limits import KIB
+from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import BatchReply
 
 # Fewer calls gain little, and a node's metrics then show the requests as the program made them.
@@ -28,6 +29,7 @@ DEADLINE_SPREAD = 0.05
 
 _BATCH_OF: dict[type, type] = {
     SubmitTask: SubmitTasks,
+    Enqueue: Enqueue,
     TaskResult: TaskResults,
     Ack: TaskResults,
 }
@@ -64,16 +66,31 @@ def _member(call: Call) -> Sequence[Any] | None:
     """The fields of a call in a batch. None if it is large, or invalid: a node would refuse the
     whole batch for it."""
     command = call.command
+    if type(command) is Enqueue:
+        return _with_terms(call)
     if not call.row.check(list(command)):
         return None
     if type(command) is Ack:
         return (*command, True)
     if type(command) is TaskResult:
         return command if len(command.result or b"") + len(command.error) <= SIZE_MAX else None
-    size = len(command.payload)
-    for key, value in command.headers.items():
+    return command if _is_small(command) else None
+
+
+def _with_terms(call: Call) -> NewTask | None:
+    """A single submit with terms is an atomic `Enqueue` of one task. A URL that may not be notified
+    refuses a whole request."""
+    match call.command:
+        case ([NewTask() as task], True) if call.row.check([[list(task)]]):
+            return task if "notify" not in task.terms and _is_small(task) else None
+    return None
+
+
+def _is_small(task: SubmitTask | NewTask) -> bool:
+    size = len(task.payload)
+    for key, value in task.headers.items():
         size += len(key) + len(value)
-    return command if size <= SIZE_MAX else None
+    return size <= SIZE_MAX
 
 
 def split(calls: list[Call], value: Any) -> list[Any]:
@@ -86,5 +103,7 @@ def split(calls: list[Call], value: Any) -> list[Any]:
     if len(calls) == 1 and type(value) is reply:
         return [value]
     if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
+        if reply is BatchReply:
+            return [BatchReply([one]) if one[0] else Refusal(*one[1]) for one in value.answers]
         return [(reply if accepted else Refusal)(*fields) for accepted, fields in value.answers]
     raise ProtocolError(f"{row.name} was answered with {type(value).__name__}")

@@ -37,7 +37,7 @@ from taskq.machine.task import (
     payload_of,
     shown,
 )
-from taskq.machine.task_index import EVERYTHING, Wanted
+from taskq.machine.task_index import EVERYTHING, Kind, Wanted
 from taskq.results import (
     Attempt,
     FoundTasks,
@@ -205,7 +205,7 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
         task = load_task(state, task_id)
         assert task is not None, "an index with a task that is not there"
         room -= task.head_size
-        if wanted.fits((task.state, task.queue, task.name)) and _covers(limit, task.queue):
+        if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
             page.add(task)
         if page.is_full or room < 0 or count == LIST_SCAN_MAX:
             return TaskPage(page.tasks, task_id)
@@ -240,7 +240,7 @@ def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> lis
     for task_id, lease in state.leases.by_task.items():
         task = lease.task
         comes = not after or task_id < after if newest else task_id > after
-        if comes and (task is None or wanted.fits((LEASED, task.queue, task.name))):
+        if comes and (task is None or wanted.fits(Kind(LEASED, task.queue, task.name))):
             found.append(task_id)
     return sorted(found, reverse=newest)
 
@@ -261,7 +261,7 @@ def _look_through(
             task = Task.decode(key[1:], record)
             if task.state == READY:
                 task = load_task(state, task.id) or task  # it may be leased
-            if wanted.fits((task.state, task.queue, task.name)) and _covers(limit, task.queue):
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
                 page.add(task)
                 if page.is_full:
                     return TaskPage(page.tasks, key[1:])

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from taskq import AsyncClient, InvalidRequest, QueueFull, TaskState
+from bench.broker import Cluster
+from taskq import AsyncClient, InvalidRequest, NotFound, QueueFull, TaskState
 from taskq import commands as c
 from taskq.client import joining
 from taskq.client.identifier import new_task_id
@@ -99,3 +100,17 @@ async def test_a_cancelled_call_is_not_sent_and_another_deadline_goes_alone(node
     await asyncio.gather(*futures)
     assert list(node.tasks.values()) == tasks[:10] + tasks[11:]
     assert [one for one in node.received if type(one) is c.SubmitTask] == [tasks[20]]
+
+
+async def test_submits_with_terms_get_the_answers_of_single_ones(monkeypatch):
+    monkeypatch.setattr(joining, "COUNT_MIN", 8)
+    terms = [{"lane": "a"}] * 8 + [{"unique": "k"}] * 2
+    terms += [{"limits": ["missing"]}, {"unique": "k", "on_conflict": "refuse"}]
+    with await asyncio.to_thread(Cluster, 1, {}) as cluster:
+        async with AsyncClient(cluster.url) as real:
+            calls = [real.submit("q", **one) for one in terms]
+            *made, again, unknown, taken = await asyncio.gather(*calls, return_exceptions=True)
+            assert [task.id async for task in real.tasks()] == [handle.id for handle in made]
+    assert again == made[-1]
+    assert isinstance(unknown, NotFound)
+    assert taken.code == ErrorCode.ALREADY_EXISTS
