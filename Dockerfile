@@ -12,7 +12,9 @@ ARG PIP_DISABLE_PIP_VERSION_CHECK=1
 ARG PIP_NO_CACHE_DIR=1
 WORKDIR /build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends tini
+    && apt-get install --yes --no-install-recommends tini gcc libc6-dev \
+    && { [ -f "$(python -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] \
+        || apt-get install --yes --no-install-recommends python3-dev; }
 RUN python -m venv build && python -m venv --without-pip /opt/taskq
 
 # What a node needs comes first: a change of our own sources does not fetch it again.
@@ -21,7 +23,7 @@ RUN build/bin/python -c "import tomllib; \
     project = tomllib.load(open('pyproject.toml', 'rb')); \
     needed = project['project']['dependencies'] + project['project']['optional-dependencies']['broker']; \
     print(*needed, sep='\n')" > needed.txt \
-    && build/bin/pip install --constraint constraints.txt hatchling
+    && build/bin/pip install --constraint constraints.txt hatchling mypy setuptools msgpack
 
 # plyvel has wheels for x86-64 only. Elsewhere it is compiled, and LevelDB is put into the wheel, so
 # that the image below needs neither compiler nor library. PLYVEL_FROM_SOURCE=1 does so anywhere.
@@ -41,6 +43,8 @@ RUN build/bin/pip --python /opt/taskq/bin/python install \
 COPY README.md LICENSE hatch_build.py ./
 COPY taskq taskq
 COPY cluster cluster
+# TASKQ_BUILD=pure makes an image without the compiled extension.
+ARG TASKQ_BUILD=compiled
 RUN build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir wheels . \
     && build/bin/pip --python /opt/taskq/bin/python install --no-deps wheels/taskq_cluster-*.whl
 
