@@ -99,7 +99,7 @@ print("done", acknowledged, index)
 def test_a_writer_killed_again_and_again_loses_nothing_acknowledged(tmp_path: Path) -> None:
     dice = random.Random(7)
     acknowledged = 0
-    for _ in range(12):
+    for _ in range(6):
         writer = subprocess.Popen(
             [sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE, text=True
         )

@@ -92,7 +92,7 @@ def test_a_spec_has_the_arguments_of_submit():
         for name, parameter in spec.items():
             assert parameters[name].default == parameter.default, name
             assert parameters[name].annotation == parameter.annotation, name
-        assert set(parameters) - set(spec) <= {"self", "timeout", "retry_full"}
+        assert set(parameters) - set(spec) <= {"self", "timeout", "retry_full", "terms"}
 
 
 def test_one_bad_task_does_not_spoil_the_others():
