@@ -59,6 +59,11 @@ async def fill(home: Path, settings: Mapping[str, Any] | None = None) -> Filled:
             node.spawn()
             await node.serving()
             async with AsyncClient(node.url) as client:
+                # The log is cut only at whole MiB, or at the end of the life before. The state may
+                # have been written just then, and the log could still make up all of this life.
+                for _ in range(4 if settings else 0):
+                    large = await client.submit("waits", bytes(300_000))
+                    filled.states[str(large.id)] = "READY"
                 for _ in range(rounds):
                     await _some(client, filled)
                     await asyncio.sleep(ROUND_SECS)
