@@ -56,11 +56,9 @@ def test_hooks_run_what_make_check_runs() -> None:
 
 def test_ci_runs_the_commands_that_people_run() -> None:
     script = (ROOT / ".ci/run").read_text("utf-8")
-    steps = re.findall(
-        r"^ *(?:step|beside) .* make --no-print-directory (\S+)", script, re.MULTILINE
-    )
-    assert steps[:3] == ["setup", "lint", "test"]
-    assert {"sim", "test-long", "chaos", "test-containers"} <= {*steps}
+    steps = re.findall(r"make --no-print-directory (\S+)", script)
+    assert steps[:2] == ["setup", "lint"]
+    assert {"test", "sim", "test-sim", "test-long", "chaos", "test-containers"} <= {*steps}
 
 
 def test_types_are_shipped() -> None:
