@@ -7,7 +7,7 @@ import asyncio
 import time
 from pathlib import Path
 
-from celery import Celery
+from celery import Celery, signals
 
 
 def note(word):
@@ -28,6 +28,11 @@ app.conf.update(
     worker_proc_alive_timeout=60,
     beat_schedule={"tick": {"task": "shop.tick", "schedule": 0.5}},
 )
+
+
+@signals.worker_shutting_down.connect
+def stopping(**_):
+    Path("stopping").touch()
 
 
 @app.task

@@ -87,7 +87,7 @@ def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_p
             programs.start(cluster.url, "worker -n pool@shop -c 3"),
             programs.start(cluster.url, "worker -n solo@shop -P solo -Q idle"),
         ]
-        programs.start(cluster.url, "beat")
+        beat = programs.start(cluster.url, "beat")
         until(lambda: len(app.control.ping(names)) == 2)
         until(lambda: set(flower(port, "workers?status=1")) == set(names))
         for priority in (3, 0, 9, 5):
@@ -114,6 +114,7 @@ def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_p
         assert revoked.state == "REVOKED"
         ticks = len(programs.runs("tick"))
         until(lambda: len(programs.runs("tick")) > ticks)
+        programs.kill(beat)
         bodies = [word for word in expected if word.startswith("round") and "-" not in word]
         seen = "tasks?taskname=shop.collect&state=SUCCESS"
         until(lambda: len(flower(port, seen)) == len(bodies))
@@ -159,6 +160,7 @@ def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
     until(lambda: len(programs.runs("long")) == 2)
     until(lambda: app.control.ping(["w@shop"]))
     worker.terminate()
+    until((programs.home / "stopping").exists)
     (programs.home / "gate").touch()
     assert worker.wait(PATIENCE) == 0
     (queue,) = [one for one in client.queues() if one.name.startswith(prefix)]
