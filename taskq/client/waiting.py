@@ -24,7 +24,8 @@ class WaitReason:
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
-    queues they serve.
+    queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
+    `note` is that of a block, or of a closed limit.
     """
 
     code: str
@@ -44,6 +45,10 @@ class WaitReason:
     unknown_releases: int
     error: str
     held_by: str = ""
+    used: int = 0
+    allowed: int = 0
+    period_ms: int = 0
+    note: str = ""
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
@@ -68,6 +73,10 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
         unknown_releases=cause.unknown_releases,
         error=cause.error,
         held_by=cause.held_by,
+        used=cause.used,
+        allowed=cause.allowed,
+        period_ms=cause.period_ms,
+        note=cause.note,
     )
 
 

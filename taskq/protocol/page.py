@@ -177,6 +177,7 @@ def _records() -> Iterator[str]:
     """A chapter for each shape that is not a message itself."""
     told = {row.shape for row in _ROWS}
     wanted = [shape for row in _ROWS for shape in (row.reply, row.member) if shape]
+    wanted += [inner for row in _ROWS if row.reply for inner in _inside(row.shape) if inner]
     while wanted:
         shape = wanted.pop(0)
         if shape not in told:

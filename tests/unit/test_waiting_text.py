@@ -9,6 +9,7 @@ from taskq.waiting_text import waiting_text, waiting_words
 
 NOW = 1_000_000
 QUEUED = Cause("queued", "q", ahead=12, workers=3, busy=3)
+HELD = Cause("", until_wall_ms=NOW + 3_000, held_by="acme", used=2, allowed=2, period_ms=60_000)
 
 SENTENCES = [
     (Cause(""), "", ""),
@@ -60,6 +61,36 @@ SENTENCES = [
         Cause("running", "q", since_wall_ms=NOW - 7_000, worker="ab", worker_name="w1"),
         "It has been running for 7 s at worker w1.",
         "running",
+    ),
+    (
+        HELD._replace(code="blocked"),
+        "Tasks of acme are blocked; that ends in 3 s.",
+        "blocked: acme",
+    ),
+    (
+        HELD._replace(code="lane_full"),
+        "It waits for its lane acme (2 of 2 running).",
+        "lane full: acme",
+    ),
+    (
+        HELD._replace(code="limit_full"),
+        "It waits for its limit acme (2 of 2 running).",
+        "limit full: acme",
+    ),
+    (
+        HELD._replace(code="rate_used"),
+        "It waits for its limit acme (2 of 2 started within 1 min); the next can start in 3 s.",
+        "rate used: acme",
+    ),
+    (
+        HELD._replace(code="limit_closed"),
+        "Its limit acme is closed, and opens in 3 s.",
+        "limit closed: acme",
+    ),
+    (
+        HELD._replace(code="key_held"),
+        "It waits for the end of task acme, which has the same unique key.",
+        "key held: acme",
     ),
     (Cause("no_leader", "q"), "No node leads the cluster, so no task is handed out.", "no leader"),
     (Cause("of_a_later_version"), "It waits: of_a_later_version.", "of a later version"),
