@@ -65,7 +65,7 @@ class Campaign:
         each = total / math.ceil(total / ROUND_SECS) if self.minutes else ROUND_SECS
         while not self.stopped and (self.plan is None or self.plan):
             left = ends - time.monotonic() if self.minutes else math.inf
-            if left < LEFT_SECS_MIN:
+            if left < min(LEFT_SECS_MIN, total / 2):  # a short campaign has its one round
                 return
             home = Path(tempfile.mkdtemp(prefix=f"taskq-chaos-{self.seed}-"))
             secs = max(1.0, min(each, left) - ENDING_SECS)
