@@ -273,7 +273,7 @@ class TaskIndex:
             if origin == kind[0]:
                 del kinds[task_id]
             else:
-                gone.setdefault(kind._replace(state=origin), []).append(task_id)
+                gone.setdefault(Kind(origin, kind.queue, kind.name), []).append(task_id)
         known: Kind | None = None
         ids: list[bytes] = []
         for task_id, kind in kinds.items():
