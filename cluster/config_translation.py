@@ -9,7 +9,7 @@ from cluster.certificates.errors import Refusals
 from cluster.config import Config, Peer
 from cluster.config.raft import Raft
 from cluster.replication.core import DiskPolicy
-from cluster.replication.peers.group_settings import GroupSettings
+from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.peers.trust import (
     Trust,
     trust_certificates,

@@ -47,10 +47,10 @@ from cluster.process import (
     signals_to,
 )
 from cluster.replication.disk_space import DiskSpace
+from cluster.replication.links.build import OtherVersionNeeded
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.members.founding_record import claim_folder
-from cluster.replication.peers.build import OtherVersionNeeded
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
 from cluster.replication.replica import Replica
 from cluster.server.access.access import Access
 from cluster.server.connections.tcp import BrokerServer

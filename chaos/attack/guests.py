@@ -16,10 +16,10 @@ from chaos.attack.peers import TERM_LEAP, changed, facts, foreign_certificates, 
 from chaos.attack.scene import Scene
 from chaos.attack.stranger import Stranger
 from chaos.attack.tries import Tries
+from cluster.replication.links.channels import FORWARD, FOUNDING, MEMBERS, NOTE, RAFT, SNAPSHOT
+from cluster.replication.links.note import Note
 from cluster.replication.members import founding_messages, member_messages
 from cluster.replication.members.member_messages import MemberMessage
-from cluster.replication.peers.channels import FORWARD, FOUNDING, MEMBERS, NOTE, RAFT, SNAPSHOT
-from cluster.replication.peers.note import Note
 from cluster.replication.peers.trust import trust_loopback
 from cluster.replication.raft import messages
 from cluster.replication.snapshots import messages as snapshots

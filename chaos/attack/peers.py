@@ -15,7 +15,7 @@ from chaos.attack.scene import MIB, Scene
 from chaos.attack.stranger import Closed, Stranger
 from chaos.attack.tries import Tries
 from chaos.live.cluster import SECRET
-from cluster.replication.peers.channels import CHANNELS, FORWARD, FOUNDING, NOTE
+from cluster.replication.links.channels import CHANNELS, FORWARD, FOUNDING, NOTE
 from cluster.replication.peers.frames import MESSAGE, FrameError, FrameReader, Sealer, pack_frame
 from cluster.replication.peers.handshake import Dialling, NotAuthenticated, Refused
 from cluster.replication.peers.introduction import INCARNATION_SIZE, Introduction

@@ -24,9 +24,9 @@ from cluster.monitors.duties import standard_duties
 from cluster.monitors.runner import Runner
 from cluster.replication.core import DiskPolicy
 from cluster.replication.disk_space import DiskSpace
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.members.founding_record import claim_folder
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
 from cluster.replication.peers.trust import Trust
 from cluster.replication.replica import Replica
 from cluster.server.connections.tcp import BrokerServer

@@ -16,14 +16,14 @@ import structlog
 
 from cluster.replication.driver import Driver
 from cluster.replication.feature_level import unfit
+from cluster.replication.links.channels import RAFT, SNAPSHOT
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.links import Links
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.journal import LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import Voters, founders
-from cluster.replication.peers.channels import RAFT, SNAPSHOT
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
-from cluster.replication.peers.links import Links
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
 from cluster.replication.raft.raft import Raft

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from cluster.replication.core import Core
-from cluster.replication.peers.environment import Environment
+from cluster.replication.links.environment import Environment
 from cluster.replication.snapshots.accounted import AccountedExport
 from cluster.replication.snapshots.sender import REST
 from cluster.replication.snapshots.window import CHUNK_SIZE

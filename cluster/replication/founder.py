@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import structlog
 
+from cluster.replication.links.channels import FOUNDING
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.links import Links
 from cluster.replication.members.founding import Founding, Save, Step
 from cluster.replication.members.founding_record import Folder, record_of, with_record
-from cluster.replication.peers.channels import FOUNDING
-from cluster.replication.peers.group_settings import GroupSettings
-from cluster.replication.peers.links import Links
 from cluster.storage.errors import StorageFailed
 
 log = structlog.get_logger(__name__)

@@ -20,9 +20,9 @@ from typing import Any
 import structlog
 
 from cluster.replication.core import Core, DiskPolicy, Hooks
+from cluster.replication.links.build import OtherVersionNeeded
+from cluster.replication.links.environment import Environment
 from cluster.replication.membership import Membership
-from cluster.replication.peers.build import OtherVersionNeeded
-from cluster.replication.peers.environment import Environment
 from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.upkeep import Upkeep
 from cluster.storage.directory import DataDirectory

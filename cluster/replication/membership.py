@@ -13,15 +13,15 @@ import structlog
 
 from cluster.replication.core import Core, Others
 from cluster.replication.founder import Founder
+from cluster.replication.links.channels import FORWARD, MEMBERS, SNAPSHOT
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.links import Links
+from cluster.replication.links.note import Note, Outside, holds_data
 from cluster.replication.members import member_messages
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.members.voters import Voters, founders
 from cluster.replication.peer_trust import PeerTrust
-from cluster.replication.peers.channels import FORWARD, MEMBERS, SNAPSHOT
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
-from cluster.replication.peers.links import Links
-from cluster.replication.peers.note import Note, Outside, holds_data
 from cluster.replication.snapshots.accounted import AccountedIncoming
 from cluster.replication.snapshots.receiver import SnapshotReceiver
 from taskq.condition import Condition

@@ -20,10 +20,10 @@ from cluster.replication.exports import Exports
 from cluster.replication.feature_level import FeatureLevel, too_early
 from cluster.replication.keeper import Keeper
 from cluster.replication.leader_watch import LeaderWatch
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.listeners import Listeners
 from cluster.replication.membership import Membership
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
-from cluster.replication.peers.listeners import Listeners
 from cluster.replication.sinks import Configured, Once, Reader
 from cluster.replication.state.packing import Sink
 from cluster.replication.vitals import vitals

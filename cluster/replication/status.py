@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from cluster.replication.core import Core
 from cluster.replication.feature_level import highest_common
+from cluster.replication.links.links import Links
+from cluster.replication.links.note import Note, Outside
 from cluster.replication.membership import Membership
-from cluster.replication.peers.links import Links
-from cluster.replication.peers.note import Note, Outside
 from cluster.replication.raft.progress import Progress, Stage
 from cluster.replication.raft.raft import CANDIDATE
 from taskq.condition import Condition

@@ -21,7 +21,7 @@ from typing import Any
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from taskq import Client
 from tests.formats.content import content
 from tests.formats.wire import wire

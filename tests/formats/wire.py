@@ -6,12 +6,12 @@ from typing import Any, get_type_hints
 
 import msgpack
 
+from cluster.replication.links.note import Note
 from cluster.replication.members.founding_messages import Answer, Ask, Differ, Formed, Prepare
 from cluster.replication.members.founding_messages import encode as encode_founding
 from cluster.replication.peers.frames import FrameReader
 from cluster.replication.peers.handshake import Accepting, Dialling, Verdict
 from cluster.replication.peers.introduction import Introduction
-from cluster.replication.peers.note import Note
 from cluster.replication.raft import messages
 from cluster.replication.snapshots import messages as snapshots
 from cluster.server.forwarding.forward_messages import pack_answers, pack_reset

@@ -60,6 +60,7 @@ ROOMS = {
         "raft",
         "log",
         "members",
+        "links",
         "peers",
     ),
     "cluster/server/": (
@@ -323,7 +324,7 @@ BAD = [
     ("cluster/replication/driver.py", "from cluster.server import tcp"),
     ("cluster/replication/driver.py", "from cluster.node import build"),
     ("cluster/logging.py", "from cluster.node import build"),
-    ("cluster/replication/peers/links.py", "from cluster.replication.raft.raft import Raft"),
+    ("cluster/replication/links/links.py", "from cluster.replication.raft.raft import Raft"),
     ("cluster/replication/raft/raft.py", "from cluster.replication.driver import Driver"),
     ("cluster/server/access/scope.py", "from cluster.server.requests import quota"),
     ("taskq/worker/functions/target.py", "from taskq.worker.worker import Worker"),

@@ -21,11 +21,11 @@ from typing import Any
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated, syncobj
 from pysyncobj.node import Node
 
+from cluster.replication.links.build import OtherVersionNeeded
 from cluster.replication.log.continuation import LogConflict, holds_state
 from cluster.replication.log.journal import STAND_IN, LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_entry, encode_entry
-from cluster.replication.peers.build import OtherVersionNeeded
 from cluster.replication.raft import command_codec
 from cluster.replication.raft.majority import reached_by
 from cluster.replication.raft.transport import Courier

@@ -14,8 +14,8 @@ from zlib import crc32
 
 import structlog
 
+from cluster.replication.links.build import OWN_BUILD, OtherVersionNeeded, refuse_state
 from cluster.replication.members.voters import Voters, decode_record, encode_record
-from cluster.replication.peers.build import OWN_BUILD, OtherVersionNeeded, refuse_state
 from cluster.replication.raft.digests import Digests
 from cluster.replication.state.overlay import Overlay
 from cluster.replication.state.unread_state import UnreadState

@@ -15,7 +15,7 @@ import pytest
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from cluster.replication.peers.channels import FORWARD, FOUNDING, NOTE, RAFT, SNAPSHOT
+from cluster.replication.links.channels import FORWARD, FOUNDING, NOTE, RAFT, SNAPSHOT
 from taskq import Client
 
 WAIT_SECS = 20.0

@@ -11,7 +11,7 @@ import asyncio
 import pytest
 
 from chaos.live.upgrade import MARKED_AT, Run, run_upgrade, summary
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from taskq.levels import LEVEL_MAX
 from taskq.results import Upgraded
 from tests.builds import tomorrow

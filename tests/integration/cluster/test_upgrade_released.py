@@ -9,7 +9,7 @@ import pytest
 
 from chaos.live import released
 from chaos.live.upgrade import Run, run_upgrade
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from taskq.results import Upgraded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]

@@ -11,10 +11,10 @@ from typing import Any
 from chaos.live.cluster import free_ports
 from cluster.replication.core import DiskPolicy
 from cluster.replication.disk_space import DiskSpace
+from cluster.replication.links.build import OWN_BUILD
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.members.founding_record import claim_folder
-from cluster.replication.peers.build import OWN_BUILD
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
 from cluster.replication.peers.trust import trust_loopback
 from cluster.replication.replica import Replica
 from cluster.storage.directory import DataDirectory

@@ -12,7 +12,7 @@ from unittest import mock
 from cluster.replication import keeper as keeper_module
 from cluster.replication.core import DiskPolicy
 from cluster.replication.disk_space import DiskSpace
-from cluster.replication.peers.environment import Environment
+from cluster.replication.links.environment import Environment
 from cluster.replication.replica import Replica
 from cluster.storage.database import Database
 from cluster.storage.directory import DataDirectory

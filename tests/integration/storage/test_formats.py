@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.state.applier import Applier
 from cluster.storage.identity import IDENTITY_NAME, decode_identity, encode_identity
 from cluster.storage.log_records import Entry

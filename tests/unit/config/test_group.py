@@ -10,7 +10,7 @@ import pytest
 from cluster.certificates.errors import CertificatesRefused
 from cluster.config import load_config
 from cluster.config_translation import group_of
-from cluster.replication.peers.group_settings import GroupSettings
+from cluster.replication.links.group_settings import GroupSettings
 
 LOCAL = {"broker.host": "127.0.0.1"}
 PEERS = "node1=h1:7001,node2=[::1]:7002,node3=h3:7003"

@@ -14,11 +14,11 @@ from typing import Any
 
 from cluster.replication.driver import Driver
 from cluster.replication.feature_level import unfit
+from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.journal import LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import founders
-from cluster.replication.peers.build import OWN_BUILD
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
 from cluster.replication.raft.raft import Raft

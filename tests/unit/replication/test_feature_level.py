@@ -15,7 +15,7 @@ from cluster.replication.feature_level import (
     too_early,
     unfit,
 )
-from cluster.replication.peers.build import OtherVersionNeeded, refuse_cluster, refuse_state
+from cluster.replication.links.build import OtherVersionNeeded, refuse_cluster, refuse_state
 from cluster.replication.state.applier import Applier
 from cluster.replication.status import builds
 from taskq.commands import RaiseLevel, ResumeQueue

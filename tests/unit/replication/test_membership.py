@@ -10,14 +10,14 @@ import msgpack
 import pytest
 from structlog.testing import capture_logs
 
+from cluster.replication.links.channels import MEMBERS, NOTE, RAFT, SNAPSHOT
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.note import Note
 from cluster.replication.members import member_messages
 from cluster.replication.members.founding_record import FoundingRecord, Stage, with_record
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.membership import Membership
-from cluster.replication.peers.channels import MEMBERS, NOTE, RAFT, SNAPSHOT
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
-from cluster.replication.peers.note import Note
 from cluster.storage.flags import NON_VOTING_FLAG
 from cluster.storage.identity import new_identity
 from taskq.commands import AddMember, RemoveMember

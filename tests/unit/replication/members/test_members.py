@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.raft.messages import Resigned
 from cluster.replication.raft.raft import FOLLOWER
 from taskq.commands import AddMember, RemoveMember

@@ -12,14 +12,14 @@ from collections.abc import Callable, Collection, Mapping
 
 import structlog
 
-from cluster.replication.peers.build import OtherVersionNeeded, refuse_cluster
-from cluster.replication.peers.channels import CHANNELS, NOTE, RAFT, SNAPSHOT
+from cluster.replication.links.build import OtherVersionNeeded, refuse_cluster
+from cluster.replication.links.channels import CHANNELS, NOTE, RAFT, SNAPSHOT
+from cluster.replication.links.environment import Environment
+from cluster.replication.links.group_settings import GroupSettings
+from cluster.replication.links.note import Note, decode_note, encode_note
 from cluster.replication.peers.dialler import Obstacle
-from cluster.replication.peers.environment import Environment
-from cluster.replication.peers.group_settings import GroupSettings
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.network import NOWHERE
-from cluster.replication.peers.note import Note, decode_note, encode_note
 from taskq.levels import Build
 
 log = structlog.get_logger(__name__)

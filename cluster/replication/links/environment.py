@@ -10,7 +10,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from cluster.replication.peers.build import OWN_BUILD
+from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.peers.dialler import Obstacle
 from cluster.replication.peers.network import PeerNetwork
 from taskq.levels import Build

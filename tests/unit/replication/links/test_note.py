@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from cluster.replication.peers.note import Note, Outside, decode_note, encode_note, holds_data
+from cluster.replication.links.note import Note, Outside, decode_note, encode_note, holds_data
 from taskq.condition import Condition
 
 # What version 0.1.0 compares, as it is written there (`status.py`, `membership.py`).
