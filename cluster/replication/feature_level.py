@@ -28,6 +28,7 @@ Builds = Mapping[str, Build | None]
 # cluster stays at the first level until an operator raises it. Seconds.
 FOUNDING_SECS = 10.0
 RETRY_MS = 300
+_BEING_RAISED = refuse(ErrorCode.UNAVAILABLE, "the feature level is being raised", RETRY_MS)
 # Entry 1 is the same in every log.
 FIRST_NO_OP = 2
 
@@ -94,9 +95,15 @@ class FeatureLevel:
     def under_way(self) -> Refusal | None:
         """Refuses to add a node while the level is being raised: it was not checked for the new
         level."""
-        if not self._raises:
-            return None
-        return refuse(ErrorCode.UNAVAILABLE, "the feature level is being raised", RETRY_MS)
+        return _BEING_RAISED if self._raises else None
+
+    def refusal_of(self, command: Any) -> Refusal | None:
+        """As `too_early`. If the level is about to be raised, the client is told to try again: the
+        first command of a new cluster may need its level."""
+        refusal = too_early(command, self._machine().level)
+        if refusal is not None and (self._raises or self._founding_until):
+            return _BEING_RAISED
+        return refusal
 
     def _raise(self, level: int, done: Callable[[Any], None]) -> None:
         """`done(value)`: None, or a `Refusal`."""
@@ -121,6 +128,7 @@ class FeatureLevel:
     def look(self, now: float) -> None:
         """Twice a second."""
         if now >= self._founding_until:
+            self._founding_until = 0.0
             return
         highest = highest_common(self._builds())
         if highest:

@@ -17,7 +17,7 @@ from cluster.replication.core import Core, DiskPolicy
 from cluster.replication.disk_space import LOOK_BYTES, DiskSpace
 from cluster.replication.driver import Driver
 from cluster.replication.exports import Exports
-from cluster.replication.feature_level import FeatureLevel, too_early
+from cluster.replication.feature_level import FeatureLevel
 from cluster.replication.keeper import Keeper
 from cluster.replication.leader_watch import LeaderWatch
 from cluster.replication.links.environment import Environment
@@ -291,7 +291,7 @@ class Replica:
         """Puts the command into the next entry. `sink.deliver(tag, value)` is called once, on the
         loop, in the order of the log. The value is a reply or a `Refusal`. If the refusal is
         `unknown`, the command may have been carried out."""
-        refusal = self.unavailable() or too_early(command, self._machine.level)
+        refusal = self.unavailable() or self.level.refusal_of(command)
         if refusal is not None:
             sink.deliver(tag, refusal)
         else:

@@ -26,6 +26,7 @@ from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
 from taskq.machine.record import pack
 from taskq.machine.view import MemoryView
+from taskq.messages.flow import PutLimit
 from taskq.registry import LATER
 from tests.unit.replication.disk import Disk, MemoryState
 
@@ -210,6 +211,17 @@ def test_a_command_is_not_proposed_before_its_level(monkeypatch: pytest.MonkeyPa
     assert refusal.code == ErrorCode.UNKNOWN_MESSAGE
     assert "ResumeQueue needs feature level 2, and the cluster is at level 1" in refusal.message
     assert too_early(ResumeQueue("q"), 2) is None
+
+
+@pytest.mark.parametrize(("third", "code"), [(NEW, "UNAVAILABLE"), (None, "UNKNOWN_MESSAGE")])
+def test_a_command_that_comes_while_a_cluster_is_founded_is_tried_again(third, code) -> None:
+    rig = Rig(NEW, NEW, third)
+    rig.holding = True
+    rig.level.leads(2, 100.0)
+    assert rig.level.refusal_of(PutLimit("api")).code == "UNAVAILABLE"
+    assert rig.level.refusal_of(ResumeQueue("q")) is None
+    rig.level.look(200.0)
+    assert rig.level.refusal_of(PutLimit("api")).code == code
 
 
 def test_a_state_of_a_later_level_is_refused_and_left_as_it_is() -> None:
