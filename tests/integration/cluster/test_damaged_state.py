@@ -29,8 +29,11 @@ CUT_EARLY = {"raft.snapshot_interval_secs": 1, "persistence.checkpoint_log_bytes
 
 
 async def submit_all(url: str) -> set[str]:
+    """In many entries: a log of few large ones may not be cut, and then no state is sent."""
     async with AsyncClient(url) as client:
-        handles = await asyncio.gather(*(client.submit("q", b"x" * SIZE) for _ in range(COUNT)))
+        handles = []
+        for _ in range(COUNT // 5):
+            handles += await asyncio.gather(*(client.submit("q", b"x" * SIZE) for _ in range(5)))
         return {str(handle.id) for handle in handles}
 
 
