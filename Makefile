@@ -56,7 +56,12 @@ ROOT := or root
 .PHONY: test-long
 test-long: $(READY) ## Run the slow tests, and those that need root (ROOT= without)
 	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
-		-m "(slow $(ROOT)) and not docker $(if $(ROOT),,and not root)" $(ARGS)
+		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
+
+.PHONY: test-thorough
+test-thorough: $(READY) ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)
+	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
+		-m "thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 # What keeps data, or reads dates. ARGS=tests for all.
 DATED := tests/integration/storage tests/integration/backup tests/integration/tls tests/unit/certificates
@@ -112,7 +117,7 @@ image: ## Build the container image taskq (docs/containers.md)
 
 .PHONY: test-containers
 test-containers: $(READY) ## Build the image and run the tests that need Docker (3 minutes; ARGS="-m docker": the long ones, too)
-	@$(BIN)/python -m pytest tests -q -m "docker and not slow" $(ARGS)
+	@$(BIN)/python -m pytest tests/integration/containers -q -m "docker and not slow" $(ARGS)
 
 .PHONY: pods
 pods: $(READY) ## Exercise the Kubernetes manifests as containers of the image taskq (ARGS="--list"; 2 minutes each)

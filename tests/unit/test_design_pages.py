@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ PAGES = ["cluster/DESIGN.md", "DESIGN.md", "CONTRIBUTING.md"]
 NAMED = re.compile(r"`((?:cluster|taskq|tests|docs|chaos)/[\w./]+(?:::[\w.]+)?)`")
 
 
+@cache
 def names_in(source: str) -> set[str]:
     """Functions, classes and `Class.method`s of a module."""
     names = set()

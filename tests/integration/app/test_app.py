@@ -125,6 +125,7 @@ def test_a_task_that_holds_the_interpreter_lock_keeps_its_lease(shop: Shop) -> N
 
 @pytest.mark.slow
 @pytest.mark.timeout(150)
+@pytest.mark.thorough
 def test_a_task_that_holds_the_interpreter_lock_for_a_minute_keeps_its_lease(shop: Shop) -> None:
     """With the lease of 30 s that everybody has, and a second worker that would take the task."""
     shop.work("--concurrency=1")
@@ -167,6 +168,7 @@ def test_cancellation_reaches_every_kind_of_run(
     assert time.monotonic() - began < 10
 
 
+@pytest.mark.slow
 def test_sigterm_lets_running_tasks_end_and_gives_the_others_back(shop: Shop) -> None:
     worker = shop.work("--concurrency=1", "--prefetch=3")
     handles = [shop.module.nap.submit(1.5 if number == 0 else 30) for number in range(3)]
@@ -221,6 +223,7 @@ def test_a_script_is_app_and_worker_in_one(shop: Shop) -> None:
     assert (done.stdout, done.returncode) == ("one.double 42\n", 0), done.stderr
 
 
+@pytest.mark.slow
 async def test_a_worker_that_was_stopped_while_tasks_arrive_holds_nothing(node: str) -> None:
     async with taskq.AsyncClient(node) as client, asyncio.TaskGroup() as group:
 

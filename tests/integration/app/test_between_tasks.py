@@ -123,6 +123,7 @@ def test_a_wait_with_a_free_slot_is_none(lab: Lab, executor: str) -> None:
     assert lab.result("state.whole_async") == 3
 
 
+@pytest.mark.slow
 def test_processes_are_replaced_after_some_tasks(lab: Lab) -> None:
     work(lab, "process", "--max-tasks-per-child=3")
     found = [lab.result("state.leak", 1) for _ in range(7)]
@@ -132,6 +133,7 @@ def test_processes_are_replaced_after_some_tasks(lab: Lab) -> None:
     assert max(handle.result(timeout=30)[1] for handle in many) == 3
 
 
+@pytest.mark.slow
 def test_processes_are_replaced_when_they_hold_much_memory(lab: Lab) -> None:
     work(lab, "process", "--max-memory-per-child=150MB")
     found = [lab.result("state.leak", 100_000_000) for _ in range(4)]

@@ -7,6 +7,8 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.integration.app.conftest import ROOT, Shop
 
 PAGE = (ROOT / "docs" / "app.md").read_text("utf-8")
@@ -14,6 +16,7 @@ SNIPPETS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 COMMAND = re.search(r"^\$ taskq worker (.*)$", PAGE, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_the_page_runs(shop: Shop) -> None:
     module, *programs = SNIPPETS
     assert len(programs) == 4

@@ -143,6 +143,7 @@ def test_finally_runs_before_others_hear_of_the_end(lab: Lab, executor: str, tas
 
 @pytest.mark.parametrize("executor", EXECUTORS)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+@pytest.mark.slow
 def test_a_signal_to_all_processes_lets_tasks_end(lab: Lab, executor: str, number: int) -> None:
     lab.write(long=LONG)
     worker = lab.work("long:app", "--concurrency=2", f"--executor={executor}")

@@ -109,6 +109,7 @@ def test_a_script_without_a_configuration_shows_its_log(lab: Lab, executor: str)
     assert "INFO    ordering tea" in lab.log()
 
 
+@pytest.mark.slow
 def test_the_log_as_json(lab: Lab) -> None:
     lab.write(**shop())
     lab.work("shop:app", "--json")
@@ -121,6 +122,7 @@ def test_the_log_as_json(lab: Lab) -> None:
     assert "KeyError: 'x'" in told["not found"]["error"]
 
 
+@pytest.mark.slow
 def test_a_worker_without_a_broker_says_so(lab: Lab) -> None:
     lab.write(**shop())
     began = time.monotonic()

@@ -12,6 +12,8 @@ from taskq import commands
 from taskq.limits import MIB
 from tests.integration.attack.victim import Stranger, Victim, under_attack
 
+pytestmark = pytest.mark.slow
+
 # One connection may hold 2 MiB, the node 8 MiB; what it needs for copies and answers under way
 # comes on top. Without a bound over all connections each attack below takes 100 MiB and more.
 LIMITS = {"broker__max_bytes_in_flight": 2 * MIB}

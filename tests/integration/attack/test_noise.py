@@ -16,6 +16,8 @@ from taskq.errors import ProtocolError, Refusal
 from taskq.protocol.connection import ClientConnection
 from tests.integration.attack.victim import Stranger, Victim, under_attack
 
+pytestmark = pytest.mark.slow
+
 WORKER = b"n" * 16
 TASK = b"t" * 16
 U63 = (1 << 63) - 1

@@ -12,6 +12,8 @@ from chaos.attack.__main__ import SHORT
 from chaos.attack.rows import ROWS
 from chaos.attack.run import run
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(120)

@@ -16,6 +16,8 @@ from taskq.commands import TransferLeadership
 from tests.integration.backup.backed_up import fetch, reader_of
 from tests.integration.serving import whole_cluster
 
+pytestmark = pytest.mark.slow
+
 # Several chunks of 256 KiB.
 TASKS, SIZE = 3_000, 1_000
 

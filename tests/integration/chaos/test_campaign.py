@@ -16,7 +16,7 @@ from chaos.live.campaign_record import row_of
 from chaos.live.ground import Ground
 from chaos.live.nemeses import Aim
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
+pytestmark = [pytest.mark.thorough, pytest.mark.slow, pytest.mark.timeout(150)]
 
 COMMAND = [sys.executable, "-m", "chaos.live", "--no-keep", "--json"]
 

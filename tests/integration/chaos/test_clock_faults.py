@@ -20,7 +20,7 @@ from chaos.live.node import LiveNode
 from taskq import Client
 
 # `.ci/run` installs the library; where it is missing, that is an error.
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 HOUR_SECS = 3600.0
 YEAR_SECS = 365 * 24 * HOUR_SECS

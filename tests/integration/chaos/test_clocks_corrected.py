@@ -90,6 +90,7 @@ async def live_through(cluster: LiveCluster, clocks: list[Clock]) -> None:
         assert status.wall_set_by_ms == pytest.approx(-YEAR_SECS * 1000, abs=60_000)
 
 
+@pytest.mark.thorough
 def test_three_nodes_whose_clocks_were_a_year_ahead(tmp_path: Path) -> None:
     with LiveCluster(tmp_path) as cluster:
         clocks = [Clock(node) for node in cluster.nodes.values()]

@@ -11,7 +11,7 @@ from chaos.live.campaign import Round, carry_out
 from chaos.live.namespaces import Namespaces
 from chaos.live.nemeses import Aim
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(150)]
+pytestmark = [pytest.mark.thorough, pytest.mark.root, pytest.mark.timeout(150)]
 
 PLAN = [
     "partition@leader",

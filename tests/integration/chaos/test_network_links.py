@@ -31,7 +31,7 @@ from chaos.live.network_faults import (
 )
 from tests.integration.chaos.hosts import Posts, Talk
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 NAMES = tuple(f"n{number}" for number in range(1, 6))
 EVERYBODY = (*NAMES, CLIENTS)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.unit.cli.documented import check
 
 
+@pytest.mark.slow
 def test_a_backup_from_its_making_to_a_cluster_of_its_own(shell: Any, url: str) -> None:
     shell.environment["TASKQ_URL"] = url
     for _ in range(3):

@@ -13,6 +13,8 @@ import pytest
 
 from taskq.cli.local.local_folder import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 def read_until(stream: Any, text: str) -> str:
     """Lines up to the one that holds `text`."""
@@ -64,7 +66,7 @@ def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any, un
     end(up, shell)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_top_goes_on_without_the_leader(shell: Any) -> None:
     up, leader = start(shell)
     top = shell.start("top", "--interval", "200ms")

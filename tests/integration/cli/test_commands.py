@@ -113,6 +113,7 @@ def queue() -> str:
 # --- tasks ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_result_waits_over_a_killed_leader(cluster: Cluster) -> None:
     task_id = cluster.submit("slow", 1.5)
     waiting = cluster.shell.start("result", task_id, "--wait", "--json")
@@ -183,6 +184,7 @@ def test_dead_tasks_are_redriven_and_deleted(cluster: Cluster) -> None:
 # --- the cluster ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_cluster_is_told_of_while_its_leader_is_killed(cluster: Cluster) -> None:
     assert cluster.json("stats")["leader"] in {"node1", "node2", "node3"}
     killed = cluster.kill_leader()
@@ -237,6 +239,7 @@ def test_output_that_cannot_be_written(cluster: Cluster) -> None:
         assert (done.returncode, done.stderr) == (code, text)
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_wait_and_all_of_it(cluster: Cluster, queue: str) -> None:
     waiting = cluster.shell.start("submit", queue, "--wait")
     assert "waiting for it to end" in waiting.stderr.readline()

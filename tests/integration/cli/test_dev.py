@@ -59,6 +59,7 @@ def has_ended(process: psutil.Process) -> bool:
         return True
 
 
+@pytest.mark.slow
 def test_a_running_task_outlives_a_syntax_error(dev: Start, tmp_path: Path) -> None:
     process, url = dev()
     with taskq.Client(url) as client:

@@ -46,6 +46,7 @@ def test_demo_counts_as_a_direct_count_does(shell: Any) -> None:
     assert list(shell.scratch.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_demo_stays_in_front_until_ctrl_c(shell: Any, until: Any) -> None:
     demo = shell.start("demo", "--files", "20")
     shown = read_until(demo.stdout, "Ctrl-C stops everything.")
@@ -74,6 +75,8 @@ def test_demo_stays_in_front_until_ctrl_c(shell: Any, until: Any) -> None:
         ("submitted", signal.SIGHUP, 129),
     ],
 )
+@pytest.mark.slow
+@pytest.mark.thorough
 def test_demo_interrupted_leaves_nothing(
     shell: Any, moment: str, number: int, code: int, until: Any
 ) -> None:
@@ -91,6 +94,8 @@ def test_demo_interrupted_leaves_nothing(
     assert list(shell.scratch.iterdir()) == []
 
 
+@pytest.mark.slow
+@pytest.mark.thorough
 def test_children_end_with_a_demo_that_is_killed(shell: Any, until: Any) -> None:
     demo = shell.start("demo")
     read_until(demo.stderr, "Counting")
@@ -101,6 +106,7 @@ def test_children_end_with_a_demo_that_is_killed(shell: Any, until: Any) -> None
     until(lambda: list(shell.scratch.iterdir()) == [], 20)
 
 
+@pytest.mark.slow
 def test_up_serves_until_a_signal_and_keeps_the_tasks(shell: Any) -> None:
     ids = []
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -139,6 +145,7 @@ def test_usual_ports_are_for_one_at_a_time() -> None:
         assert not take([a], third)
 
 
+@pytest.mark.slow
 def test_up_on_a_folder_that_is_in_use(shell: Any) -> None:
     up = shell.start("up", "--port", "0")
     read_until(up.stdout, "export TASKQ_URL=")
@@ -186,6 +193,7 @@ def test_broker_is_tq_broker(shell: Any) -> None:
     assert "--ready-file" in shown
 
 
+@pytest.mark.slow
 def test_repair_shows_and_asks(shell: Any) -> None:
     up = shell.start("up", "--data", "kept", "--port", "0")
     shown = read_until(up.stdout, "export TASKQ_URL=")

@@ -36,6 +36,7 @@ def queue() -> str:
     return f"q-{uuid.uuid4().hex[:8]}"
 
 
+@pytest.mark.slow
 def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str, until: Any) -> None:
     work.start("worker", "work:fail", "--queue", queue, "--concurrency", "1")
     arguments = ["--json-args", '["no luck"]', "--max-retries", "0"]

@@ -29,6 +29,7 @@ async def taskq(*arguments: str) -> tuple[int | None, str]:
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 async def test_status_right_after_a_change_of_the_members(tmp_path: Path) -> None:
     with LiveCluster(tmp_path, count=1) as cluster:
         cluster.start()

@@ -104,6 +104,7 @@ async def test_a_name_that_is_none_is_said_and_passed_over(host: str) -> None:
                 await client.submit("q")
 
 
+@pytest.mark.slow
 async def test_a_look_up_that_hangs_is_one_thread(names: dict[str, list[str]], monkeypatch) -> None:
     answer = threading.Event()
     asked: list[str] = []

@@ -20,6 +20,7 @@ from tests.integration.client.scripted_node import ScriptedNode, settled
 MANY = 1_100
 
 
+@pytest.mark.slow
 async def test_after_any_number_of_rounds_the_client_is_back(monkeypatch, unused_tcp_port):
     rounds = itertools.count()
     pauses = []

@@ -24,6 +24,7 @@ async def known(client: AsyncClient) -> list[WorkerView]:
 
 
 @pytest.mark.parametrize("leader_dies", [False, True])
+@pytest.mark.slow
 async def test_its_task_comes_back_as_soon_as_before(
     cluster: LiveCluster, leader_dies: bool
 ) -> None:

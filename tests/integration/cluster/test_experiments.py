@@ -8,7 +8,7 @@ import pytest
 
 from chaos.live import catch_up, steady
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
+pytestmark = [pytest.mark.thorough, pytest.mark.slow, pytest.mark.timeout(100)]
 
 # So small that the log is cut before what the follower has.
 CUT = {"persistence.checkpoint_log_bytes": 65_536}

@@ -13,6 +13,7 @@ from taskq import AsyncClient, Client, InvalidRequest
 from taskq.messages.maps import GetKeys
 
 
+@pytest.mark.slow
 async def test_adds_count_once_and_waits_go_on_through_a_killed_leader(
     cluster: LiveCluster,
 ) -> None:

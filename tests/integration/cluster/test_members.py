@@ -104,6 +104,7 @@ async def _is_quiet(cluster: LiveCluster, name: str) -> None:
     assert set(await roles(cluster, others[0])) == set(others)
 
 
+@pytest.mark.thorough
 async def test_a_node_is_added_only_where_it_is_found(tmp_path: Path) -> None:
     """Whoever types the address may be wrong, by the port for clients, or that of another member,
     while the node runs and has dialled the leader."""

@@ -63,6 +63,7 @@ def throw(port: int, data: bytes) -> None:
         pass  # put out, or left waiting: both are fine
 
 
+@pytest.mark.slow
 def test_hostile_pickles_run_nothing_on_any_port(cluster: LiveCluster, tmp_path: Path) -> None:
     trace = tmp_path / "unpickled"
     shells = hostile(trace)
@@ -151,6 +152,7 @@ async def test_a_member_does_not_go_on_alone_and_a_single_node_does_not_join(
 
 
 @pytest.mark.timeout(90)
+@pytest.mark.slow
 async def test_a_folder_of_another_cluster_is_kept_out(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:

@@ -16,7 +16,7 @@ from taskq.levels import LEVEL_MAX
 from taskq.results import Upgraded
 from tests.builds import tomorrow
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.thorough, pytest.mark.slow, pytest.mark.timeout(240)]
 
 TODAY = OWN_BUILD.version
 LATER = LEVEL_MAX + 1

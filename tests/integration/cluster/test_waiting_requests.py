@@ -7,6 +7,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient
 from taskq import commands as c
@@ -42,6 +44,7 @@ class PlainClient:
         return self.answers[request_id]
 
 
+@pytest.mark.slow
 async def test_they_are_carried_over_to_the_next_leader(cluster: LiveCluster) -> None:
     leader = await cluster.leader()
     follower = next(node for name, node in cluster.nodes.items() if name != leader)

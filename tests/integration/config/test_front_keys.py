@@ -26,6 +26,7 @@ A_KEY = "[{hash: 'sha256:" + sha256(THE_KEY.encode()).hexdigest() + "', role: ad
 
 
 @acts("api.enable_tls", "api.cert_file", "api.key_file", "monitoring.enable_tls")
+@pytest.mark.slow
 def test_ports_speak_tls(tmp_path: Path) -> None:
     files = Files(tmp_path)
     with serving(tmp_path, {**files.api("node1"), "monitoring.enable_tls": "true"}) as node:
@@ -134,6 +135,7 @@ def logged(folder: Path, given: dict[str, Any]) -> list[str]:
 
 
 @acts("monitoring.json_logging")
+@pytest.mark.slow
 def test_logs_are_json_or_text(tmp_path: Path) -> None:
     said = [
         "the data folder is empty",
@@ -151,6 +153,7 @@ def test_logs_are_json_or_text(tmp_path: Path) -> None:
 
 
 @acts("monitoring.log_level")
+@pytest.mark.slow
 def test_less_important_lines_are_dropped(tmp_path: Path) -> None:
     (warning,) = logged(tmp_path / "warning", {"monitoring.log_level": "warning"})
     assert "the data folder is empty" in warning

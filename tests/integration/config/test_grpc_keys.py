@@ -5,12 +5,15 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
+import pytest
+
 from tests.integration.config.node_process import outcome, serving
 from tests.integration.config.tested_keys import acts
 from tests.integration.gateway.grpc_node import GRPC, grpc_node
 
 
 @acts("api.enable_grpc", "api.grpc_port")
+@pytest.mark.slow
 def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

@@ -86,6 +86,7 @@ def test_places_that_cannot_be_used(tmp_path: Path, setting: str, words: str) ->
     assert setting.partition("=")[0] in said, "it does not say which setting to change"
 
 
+@pytest.mark.slow
 def test_a_folder_in_use_is_left_alone(tmp_path: Path) -> None:
     with serving(tmp_path) as node:
         place = options({**LOCAL, "persistence.data_dir": tmp_path / "data"})
@@ -216,6 +217,7 @@ def test_it_starts_in_a_folder_with_modules_of_the_same_names(tmp_path: Path) ->
         assert node.end(signal.SIGTERM) == 0
 
 
+@pytest.mark.slow
 def test_a_configuration_may_come_through_a_pipe(tmp_path: Path) -> None:
     shell = ["bash", "-c", 'exec "$@" --config <(echo "raft: {node_id: piped}")', "bash"]
     with serving(tmp_path, command=[*shell, *TQ_BROKER]) as node:

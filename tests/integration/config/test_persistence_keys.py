@@ -70,6 +70,7 @@ async def remembered(folder: Path, ids: list[UUID]) -> int:
     ("durability", "interval_ms", "lost"),
     [("fsync", 10_000, False), ("interval", 10_000, True), ("interval", 10, False)],
 )
+@pytest.mark.slow
 async def test_durability_says_what_a_kill_may_take(
     tmp_path: Path, durability: str, interval_ms: int, lost: bool
 ) -> None:
@@ -188,6 +189,7 @@ async def test_a_checkpoint_when_the_log_is_so_large(
 
 @acts("raft.snapshot_interval_secs")
 @pytest.mark.parametrize(("secs", "dropped"), [(1, True), (300, False)])
+@pytest.mark.slow
 async def test_a_checkpoint_when_its_time_has_come(
     tmp_path: Path, secs: int, dropped: bool
 ) -> None:

@@ -46,6 +46,7 @@ async def leads(node: object) -> bool:
 
 
 @acts("raft.enabled", "raft.peers", "raft.port", "raft.secret")
+@pytest.mark.slow
 async def test_the_nodes_of_the_list_found_a_cluster_and_serve(tmp_path: Path) -> None:
     ports = free_ports(3)
     peers = ",".join(f"node{n}=127.0.0.1:{port}" for n, port in enumerate(ports, 1))
@@ -73,6 +74,7 @@ async def test_the_nodes_of_the_list_found_a_cluster_and_serve(tmp_path: Path) -
 
 
 @acts("raft.enabled")
+@pytest.mark.slow
 async def test_a_folder_is_that_of_a_member_or_of_a_group_of_one(tmp_path: Path) -> None:
     async with running(tmp_path / "member", ALONE) as node:
         await until(lambda: leads(node), "the only member leads")

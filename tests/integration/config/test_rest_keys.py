@@ -15,6 +15,7 @@ from tests.integration.gateway.rest_node import gateway_of, rest_node
 
 
 @acts("api.enable_rest", "api.rest_port", "api.host")
+@pytest.mark.slow
 def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -43,6 +44,7 @@ def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
 
 
 @acts("api.host_names", "api.cors_origins")
+@pytest.mark.slow
 def test_names_and_web_sites(tmp_path: Path) -> None:
     site = "https://shop.example.com"
     given = {"api.host_names": "tasks.example.com,t.example.com", "api.cors_origins": f"{site}/"}
@@ -70,6 +72,7 @@ def test_names_and_web_sites(tmp_path: Path) -> None:
     "api.body_size_max",
     "api.request_timeout_secs",
 )
+@pytest.mark.slow
 def test_limits(tmp_path: Path) -> None:
     given = {
         "api.max_connections": 3,

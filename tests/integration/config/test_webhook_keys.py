@@ -37,6 +37,7 @@ def is_signed(request: Received, secret: str) -> bool:
 
 @acts("webhooks.allowed_hosts", "webhooks.own_networks")
 @acts("webhooks.secret", "webhooks.previous_secret")
+@pytest.mark.slow
 def test_each_end_is_told_over_tls(tmp_path: Path) -> None:
     files = Files(tmp_path / "tls")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -83,6 +84,7 @@ def test_each_end_is_told_over_tls(tmp_path: Path) -> None:
 
 
 @acts("webhooks.timeout_secs", "webhooks.concurrency")
+@pytest.mark.slow
 def test_a_silent_receiver_is_given_up_for_now(tmp_path: Path) -> None:
     with receiving() as receiver:
         url = f"http://127.0.0.1:{receiver.server_port}"

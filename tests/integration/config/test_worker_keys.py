@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from taskq.cli import exits
 from taskq.results import TaskState
 from tests.integration.config.live_node import PATIENCE_SECS, Node, running, until
@@ -80,6 +82,7 @@ async def test_so_many_tasks_run_at_once(tmp_path: Path) -> None:
 
 
 @acts("worker.heartbeat_interval_secs")
+@pytest.mark.slow
 async def test_heartbeats_come_as_often_as_it_says(tmp_path: Path) -> None:
     beat = 'tq_requests_total{message="Heartbeat",outcome="ok"} '
     one = "HEARTBEAT_INTERVAL_SECS=0.2"
@@ -95,6 +98,7 @@ async def test_heartbeats_come_as_often_as_it_says(tmp_path: Path) -> None:
 
 
 @acts("worker.graceful_shutdown_timeout_secs")
+@pytest.mark.slow
 async def test_running_tasks_are_given_back_after_that_time(tmp_path: Path) -> None:
     async with running(tmp_path) as node:
         handle = await node.client.submit("q")
@@ -112,6 +116,7 @@ async def test_running_tasks_are_given_back_after_that_time(tmp_path: Path) -> N
 
 
 @acts("worker.max_inactivity_secs")
+@pytest.mark.slow
 async def test_a_worker_that_is_cut_off_gives_up(tmp_path: Path) -> None:
     one = "MAX_INACTIVITY_SECS=1"
     async with running(tmp_path) as node, working(tmp_path, node, one) as process:

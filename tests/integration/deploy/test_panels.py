@@ -11,6 +11,8 @@ from deploy.harness.panels import PAGE, Answer, answers, page
 from deploy.harness.queries import queries
 from deploy.harness.rendering import ROOT, no_kubectl, render
 
+pytestmark = pytest.mark.slow
+
 # What is true while the example is at work: one task in ten fails for good; and seconds say nothing
 # of a disk in twelve hours, so that alert has to be true for half an hour. Its limit holds work.
 MEANT = {"alert TaskqDeadLetters", "alert TaskqDiskFilling", "alert TaskqLimitHoldsWork"}
@@ -33,7 +35,7 @@ def test_the_kept_page_is_about_the_queries_of_today(production_queries: set[str
         assert f"`{text}`" in kept.replace("\\|", "|")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_every_panel_has_something_to_show(tmp_path: Path, production_queries: set[str]) -> None:
     if shutil.which("prometheus") is None:
         pytest.skip("there is no prometheus (Debian: prometheus)")

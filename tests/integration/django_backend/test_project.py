@@ -12,12 +12,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.examples.conftest import Started
 from tests.integration.serving import serving_node
 
 PYTHON = os.environ.get("DJANGO_PYTHON", sys.executable)
 
 
+@pytest.mark.slow
 def test_the_scenarios(tmp_path: Path) -> None:
     project = shutil.copytree(Path(__file__).parent / "project", tmp_path / "project")
     with serving_node(tmp_path) as node:

@@ -9,7 +9,7 @@ import pytest
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.thorough, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("page", ["backup", "quorum-lost", "raft-secret"])

@@ -9,6 +9,8 @@ import pytest
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader]) -> None:

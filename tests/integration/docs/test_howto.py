@@ -30,6 +30,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("name", sorted(PAGES))
+@pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], url: str, name: str) -> None:
     page = PAGES[name].read_text("utf-8")
     if version("django").startswith("5."):  # as the page about Django says

@@ -16,6 +16,7 @@ PAGE = (DOCS / "rest.md").read_text("utf-8")
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed: NOT tested")
+@pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader]) -> None:
     somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
     somebody.follow(PAGE)

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 from tests.integration.serving import serving_node
 
 
+@pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
     with serving_node(tmp_path / "node") as node:
         somebody = reader(PATH=beside(), TASKQ_URL=node.url)

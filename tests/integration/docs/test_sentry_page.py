@@ -9,12 +9,15 @@ from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
+import pytest
+
 from taskq.testing import Broker
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 from tests.integration.examples.conftest import until
 
 
+@pytest.mark.slow
 def test_sentry_hears_of_the_failure_once(reader: Callable[..., Reader]) -> None:
     events: list[dict[str, Any]] = []
 

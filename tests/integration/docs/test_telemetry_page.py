@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from taskq.telemetry import attributes
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
@@ -13,6 +15,7 @@ from tests.integration.serving import serving_node
 PAGE = (DOCS / "telemetry.md").read_text("utf-8")
 
 
+@pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
     with serving_node(tmp_path / "node") as node:
         folder = tmp_path / "reader"

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 
+@pytest.mark.slow
 def test_it_counts_words_and_fails_what_is_none(example: Example) -> None:
     example.with_rest()
     up = example.up()

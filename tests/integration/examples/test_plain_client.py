@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+import pytest
+
 from tests.integration.examples.conftest import ROOT, Example
 
 # Of a broker's default settings. Bytes.
@@ -18,6 +20,7 @@ def words_of(text: str) -> Counter[str]:
     return Counter(word.lower() for word in stripped if word)
 
 
+@pytest.mark.slow
 def test_the_words_of_all_files_are_counted(example: Example) -> None:
     texts = {page.rpartition("/")[2]: (ROOT / page).read_text("utf-8") for page in PAGES}
     # Letters of two bytes: a cut in the middle of one would be seen.

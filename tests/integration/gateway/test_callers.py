@@ -38,6 +38,7 @@ def lines(node: NodeProcess, message: str) -> list[dict[str, Any]]:
     return [line for line in found if line["message"] == message]
 
 
+@pytest.mark.slow
 def test_keys_are_those_of_the_node_and_its_log_names_the_client(tmp_path: Path) -> None:
     with rest_node(tmp_path, auth()) as (node, client):
         assert client.get("/v1/cluster").status_code == 401
@@ -58,6 +59,7 @@ def test_keys_are_those_of_the_node_and_its_log_names_the_client(tmp_path: Path)
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_a_crowd_of_wrong_keys_keeps_nobody_out(tmp_path: Path) -> None:
     with rest_node(tmp_path, auth()) as (_, client), ThreadPoolExecutor(80) as pool:
         assert client.get("/v1/stats", headers=bearer("boss")).status_code == 200
@@ -72,6 +74,7 @@ def test_a_crowd_of_wrong_keys_keeps_nobody_out(tmp_path: Path) -> None:
         assert {one.result() for one in crowd} <= {401, 503}
 
 
+@pytest.mark.slow
 def test_certificates_are_those_of_the_port_for_clients(tmp_path: Path) -> None:
     files = Files(tmp_path / "tls")
     given = {**files.api("node1"), "api.client_ca_file": files.ca}

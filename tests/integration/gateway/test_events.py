@@ -18,6 +18,8 @@ from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.gateway.test_callers import auth, bearer
 
+pytestmark = pytest.mark.slow
+
 Event = dict[str, Any]
 
 

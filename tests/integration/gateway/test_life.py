@@ -9,10 +9,13 @@ from pathlib import Path
 
 import httpx
 import psutil
+import pytest
 
 import taskq
 from tests.integration.config.node_process import serving
 from tests.integration.gateway.rest_node import REST, gateway_of, rest_node, until
+
+pytestmark = pytest.mark.slow
 
 
 def test_it_serves_the_cluster_and_ends_with_the_node(tmp_path: Path) -> None:

@@ -43,6 +43,7 @@ def up(folder: Path, count: int) -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.slow
 def test_each_node_has_a_port_of_its_own(tmp_path: Path, count: int) -> None:
     with up(tmp_path, count) as ready:
         addresses = [node["rest"] for node in ready["nodes"]]
@@ -66,6 +67,7 @@ def submit_until(address: str, end: float) -> tuple[list[str], list[httpx.Respon
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_no_task_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
     with up(tmp_path, 3) as ready, ThreadPoolExecutor() as pool:
         rest = {node["node_id"]: node["rest"] for node in ready["nodes"]}

@@ -30,6 +30,8 @@ from tests.integration.storage.test_log_damage import (
     emptied,
 )
 
+pytestmark = pytest.mark.slow
+
 REPAIR = "taskq repair"
 Harm = Callable[[Path], int]
 

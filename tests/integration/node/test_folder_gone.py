@@ -74,6 +74,7 @@ async def found_by(node: LiveNode) -> set[str]:
 
 
 @pytest.mark.parametrize("harm", [delete, move, delete_log, delete_current, delete_write_ahead])
+@pytest.mark.slow
 async def test_a_single_node_acknowledges_nothing_more_and_ends(
     tmp_path: Path, harm: Callable[[Path], None]
 ) -> None:
@@ -95,6 +96,7 @@ async def test_a_single_node_acknowledges_nothing_more_and_ends(
         assert str(node.folder) in ended.why
 
 
+@pytest.mark.slow
 async def test_a_copy_that_took_the_place_of_the_folder_is_too_old(tmp_path: Path) -> None:
     with LiveNode(tmp_path) as node:
         node.spawn()
@@ -187,6 +189,7 @@ async def test_permissions_that_are_taken_away_and_given_back(tmp_path: Path) ->
         assert node.running
 
 
+@pytest.mark.slow
 async def test_it_goes_on_when_the_folder_is_put_back(tmp_path: Path) -> None:
     with LiveNode(tmp_path) as node:
         node.spawn()

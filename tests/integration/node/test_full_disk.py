@@ -16,6 +16,8 @@ from chaos.live.node import LiveNode
 from taskq import AsyncClient, ErrorCode, QueueFull, TaskqError
 from taskq.results import TaskState
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
 RESERVE = 100 * MIB
 

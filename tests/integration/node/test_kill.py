@@ -16,6 +16,7 @@ KILLS = 20  # `python -m chaos.live.kill` does more; its results are kept
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
+@pytest.mark.thorough
 async def test_every_acknowledged_request_outlives_many_kills(tmp_path: Path) -> None:
     run = Run(KILLS, seed=20261121, home=tmp_path)
     await run_kills(run)

@@ -26,6 +26,7 @@ from tests.integration.node.filled import (
 STOP_SECS = 4.0
 
 
+@pytest.mark.slow
 async def test_a_second_process_on_the_folder_is_refused(filled: Filled) -> None:
     with LiveNode(filled.home) as first, LiveNode(filled.home) as second:
         first.spawn()
@@ -78,6 +79,7 @@ async def test_records_of_a_newer_version_are_refused(filled: Filled, name: str)
     assert "repair" not in ended.why, "what is newer is not damaged"
 
 
+@pytest.mark.slow
 async def test_sigterm_under_load_stops_soon_and_loses_nothing(tmp_path: Path) -> None:
     acknowledged: set[str] = set()
 

@@ -18,6 +18,8 @@ import pytest
 from chaos.live.cluster import free_ports
 from taskq import Client
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_SECS = 30.0
 PIPE_SIZE = 4096
 # Each leaves one line in the audit log: far more than the pipe holds.
@@ -93,7 +95,6 @@ def test_a_terminal_that_is_stopped(tmp_path: Path) -> None:
     os.close(person)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [False, True])
 def test_taskq_up_stops_though_nobody_reads_what_it_says(tmp_path: Path, cluster: bool) -> None:
     reader, writer = os.pipe()

@@ -32,6 +32,7 @@ def warnings(node: LiveNode) -> list[str]:
     return [one["message"] for one in node.log_lines() if one.get("level") in ("warning", "error")]
 
 
+@pytest.mark.slow
 async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path: Path) -> None:
     with LiveNode(tmp_path, prefix=LIMITED) as node:
         node.spawn()
@@ -55,6 +56,7 @@ async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path
         assert not [one for one in warnings(node) if "disk" in one]
 
 
+@pytest.mark.slow
 async def test_silent_connections_do_not_take_them_either(tmp_path: Path) -> None:
     with LiveNode(tmp_path, prefix=LIMITED) as node, ExitStack() as connections:
         node.spawn()

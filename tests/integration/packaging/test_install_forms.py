@@ -15,6 +15,8 @@ import pytest
 
 from taskq.cli.install import command_from
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 COMMIT = "1234567890123456789012345678901234567890"
 
@@ -46,7 +48,6 @@ def would_install(command: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 def test_a_wheel(packages: Any) -> None:
     command = command_from({"url": packages.wheel.as_uri(), "archive_info": {}}, "broker")
     assert command == f"pip install '{packages.wheel}[broker]'"

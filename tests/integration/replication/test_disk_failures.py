@@ -157,6 +157,7 @@ async def test_damage_at_opening_ends_the_start_and_names_the_file(tmp_path: Pat
     assert {p: p.read_bytes() for p in (tmp_path / "d" / "log").iterdir()} == before
 
 
+@pytest.mark.slow
 async def test_a_bug_ends_the_node_at_once_and_at_every_start(tmp_path: Path) -> None:
     def broken(self: Machine, entry: bytes) -> Any:
         calls.append(1)

@@ -36,6 +36,7 @@ async def ended(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.slow
 async def test_a_member_that_differs_ends_and_is_given_log_and_state_anew(
     tmp_path: Path, leads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,6 +59,7 @@ async def test_a_member_that_differs_ends_and_is_given_log_and_state_anew(
         assert all(one.fatal is None for one in group.replicas.values())
 
 
+@pytest.mark.slow
 async def test_a_disk_that_hangs_keeps_no_state_that_differs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,6 +83,7 @@ async def test_a_disk_that_hangs_keeps_no_state_that_differs(
         assert not directory.state.exists()
 
 
+@pytest.mark.slow
 async def test_one_against_one_goes_on_and_says_so(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)

@@ -146,6 +146,7 @@ async def test_damage_is_set_aside_when_the_disk_takes_it(tmp_path: Path) -> Non
         assert victim.fatal is None
 
 
+@pytest.mark.slow
 async def test_a_received_state_is_opened_when_the_disk_lets_it(tmp_path: Path) -> None:
     async with members(tmp_path, **SHORT_LOG) as group:
         await left_behind(group, "n3")
@@ -204,6 +205,7 @@ async def test_messages_for_a_closed_core_are_not_logged(
         assert "unknown kind" not in said
 
 
+@pytest.mark.slow
 async def test_a_member_without_a_majority_knows_of_no_leader_and_says_why(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -229,6 +231,7 @@ async def test_a_member_without_a_majority_knows_of_no_leader_and_says_why(
         await until(lambda: "there is a leader again" in capsys.readouterr().out)
 
 
+@pytest.mark.slow
 async def test_the_others_know_that_a_member_opens_its_folder_again(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
@@ -250,6 +253,7 @@ async def test_the_others_know_that_a_member_opens_its_folder_again(tmp_path: Pa
 
 
 @pytest.mark.parametrize("crashed", [["n3"], ["n1", "n2", "n3"]])
+@pytest.mark.slow
 async def test_a_crash_with_durability_interval_is_caught_up(
     tmp_path: Path, crashed: list[str]
 ) -> None:

@@ -208,6 +208,7 @@ async def test_order_is_kept_and_nothing_comes_twice(make: Make) -> None:
     assert "hello b disk-b" in a.events
 
 
+@pytest.mark.slow
 async def test_the_largest_message_and_the_empty_one(make: Make) -> None:
     a, b = await pair(make)
     large = os.urandom(MESSAGE_SIZE_MAX)
@@ -411,6 +412,7 @@ def test_on_uvloop() -> None:
 # --- newer connections, slow receivers, dead ends -------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_what_an_older_connection_holds_is_never_delivered_after_a_newer_hello(
     make: Make,
 ) -> None:

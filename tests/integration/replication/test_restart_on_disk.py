@@ -31,6 +31,7 @@ def ends(path: Path) -> tuple[int, int, int]:
     return found
 
 
+@pytest.mark.slow
 async def test_a_clean_stop_leaves_log_and_state_at_one_index(tmp_path: Path) -> None:
     for turn, interval in enumerate((0.0, 5.0, 5.0, 0.0)):
         async with running(tmp_path / "d", sync_interval_secs=interval) as (_, client):

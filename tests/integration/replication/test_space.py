@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from cluster.replication.replica import Replica
 from cluster.replication.upkeep import compact
 from cluster.storage.state_store import StateStore
@@ -40,6 +42,7 @@ async def written(replica: Replica) -> None:
     await until(lambda: not core_of(replica).applier.unwritten)
 
 
+@pytest.mark.slow
 async def test_emptied_ranges_give_their_space_back(tmp_path: Path) -> None:
     live = 10**6
     async with running(tmp_path / "d") as (replica, client):
@@ -71,6 +74,7 @@ async def test_emptied_ranges_give_their_space_back(tmp_path: Path) -> None:
         assert holds(replica, live)
 
 
+@pytest.mark.slow
 async def test_retention_and_checkpoints_empty_the_folder(tmp_path: Path) -> None:
     """A queue that is used and drained does not grow for ever."""
     settings = {"retention_size_max": 0, "dedup_window_ms": 1}

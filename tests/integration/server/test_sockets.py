@@ -95,6 +95,7 @@ async def test_five_thousand_parked_claims_cost_nothing_and_end_with_their_conne
         assert claims.count == 499
 
 
+@pytest.mark.slow
 async def test_a_client_that_sends_and_never_reads_costs_bounded_memory() -> None:
     """200 MiB of requests; their answers would be larger still."""
     async with listening(connection_size_max=8 * MIB, idle_secs=2) as port:
@@ -130,6 +131,7 @@ async def test_a_client_that_sends_and_never_reads_costs_bounded_memory() -> Non
         assert port.server.sessions.total.size < 1 * MIB
 
 
+@pytest.mark.slow
 async def test_idle_connections_end_and_pings_keep_theirs() -> None:
     async with listening(idle_secs=1.5) as port:
         silent, alive = await port.connect(), await port.connect()

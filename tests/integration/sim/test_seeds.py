@@ -15,6 +15,7 @@ from chaos.sim.world import World
 
 # `make sim` tells if something never happened in many seeds.
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_promises_are_kept_through_a_minute_of_calls_and_faults(seed: int) -> None:
     one = run_seed(seed)
     assert not one.broken, f"python -m chaos.sim --replay {seed} --trace"

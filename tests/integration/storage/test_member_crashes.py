@@ -55,6 +55,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("cut", "lost", "bad", "log_lost", "indices"), CASES)
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_an_opening(
     tmp_path: Path,
     cut: bool,
@@ -148,6 +149,7 @@ def finished(root: Path) -> bool:
 
 
 @pytest.mark.parametrize("harm", ["", "state", "log"])
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_receiving_leaves_one_state_or_the_other(
     tmp_path: Path, harm: str
 ) -> None:

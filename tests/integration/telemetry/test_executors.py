@@ -85,6 +85,7 @@ def spans_after(worker: subprocess.Popen[bytes], folder: Path) -> dict[str, dict
         ("coroutine", "order_async"),
     ],
 )
+@pytest.mark.slow
 def test_a_run_holds_what_its_function_does(
     tmp_path: Path, url: str, executor: str, task: str
 ) -> None:
@@ -107,6 +108,7 @@ def test_a_run_holds_what_its_function_does(
     assert link["context"]["span_id"] == sent["context"]["span_id"]
 
 
+@pytest.mark.slow
 def test_a_run_whose_process_dies_has_a_span(tmp_path: Path, url: str) -> None:
     worker = work(tmp_path, url, "process")
     try:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import taskq
 from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.grpc_node import generate, grpc_node
@@ -19,6 +21,7 @@ def url_of(node: NodeProcess) -> str:
     return f"taskq://{node.served['broker']}"
 
 
+@pytest.mark.slow
 def test_a_run_is_linked_to_the_request_that_submitted_by_rest(tmp_path: Path) -> None:
     with rest_node(tmp_path) as (node, rest), recording() as recorded:
         app = taskq.App(url_of(node))
@@ -43,6 +46,7 @@ def test_a_run_is_linked_to_the_request_that_submitted_by_rest(tmp_path: Path) -
             assert link.context.trace_state.to_header() == "vendor=1"
 
 
+@pytest.mark.slow
 def test_each_task_of_a_batch_carries_it_unless_it_has_one(tmp_path: Path) -> None:
     with rest_node(tmp_path) as (node, rest):
         tasks = [{"name": "a"}, {"name": "b", "headers": {"traceparent": OWN}}]
@@ -58,6 +62,7 @@ def test_each_task_of_a_batch_carries_it_unless_it_has_one(tmp_path: Path) -> No
     assert found == {"a": {"traceparent": FOREIGN}, "b": {"traceparent": OWN}, "c": {}}
 
 
+@pytest.mark.slow
 def test_grpc_takes_it_from_the_metadata(tmp_path: Path) -> None:
     pb, stubs = generate(tmp_path / "code")
     with grpc_node(tmp_path) as (node, channel):

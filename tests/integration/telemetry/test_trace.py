@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
+import pytest
 from opentelemetry.propagate import inject
 from opentelemetry.trace import Link, SpanKind
 from starlette.applications import Starlette
@@ -87,6 +88,7 @@ def links_of_the_worker(recorded: Recorded, task_id: str) -> list[Link]:
     return [link for found in links.values() for link in found]
 
 
+@pytest.mark.slow
 def test_a_request_leads_to_the_outcome_of_its_task(tmp_path: Path) -> None:
     with whole_cluster(tmp_path) as cluster, recording() as recorded:
         shop = Shop(cluster)
@@ -103,6 +105,7 @@ def test_a_request_leads_to_the_outcome_of_its_task(tmp_path: Path) -> None:
         assert all(leads_to(link, sent) for link in links_of_the_worker(recorded, task_id))
 
 
+@pytest.mark.slow
 def test_a_request_by_rest_does_the_same(tmp_path: Path) -> None:
     with staged(tmp_path) as stage, recording() as recorded:
         follower = next(name for name in stage.pages if name != stage.leader)

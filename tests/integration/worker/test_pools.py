@@ -26,6 +26,7 @@ async def wary_no_more(cluster: Any, worker: Any) -> None:
             await warmed(cluster, 0)
 
 
+@pytest.mark.slow
 async def test_short_tasks_behind_a_long_one_go_to_another_process(
     cluster: Any, start: Any
 ) -> None:
@@ -49,6 +50,7 @@ async def test_a_crash_fails_only_the_task_that_ran(cluster: Any, start: Any) ->
     assert "exited with status 7 while running the task" in outcomes[5].error
 
 
+@pytest.mark.slow
 async def test_nothing_is_claimed_for_a_process_that_is_being_replaced(
     cluster: Any, start: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -64,6 +66,7 @@ async def test_nothing_is_claimed_for_a_process_that_is_being_replaced(
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
+@pytest.mark.slow
 async def test_what_waits_for_a_second_is_given_back(
     cluster: Any, start: Any, until: Any, executor: str
 ) -> None:

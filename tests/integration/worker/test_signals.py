@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 # Without the signals held back during a fork, one of some hundred was lost, and `join` hung.
 PROGRAM = """
 import multiprocessing, time
@@ -21,6 +23,7 @@ print("all ended")
 """
 
 
+@pytest.mark.slow
 def test_a_forked_process_hears_a_signal_at_once() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],

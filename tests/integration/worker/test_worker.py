@@ -81,6 +81,7 @@ async def test_crashed_process_fails_its_task_and_is_replaced(
         assert reason in outcome.error
 
 
+@pytest.mark.slow
 async def test_claims_as_many_as_slots_are_free(cluster: Any, start: Any, until: Any) -> None:
     for _ in range(5):
         cluster.submit(0.2)
@@ -102,6 +103,7 @@ async def test_processes_run_side_by_side(cluster: Any, start: Any) -> None:
     assert loop.time() - began < 1.9
 
 
+@pytest.mark.slow
 async def test_task_that_holds_the_interpreter_lock_keeps_its_lease(
     cluster: Any, start: Any, until: Any
 ) -> None:
@@ -114,6 +116,7 @@ async def test_task_that_holds_the_interpreter_lock_keeps_its_lease(
     assert max(b - a for a, b in itertools.pairwise(times)) < 0.7
 
 
+@pytest.mark.slow
 async def test_unanswered_heartbeat_is_repeated_within_two_seconds(
     cluster: Any, start: Any, until: Any
 ) -> None:
@@ -125,6 +128,7 @@ async def test_unanswered_heartbeat_is_repeated_within_two_seconds(
     assert cluster.heartbeat_times[count + 1] - cluster.heartbeat_times[count] <= 2.2
 
 
+@pytest.mark.slow
 async def test_lost_token_stops_the_run_and_drops_its_outcome(
     cluster: Any, start: Any, until: Any
 ) -> None:
@@ -213,6 +217,7 @@ async def test_function_can_ask_for_its_task(
     assert (queue, attempt, traceparent) == ("work", 1, "00-abc")
 
 
+@pytest.mark.slow
 async def test_outcomes_are_sent_again_until_answered(cluster: Any, start: Any, until: Any) -> None:
     await start("sleep", concurrency=1)
     task = cluster.submit(0.3)
