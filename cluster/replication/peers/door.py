@@ -209,7 +209,7 @@ class Door:
         try:
             judge(own, peer, wanted=link.accepting.wanted, reached=own.node_id)
             if own.cluster_id != link.accepting.own.cluster_id:
-                raise Refused(Verdict.OTHER_CLUSTER, "our cluster id changed in the handshake")
+                raise Refused(Verdict.SUPERSEDED, "our cluster id changed in the handshake")
             if peer.node_id not in self._known and not self._admits_non_member(peer.node_id):
                 raise Refused(Verdict.UNKNOWN_NODE, f"this node does not know {peer.node_id}")
             if self._trust.server_context and not certifies(link.ssl_object, peer.node_id):

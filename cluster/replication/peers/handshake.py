@@ -52,7 +52,7 @@ class Verdict(IntEnum):
     OWN_ID = 3  # it has the id of the node that it talks to
     WRONG_NODE = 4  # it wanted to reach another node
     WRONG_CERTIFICATE = 5  # its certificate is for another name
-    SUPERSEDED = 6  # a newer connection came first, maybe of another process with its id
+    SUPERSEDED = 6  # dial again: a newer connection came first, or the cluster was just founded
     COPY = 7  # another process has its id, and the cluster talks to that one
 
 
