@@ -318,11 +318,16 @@ class Worker:
             lambda count, wait: self._repeat(self._link.claim, self.queues, count, wait),
             self._take,
             self._room,
-            lambda asked: self._held.unfinished_count() + asked <= self._concurrency,
+            self._is_hungry,
             self._changed,
             min(WAIT_SECS, self._inactivity_secs / 2),
         )
         await claims.claim_all()
+
+    def _is_hungry(self, asked: int) -> bool:
+        if not asked and isinstance(self._executor, Batches):
+            return True  # its tasks may only gather: then no run will end and make more room
+        return self._held.unfinished_count() + asked <= self._concurrency
 
     def _room(self) -> int:
         return 0 if self._held.blocked() or self._releases.pauses else self._executor.claimable()

@@ -117,8 +117,8 @@ class Claims:
             own = asyncio.current_task()
             assert own is not None, "a claim is a task of its own"
             self._open.discard(own)
+            self._changed.set()  # also if it was withdrawn: there may be room again by now
         self._learn(count, len(tasks))
-        self._changed.set()
         if tasks:
             self._take(tasks)
 

@@ -70,6 +70,12 @@ def test_one_worker_with_everything(lab: Lab, broker: Broker, executor: str) -> 
     assert (lab.folder / "notes").read_text().endswith('["stopped"]\n["closed"]\n')
 
 
+def test_a_batch_fills_in_a_worker_that_claims_nothing_ahead(lab: Lab) -> None:
+    handles = [lab.submit("batch plain", price) for price in range(1, 26)]
+    lab.work("hooked:app", "--executor=thread", "--concurrency=1", "--prefetch=0")
+    assert handles[0].result(timeout=30) == ["2", 25]
+
+
 @pytest.mark.slow
 def test_hooks_hear_of_a_run_that_was_killed_at_its_time_limit(lab: Lab) -> None:
     lab.work("hooked:app", "--concurrency=1", "--cancel-grace=100ms")
