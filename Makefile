@@ -50,12 +50,18 @@ SIMULATED := tests/integration/sim tests/unit/chaos/models
 test-sim: $(READY) ## Explore the models, and show that the simulator catches each broken build
 	@$(BIN)/python -m pytest $(SIMULATED) -q -n $(or $(JOBS),auto) -m slow $(ARGS)
 
+# schemathesis gives all its tests one id: beside other files, pytest-xdist would run only one of them.
+FUZZ := tests/integration/gateway/test_fuzz.py
+.PHONY: test-fuzz
+test-fuzz: $(READY) ## Send thousands of generated requests to the REST port
+	@$(BIN)/python -m pytest $(FUZZ) -q $(ARGS)
+
 # A file stays with one worker, because its tests often judge one long run.
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root
 .PHONY: test-long
 test-long: $(READY) ## Run the slow tests, and those that need root (ROOT= without)
-	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
+	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) --ignore $(FUZZ) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 .PHONY: test-thorough

@@ -37,10 +37,10 @@ def status(url: str) -> str:
     return shown.output
 
 
-def conditions(url: str) -> dict[str, str]:
-    """Node id -> what is wrong with it, as a code."""
+def conditions(url: str, field: str = "condition") -> dict[str, str]:
+    """Node id -> what is wrong with it, as a code; or another field."""
     shown = CliRunner().invoke(cli, ["cluster", "status", "--url", url, "--json"])
-    return {one["node_id"]: one["condition"] for one in json.loads(shown.stdout)["members"]}
+    return {one["node_id"]: one[field] for one in json.loads(shown.stdout)["members"]}
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -79,6 +79,8 @@ def test_a_member_with_a_full_disk_is_not_relied_on(cluster: LiveCluster) -> Non
     with cluster.make(full, {"persistence.disk_reserve_bytes": 1 << 40}) as node:
         node.spawn()
         until(lambda: conditions(cluster.url)[full] == "disk_full")
+        # The node tells that on its own connection. The leader may not have dialled it yet.
+        until(lambda: conditions(cluster.url, "role")[full] == "follower")
         assert TWO_SERVE in status(cluster.url)
         shown = CliRunner().invoke(cli, ["cluster", "transfer", full, "--url", cluster.url])
         assert shown.exit_code == 0, shown.output

@@ -57,14 +57,7 @@ def _schemas(value: Any) -> Iterator[dict[str, Any]]:
             yield from _schemas(one)
 
 
-@pytest.fixture
-def served_schema() -> schemathesis.BaseSchema:
-    return schemathesis.openapi.from_dict(document())
-
-
-# One test with a subtest for each operation. As tests of their own they would all have one id, and
-# pytest-xdist would run only one of them.
-SCHEMA = schemathesis.pytest.from_fixture("served_schema")
+SCHEMA = schemathesis.openapi.from_dict(document())
 
 
 @pytest.fixture(scope="module")
