@@ -60,7 +60,8 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
             f"{told}; all members can run {status.level_possible}: taskq cluster upgrade raises it"
         )
     highest = max((member.level_max or 0 for member in members), default=0)
-    if highest > status.level:
-        older = [one.node_id for one in members if (one.level_max or 0) < highest]
+    # May be empty: a member can answer here, and yet be unknown to the leader.
+    older = [one.node_id for one in members if (one.level_max or 0) < highest]
+    if highest > status.level and older:
         return f"{told}; {list_text(older)} cannot run {highest} yet"
     return told

@@ -147,9 +147,9 @@ def test_a_node_with_an_old_certificate_does_not_speak_for_the_cluster(tmp_path:
         files = f"ca_file={tls.files.ca}&cert_file={cert}&key_file={key}"
         url = f"{tls.url}?{files}"
         until(lambda: conditions(url)["n1"] == "other_certificate")
-        assert TWO_SERVE in status(url)
+        until(lambda: TWO_SERVE in status(url))  # n1 may have been the leader
         alone = f"taskqs://127.0.0.1:{tls.nodes['n1'].port}?{files}"
-        assert "certificates are refused in connections with n1" in status(alone)
+        until(lambda: "certificates are refused in connections with n1" in status(alone))
         assert "recover" not in status(alone)
         for name in ("n2", "n3"):
             until(lambda name=name: "of another node or of this one" in tls.log(name))  # type: ignore[misc]

@@ -30,6 +30,7 @@ def status(*builds: Any, level: int = 1, possible: int = 0) -> ClusterStatus:
         (status(NEW, OLD, NEW, possible=1), "1; node2 cannot run 2 yet"),
         (status(NEW, NEW, possible=2), "1; all members can run 2: taskq cluster upgrade raises it"),
         (status(NEW, SILENT, SILENT), "1 (node2 and node3 not heard from)"),
+        (status(NEW, NEW), "1"),
         (status(NEW, NEW, level=2, possible=2), "2"),
     ],
 )
