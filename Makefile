@@ -65,7 +65,7 @@ test-long: $(READY) ## Run the slow tests, and those that need root (ROOT= witho
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 .PHONY: test-thorough
-test-thorough: $(READY) ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)
+test-thorough: test-fuzz ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)
 	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
 		-m "thorough $(if $(ROOT),,and not root)" $(ARGS)
 
