@@ -27,15 +27,19 @@ def page(found: Mapping[str, str]) -> str:
     rows = {name: [json.loads(one) for one in text.splitlines()] for name, text in found.items()}
     lines = [
         *_peers(rows.get("peers", ())),
-        *_loads(rows["results"]),
-        "",
-        *_backlogs(rows["backlog"]),
-        "",
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
         "",
+        "<details><summary>Single loads, long backlogs, and where the time goes</summary>",
+        "",
+        *_loads(rows["results"]),
+        "",
+        *_backlogs(rows["backlog"]),
+        "",
         *_shares(rows["where"]),
+        "",
+        "</details>",
     ]
     text = "\n".join(lines) + "\n"
     met, missed = text.count(": met"), text.count(": missed")
@@ -117,7 +121,7 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
     rates = ", ".join(f"{one['worker']} {one['version']} {one['rate']:,.0f}" for one in others)
     gap = max(backup["leader_gap_ms"], backup["follower_gap_ms"])
     return [
-        "## Listings, workers, backups, REST",
+        "## Workers and features",
         "",
         *head("command", "measured", "goal", "commit"),
         line(
