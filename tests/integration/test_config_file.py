@@ -40,6 +40,7 @@ def test_a_folder_is_not_a_file(tmp_path: Path) -> None:
         load_config(tmp_path, {}, {})
 
 
+@pytest.mark.slow
 def test_import_does_nothing_visible() -> None:
     """Importing sets up no logging, prints nothing, and starts no thread."""
     script = (

@@ -118,6 +118,7 @@ def _takes_its_limits(row: Message, position: int, field: str, kind: Kind) -> No
 @pytest.mark.parametrize("row", ROWS, ids=_name)
 @settings(max_examples=25)
 @given(data=st.data())
+@pytest.mark.slow
 def test_any_legal_fields_make_the_command_they_say(row: Message, data: st.DataObject) -> None:
     fields = data.draw(legal_fields(row.shape))
     command = row.parse(fields)

@@ -74,6 +74,7 @@ async def _awaited(handle: Any) -> Any:
     return await handle
 
 
+@pytest.mark.slow
 def test_the_same_id_makes_one_task_and_a_delay_is_kept(shop: Shop) -> None:
     shop.work("--concurrency=1")
     task_id = uuid4()
@@ -197,6 +198,7 @@ def test_a_second_signal_is_quick(shop: Shop) -> None:
     handle.cancel()
 
 
+@pytest.mark.slow
 def test_a_script_is_app_and_worker_in_one(shop: Shop) -> None:
     script = shop.folder / "one.py"
     script.write_text(
@@ -255,6 +257,7 @@ async def test_a_worker_that_was_stopped_while_tasks_arrive_holds_nothing(node: 
         ("shop", "write module:function"),
     ],
 )
+@pytest.mark.slow
 def test_what_is_no_app_is_a_mistake_on_the_command_line(
     shop: Shop, target: str, text: str
 ) -> None:

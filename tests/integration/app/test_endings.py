@@ -56,6 +56,7 @@ async def end_async(kind):
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
+@pytest.mark.slow
 def test_every_end_is_an_outcome_and_frees_the_slot(lab: Lab, executor: str) -> None:
     lab.write(odd=ODD)
     lab.work("odd:app", "--concurrency=1", f"--executor={executor}")

@@ -41,6 +41,7 @@ app.worker(concurrency=1, executor=os.environ.get("EXECUTOR", "process")).run()
 @pytest.mark.parametrize(
     "worker", [["-m", "shop.work"], ["-P", "-m", "taskq.cli", "worker", "shop.work:app"]], ids=str
 )
+@pytest.mark.slow
 def test_a_module_of_a_package_is_worker_and_producer(lab: Lab, worker: list[str]) -> None:
     lab.write(**PACKAGE)
     lab.start(*worker)
@@ -82,6 +83,7 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
 @pytest.mark.parametrize("name", ["bare", "bare-name"])
+@pytest.mark.slow
 def test_a_script_without_a_guard_starts_one_worker(lab: Lab, executor: str, name: str) -> None:
     lab.write(bare=BARE)
     (lab.folder / "bare.py").rename(lab.folder / f"{name}.py")
@@ -91,6 +93,7 @@ def test_a_script_without_a_guard_starts_one_worker(lab: Lab, executor: str, nam
     assert lab.log().count("INFO    Worker ") == 1
 
 
+@pytest.mark.slow
 def test_a_worker_of_a_module_that_starts_one_itself(lab: Lab) -> None:
     lab.write(bare=BARE)
     lab.work("bare:app", "--concurrency=1")
@@ -107,6 +110,7 @@ def test_a_script_that_starts_the_worker_of_another_module(lab: Lab) -> None:
     assert lab.result("shop.work.gross", 5) == 10
 
 
+@pytest.mark.slow
 def test_the_working_folder_comes_first(lab: Lab) -> None:
     lab.write(
         shop="""

@@ -46,6 +46,7 @@ def test_a_backup_from_its_making_to_a_cluster_of_its_own(shell: Any, url: str) 
     assert done["before"] == examined["folders"][0]
 
 
+@pytest.mark.slow
 def test_a_file_that_is_no_backup(shell: Any) -> None:
     (shell.folder / "letter").write_text("Dear Ann")
     assert "The file ends" in shell.run("backup", "verify", "letter", code=1).stderr

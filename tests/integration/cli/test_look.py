@@ -48,6 +48,7 @@ def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str, until: Any) ->
     assert work.json("dead", "redrive", task_id) == {"redriven": 1, "errors": {}}
 
 
+@pytest.mark.slow
 def test_top_and_workers_tell_of_a_worker(work: Any, queue: str, until: Any) -> None:
     name = f"worker of {queue}"
     work.start("worker", "work:sleep", "--queue", queue, "--concurrency", "3", "--name", name)
@@ -107,6 +108,7 @@ def test_top_draws_on_a_terminal_until_ctrl_c(work: Any, queue: str) -> None:
         os.close(ours)
 
 
+@pytest.mark.slow
 def test_bash_completes_names_of_queues(work: Any, queue: str) -> None:
     work.run("submit", queue)
     program = work.folder / "bin" / "taskq"

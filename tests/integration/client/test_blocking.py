@@ -141,6 +141,7 @@ def test_a_call_from_the_client_loop_is_an_error_and_no_deadlock(node):
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="forks are not everywhere")
+@pytest.mark.slow
 def test_parent_and_child_of_a_fork_both_work(node):
     program = """
         import os, sys, warnings, taskq

@@ -73,6 +73,7 @@ async def test_a_timeout_of_nothing_asks_once():
         assert [command.wait_ms for command in node.received] == [0, 0]
 
 
+@pytest.mark.slow
 async def test_calls_without_a_node_leave_nothing_behind(unused_tcp_port):
     async with AsyncClient(f"taskq://127.0.0.1:{unused_tcp_port}") as client:
         pending = asyncio.create_task(timed(client.submit("q", timeout=2)))

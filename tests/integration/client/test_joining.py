@@ -102,6 +102,7 @@ async def test_a_cancelled_call_is_not_sent_and_another_deadline_goes_alone(node
     assert [one for one in node.received if type(one) is c.SubmitTask] == [tasks[20]]
 
 
+@pytest.mark.slow
 async def test_submits_with_terms_get_the_answers_of_single_ones(monkeypatch):
     monkeypatch.setattr(joining, "COUNT_MIN", 8)
     terms = [{"lane": "a"}] * 8 + [{"unique": "k"}] * 2

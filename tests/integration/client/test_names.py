@@ -195,6 +195,7 @@ def run(program: str, port: int) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS)
+@pytest.mark.slow
 def test_a_program_whose_main_thread_has_returned(port: int, program: str) -> None:
     ended = run(program, port)
     assert len(ended.stdout.strip()) == 36, f"{ended.stdout}{ended.stderr}"

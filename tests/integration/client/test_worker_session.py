@@ -181,6 +181,7 @@ async def test_a_forgotten_session_does_not_keep_the_client_alive():
             gc.collect()
 
 
+@pytest.mark.slow
 async def test_a_heartbeat_gives_up_soon_so_that_the_next_can_come():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         await client.ping()

@@ -72,6 +72,7 @@ def test_mistakes_name_the_argument(cluster: LiveCluster) -> None:
             client.maps["m"].add("")
 
 
+@pytest.mark.slow
 def test_the_page(cluster: LiveCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TASKQ_URL", cluster.url)
     page = (Path(__file__).parents[3] / "docs/maps.md").read_text("utf-8")

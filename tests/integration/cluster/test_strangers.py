@@ -129,6 +129,7 @@ async def test_the_folder_of_another_node_is_refused(cluster: LiveCluster, tmp_p
     await cluster.whole()
 
 
+@pytest.mark.slow
 async def test_a_member_does_not_go_on_alone_and_a_single_node_does_not_join(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:

@@ -109,6 +109,7 @@ async def test_bytes_beyond_the_limit_wait_unread(tmp_path: Path) -> None:
 
 
 @acts("broker.connection_timeout_secs")
+@pytest.mark.slow
 async def test_a_silent_connection_is_closed_in_time(tmp_path: Path) -> None:
     async with running(tmp_path, {"broker.connection_timeout_secs": 1}) as node:
         assert (await hello(node)).idle_timeout_ms == 1000

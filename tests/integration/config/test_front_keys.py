@@ -39,6 +39,7 @@ def test_ports_speak_tls(tmp_path: Path) -> None:
 
 
 @acts("api.client_ca_file")
+@pytest.mark.slow
 def test_clients_have_to_show_certificates_and_probes_need_not(tmp_path: Path) -> None:
     files = Files(tmp_path)
     given = {**files.api("node1"), "api.client_ca_file": files.ca, "monitoring.enable_tls": "true"}
@@ -89,6 +90,7 @@ def test_keys_and_their_switch_go_together() -> None:
 
 
 @acts("auth.enabled", "auth.api_keys")
+@pytest.mark.slow
 def test_a_node_with_keys_wants_one(tmp_path: Path) -> None:
     with serving(tmp_path, {"auth.enabled": "true", "auth.api_keys": A_KEY}) as node:
         address = node.served["broker"]

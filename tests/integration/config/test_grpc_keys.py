@@ -33,6 +33,7 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
         assert (status, "change api.grpc_port" in said) == (1, True)
 
 
+@pytest.mark.slow
 def test_the_port_is_the_nodes_while_the_gateway_starts(tmp_path: Path) -> None:
     with serving(tmp_path, GRPC) as node:
         host, _, port = node.served["grpc"].rpartition(":")

@@ -16,6 +16,7 @@ from tests.integration.probes import asked, until
 
 
 @acts("monitoring.stall_limit_secs")
+@pytest.mark.slow
 async def test_a_disk_that_hangs_is_seen_after_so_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

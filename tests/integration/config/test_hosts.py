@@ -23,6 +23,7 @@ async def answers(host: str, port: int) -> bool:
     return found.startswith(b"HTTP/1.1 200")
 
 
+@pytest.mark.slow
 async def test_every_port_is_reached_by_ipv4_and_by_ipv6(tmp_path: Path) -> None:
     (raft_port,) = free_ports(1)
     settings = {

@@ -49,12 +49,14 @@ SCRIPT = Path(sys.executable).with_name("tq-broker")
         (["--ready-file", ".", *options(LOCAL)], 1, "is a folder, not a file"),
     ],
 )
+@pytest.mark.slow
 def test_usage(tmp_path: Path, arguments: Sequence[str], code: int, words: str) -> None:
     found, said = outcome(*arguments, folder=tmp_path)
     assert (found, words in said) == (code, True), said
     assert not list(tmp_path.iterdir()), "refused, and yet something was made"
 
 
+@pytest.mark.slow
 def test_every_mistake_of_every_source_in_one_message(tmp_path: Path) -> None:
     (tmp_path / "taskq.yaml").write_text("broker:\n  prot: 1\n", "utf-8")
     arguments = ["--config", "taskq.yaml", "--set", "raft.port=x"]
@@ -79,6 +81,7 @@ def test_every_mistake_of_every_source_in_one_message(tmp_path: Path) -> None:
         ("monitoring.host=192.0.2.1", "no address of this machine: change monitoring.host"),
     ],
 )
+@pytest.mark.slow
 def test_places_that_cannot_be_used(tmp_path: Path, setting: str, words: str) -> None:
     (tmp_path / "a-file").touch()
     code, said = outcome(*options(LOCAL), "--set", setting, folder=tmp_path)
@@ -107,6 +110,7 @@ def words(node: NodeProcess) -> list[str]:
     [[signal.SIGTERM], [signal.SIGINT] * 3],
     ids=["TERM", "an impatient Ctrl-C"],
 )
+@pytest.mark.slow
 def test_a_signal_ends_it_cleanly(tmp_path: Path, signals: list[signal.Signals]) -> None:
     with serving(tmp_path) as node:
         assert node.end(*signals) == 0
@@ -114,6 +118,7 @@ def test_a_signal_ends_it_cleanly(tmp_path: Path, signals: list[signal.Signals])
         assert not (tmp_path / "ready.json").exists()
 
 
+@pytest.mark.slow
 def test_a_closed_terminal_ends_it_and_a_hang_up_by_hand_does_not(tmp_path: Path) -> None:
     number, its_end = os.openpty()
     on_terminal = [sys.executable, "-c", _ON_TERMINAL, os.ttyname(its_end), *TQ_BROKER]
@@ -159,6 +164,7 @@ def test_ctrl_c_at_any_moment_of_the_start_ends_it(tmp_path: Path, after_secs: f
     assert "Traceback" not in said or "site.py" in said or "<frozen" in said, said
 
 
+@pytest.mark.slow
 def test_under_nohup_a_closed_terminal_does_not_end_it(tmp_path: Path) -> None:
     with serving(tmp_path, command=["nohup", *TQ_BROKER]) as node:
         node.process.send_signal(signal.SIGHUP)
@@ -171,6 +177,7 @@ def submit(node: NodeProcess) -> None:
         client.submit("q")
 
 
+@pytest.mark.slow
 def test_a_ready_file_of_a_killed_node_does_not_say_ready(tmp_path: Path) -> None:
     ready = tmp_path / "ready.json"
     ready.write_text("{}", "utf-8")
@@ -183,6 +190,7 @@ def test_a_ready_file_of_a_killed_node_does_not_say_ready(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("closed", ["<&- >&- 2>&-", "2>/dev/full"])
+@pytest.mark.slow
 def test_closed_streams_do_not_end_it(tmp_path: Path, closed: str) -> None:
     shell = ["sh", "-c", f'exec "$@" {closed}', "sh", *TQ_BROKER]
     with serving(tmp_path, command=shell) as node:
@@ -190,6 +198,7 @@ def test_closed_streams_do_not_end_it(tmp_path: Path, closed: str) -> None:
         assert node.end(signal.SIGTERM) == 0
 
 
+@pytest.mark.slow
 def test_a_log_that_nobody_reads_any_more_does_not_end_it(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     ready = tmp_path / "ready.json"
@@ -209,6 +218,7 @@ def test_a_log_that_nobody_reads_any_more_does_not_end_it(tmp_path: Path) -> Non
             process.wait()
 
 
+@pytest.mark.slow
 def test_it_starts_in_a_folder_with_modules_of_the_same_names(tmp_path: Path) -> None:
     for name in ("cluster", "taskq", "structlog"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('the wrong module')", "utf-8")

@@ -178,6 +178,7 @@ async def fill(node: Node, mebibytes: float) -> None:
 
 @acts("persistence.checkpoint_log_bytes")
 @pytest.mark.parametrize(("size", "dropped"), [("64KiB", True), ("64MiB", False)])
+@pytest.mark.slow
 async def test_a_checkpoint_when_the_log_is_so_large(
     tmp_path: Path, size: str, dropped: bool
 ) -> None:
@@ -224,6 +225,7 @@ async def test_what_grows_is_refused_below_the_reserve(
 @pytest.mark.parametrize(
     ("automatic", "secs", "compacted"), [(True, 1, True), (True, 60, False), (False, 1, False)]
 )
+@pytest.mark.slow
 async def test_space_is_given_back_in_time(
     tmp_path: Path, automatic: bool, secs: int, compacted: bool
 ) -> None:

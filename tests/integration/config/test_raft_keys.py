@@ -91,6 +91,7 @@ async def test_a_folder_is_that_of_a_member_or_of_a_group_of_one(tmp_path: Path)
 
 
 @acts("raft.secret")
+@pytest.mark.slow
 async def test_a_node_with_another_secret_stays_outside(tmp_path: Path) -> None:
     first, second = free_ports(2)
     peers = f"node1=127.0.0.1:{first},node2=127.0.0.1:{second}"

@@ -32,6 +32,7 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
             assert node.served["rest"] == f"127.0.0.2:{port}"
 
 
+@pytest.mark.slow
 def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
     try:
         taken = socket.create_server(("127.0.0.3", 8080))  # other tests use it on 127.0.0.1

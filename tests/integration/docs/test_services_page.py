@@ -20,6 +20,7 @@ BLOCKS = {one.kind: one.body for one in blocks_of((DOCS / "howto/services.md").r
 
 
 @pytest.mark.parametrize("kind", ["ini", "procfile"])
+@pytest.mark.slow
 def test_a_running_task_ends_before_the_worker(tmp_path: Path, kind: str) -> None:
     folder = tmp_path / "shop"
     folder.mkdir()

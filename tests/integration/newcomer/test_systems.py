@@ -91,6 +91,7 @@ def with_python(machine: Machine) -> Machine:
 
 
 @pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.slow
 def test_the_one_command_comes_before_anything_is_built(with_python: Machine, system: str) -> None:
     release, command = SYSTEMS[system]
     with_python.release.write_text(f"{release}\n")

@@ -209,6 +209,7 @@ async def test_it_goes_on_when_the_folder_is_put_back(tmp_path: Path) -> None:
         assert "data.gone" not in os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 async def test_it_begins_with_nothing_when_it_is_told_to(tmp_path: Path) -> None:
     with LiveNode(tmp_path) as node:
         node.spawn()

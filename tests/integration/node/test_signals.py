@@ -48,6 +48,7 @@ def spawned(home: Path) -> LiveNode:
     return node
 
 
+@pytest.mark.slow
 def test_hang_ups_from_the_first_moment_on_end_no_node(tmp_path: Path) -> None:
     with spawned(tmp_path) as node:
         count = 0

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from bench.broker import Cluster
 from taskq import AsyncClient
 
 
+@pytest.mark.slow
 async def test_submit_and_claim_share_an_entry() -> None:
     with await asyncio.to_thread(Cluster, 1, {}) as cluster:
         async with AsyncClient(cluster.url) as client:

@@ -20,6 +20,7 @@ from tests.integration.storage.damage import flip, wal
 
 
 @pytest.mark.parametrize("folder", ["log", "state"])
+@pytest.mark.slow
 async def test_a_failed_write_is_survived(tmp_path: Path, folder: str) -> None:
     with troubled_disk() as trouble:
         async with running(tmp_path / "d") as (replica, client):

@@ -72,6 +72,7 @@ async def test_after_a_failed_write(tmp_path: Path) -> None:
             await group.all_hold(1, 2)
 
 
+@pytest.mark.slow
 async def test_when_a_state_was_received(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_module, "MARK_SIZE", 500)
     async with members(tmp_path, **SHORT_LOG) as group:
@@ -94,6 +95,7 @@ async def test_when_the_group_is_founded(tmp_path: Path) -> None:
             await group.all_hold(1)
 
 
+@pytest.mark.slow
 async def test_a_stop_waits_for_what_is_read_and_closes_it(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
@@ -112,6 +114,7 @@ async def test_a_stop_waits_for_what_is_read_and_closes_it(tmp_path: Path) -> No
         await group.all_hold(1, 2)
 
 
+@pytest.mark.slow
 async def test_a_stop_while_the_group_is_founded(tmp_path: Path) -> None:
     with slow_opening("n1") as slow:
         async with members(tmp_path) as group:

@@ -957,6 +957,7 @@ async def test_unfinished_tls_handshakes_count_as_unauthenticated(
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_secret_is_changed_while_messages_flow(make: Make) -> None:
     """Node by node: each takes the new one beside the old one, and then the new one alone."""
     old, new = "a secret of the tests", "the next secret of the tests"

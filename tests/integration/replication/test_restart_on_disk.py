@@ -45,6 +45,7 @@ async def test_a_clean_stop_leaves_log_and_state_at_one_index(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("kept", [0, 3])
+@pytest.mark.slow
 async def test_a_log_that_ends_before_the_state_is_rebased(tmp_path: Path, kept: int) -> None:
     """An older log and its witness, restored over a newer folder; or an empty one."""
     path = tmp_path / "d"

@@ -98,6 +98,7 @@ async def test_retention_and_checkpoints_empty_the_folder(tmp_path: Path) -> Non
     assert max(sizes[2:]) < COUNT * SIZE, sizes
 
 
+@pytest.mark.slow
 async def test_compaction_runs_by_itself_and_a_stop_waits_for_it(tmp_path: Path) -> None:
     async with running(tmp_path / "d") as (_, client):
         await fill(client, 1)

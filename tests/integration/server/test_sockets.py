@@ -56,6 +56,7 @@ async def test_over_the_limit_each_connection_is_answered_and_closed() -> None:
         assert isinstance((await port.connect()).answers[1], HelloReply)
 
 
+@pytest.mark.slow
 async def test_two_thousand_connections_are_served() -> None:
     async with listening(connection_count_max=2_000) as port:
         clients = []
@@ -69,6 +70,7 @@ async def test_two_thousand_connections_are_served() -> None:
         assert (await port.connect()).answers[1].code == "TOO_MANY_CONNECTIONS"
 
 
+@pytest.mark.slow
 async def test_five_thousand_parked_claims_cost_nothing_and_end_with_their_connection() -> None:
     async with listening() as port:
         clients = [await port.connect() for _ in range(10)]

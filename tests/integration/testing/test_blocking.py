@@ -68,6 +68,7 @@ def test_a_worker_by_hand_says_that_it_does_not_know_a_task(broker: Broker) -> N
         handle.result()
 
 
+@pytest.mark.slow
 def test_an_app_waits_for_room_if_it_is_told_to() -> None:
     with Broker(settings={"queue_depth_threshold": 2}) as broker, taskq.App(broker.url) as app:
         largest = app.task(max)

@@ -40,6 +40,7 @@ async def test_short_tasks_behind_a_long_one_go_to_another_process(
     assert (await cluster.outcome(long)).ok
 
 
+@pytest.mark.slow
 async def test_a_crash_fails_only_the_task_that_ran(cluster: Any, start: Any) -> None:
     # With a fixed number held, tasks wait for the next process however long it takes to start.
     await start("crash_if", concurrency=1, prefetch=40)
@@ -82,6 +83,7 @@ async def test_what_waits_for_a_second_is_given_back(
     assert (await cluster.outcome(tasks[0])).ok
 
 
+@pytest.mark.slow
 async def test_long_tasks_are_not_claimed_ahead(cluster: Any, start: Any, until: Any) -> None:
     await start("block", concurrency=2)
     for _ in range(2):

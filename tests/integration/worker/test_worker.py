@@ -91,6 +91,7 @@ async def test_claims_as_many_as_slots_are_free(cluster: Any, start: Any, until:
     assert max(cluster.claims) == 3
 
 
+@pytest.mark.slow
 async def test_processes_run_side_by_side(cluster: Any, start: Any) -> None:
     await start("hold_interpreter_lock", concurrency=2)
     loop = asyncio.get_running_loop()
@@ -237,6 +238,7 @@ async def test_refused_result_becomes_a_failure(cluster: Any, start: Any) -> Non
     assert "at most 1 KiB" in outcome.error
 
 
+@pytest.mark.slow
 async def test_outcome_is_repeated_when_refused_for_now(cluster: Any, start: Any) -> None:
     full = as_exception(Refusal(ErrorCode.DISK_FULL.value, "full", 50))
     cluster.refusals = [full, OutcomeUnknown("no answer")]
@@ -282,6 +284,7 @@ async def test_prefetched_tasks_start_without_another_claim(
     assert cluster.claims[0] == 5
 
 
+@pytest.mark.slow
 async def test_drain_gives_back_at_once_what_was_not_started(
     cluster: Any, start: Any, until: Any
 ) -> None:
@@ -306,6 +309,7 @@ async def test_cancelled_before_its_start_is_not_run(cluster: Any, start: Any, u
     assert "before it was started" in (await cluster.outcome(second, 5)).error
 
 
+@pytest.mark.slow
 async def test_second_stop_is_quick(cluster: Any, start: Any, until: Any) -> None:
     worker, serving = await start("sleep", concurrency=2)
     tasks = [cluster.submit(60), cluster.submit(60)]
@@ -318,6 +322,7 @@ async def test_second_stop_is_quick(cluster: Any, start: Any, until: Any) -> Non
     assert sorted(cluster.released) == [task.token for task in tasks]
 
 
+@pytest.mark.slow
 async def test_worker_without_contact_gives_up(cluster: Any, start: Any, until: Any) -> None:
     _, serving = await start("sleep", concurrency=1, max_inactivity=1.0)
     cluster.submit(60)

@@ -51,6 +51,7 @@ def _cut(frame: bytes) -> tuple[int, bytes]:
 @pytest.mark.parametrize("row", REQUESTS, ids=_name)
 @settings(max_examples=10)
 @given(data=st.data())
+@pytest.mark.slow
 def test_every_request_there_and_back(row: Message, data: st.DataObject) -> None:
     fields = data.draw(legal_fields(row.shape))
     request_id = data.draw(st.integers(1, (1 << 63) - 1))
@@ -68,6 +69,7 @@ def test_every_request_there_and_back(row: Message, data: st.DataObject) -> None
 @pytest.mark.parametrize("row", REQUESTS, ids=_name)
 @settings(max_examples=10)
 @given(data=st.data())
+@pytest.mark.slow
 def test_every_reply_there_and_back(row: Message, data: st.DataObject) -> None:
     assert row.reply is not None
     fields = data.draw(legal_fields(row.reply))
@@ -305,6 +307,7 @@ def _longer(shape: type, fields: list[Any]) -> list[Any]:
 @pytest.mark.parametrize("row", REQUESTS, ids=_name)
 @settings(max_examples=5)
 @given(data=st.data())
+@pytest.mark.slow
 def test_what_a_later_version_adds_to_an_answer_is_left_aside(
     row: Message, data: st.DataObject
 ) -> None:

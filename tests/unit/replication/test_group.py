@@ -198,6 +198,7 @@ def test_a_rejection_that_is_lost_holds_up_nobody(group: Group) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_links_that_flap_lose_nothing(group: Group, seed: int) -> None:
     rng = random.Random(seed)
     group.elect("n1")

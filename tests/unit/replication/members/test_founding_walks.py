@@ -314,6 +314,7 @@ UNSAFE = [
 
 
 @pytest.mark.parametrize("kind", UNSAFE, ids=lambda kind: kind.__name__)
+@pytest.mark.slow
 def test_an_unsafe_wording_is_caught(kind: type[Founding]) -> None:
     for seed in range(8 * WALKS):
         try:

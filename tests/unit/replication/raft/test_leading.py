@@ -492,6 +492,7 @@ def differ(group: Group, node_id: str) -> None:
 
 
 @pytest.mark.parametrize("place", [0, 1, WINDOW - 1])
+@pytest.mark.slow
 def test_one_entry_that_wrote_something_else_is_found_under_load(group: Group, place: int) -> None:
     """A heartbeat comes once in several windows, and none tells of the one with the difference."""
     group.elect("n1")
