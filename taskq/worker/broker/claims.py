@@ -58,7 +58,7 @@ class Claims:
         self._backlog = False
         self._asked = 0
         self._begun = 0
-        self._open: set[asyncio.Task[None]] = set()
+        self._open: dict[asyncio.Task[None], int] = {}  # with the count that each asks for
         self._error: BaseException | None = None
 
     async def claim_all(self) -> None:
@@ -104,7 +104,15 @@ class Claims:
     def _begin(self, count: int, wait_secs: float) -> None:
         self._asked += count
         self._begun += 1
-        self._open.add(asyncio.create_task(self._one(count, wait_secs)))
+        claim = asyncio.create_task(self._one(count, wait_secs))
+        self._open[claim] = count
+        # A claim that is withdrawn before its first step runs none of its own code.
+        claim.add_done_callback(self._close)
+
+    def _close(self, claim: asyncio.Task[None]) -> None:
+        if claim in self._open:
+            self._asked -= self._open.pop(claim)
+            self._changed.set()
 
     async def _one(self, count: int, wait_secs: float) -> None:
         tasks: list[ClaimedTask] = []
@@ -113,11 +121,9 @@ class Claims:
         except Exception as error:  # noqa: BLE001 - handed to the loop, which raises it
             self._error = error
         finally:
-            self._asked -= count
             own = asyncio.current_task()
             assert own is not None, "a claim is a task of its own"
-            self._open.discard(own)
-            self._changed.set()  # also if it was withdrawn: there may be room again by now
+            self._close(own)
         self._learn(count, len(tasks))
         if tasks:
             self._take(tasks)

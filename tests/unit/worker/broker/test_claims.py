@@ -162,3 +162,24 @@ async def test_the_end_of_the_loop_ends_its_claims() -> None:
     await asyncio.sleep(0)
     ((_, answer),) = queue.waiting
     assert answer.cancelled()
+
+
+async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() -> None:
+    asked, room = [], [1]
+
+    async def claim(count, _wait):
+        asked.append(count)
+        await asyncio.Event().wait()
+
+    claims = Claims(claim, list, lambda: room[0], lambda _: True, asyncio.Event(), 20.0)
+    claiming = asyncio.create_task(claims.claim_all())
+    await asyncio.sleep(0)
+    assert asked == []
+    room[0] = 0
+    claims.withdraw()
+    room[0] = 1
+    for _ in range(10):
+        await asyncio.sleep(0)
+    claiming.cancel()
+    await asyncio.gather(claiming, return_exceptions=True)
+    assert asked == [1]
