@@ -4,120 +4,122 @@ Limits that an operator may change live in the configuration and reach the machi
 `Settings`; those here are fixed for a protocol version. Units: `_size` bytes, `_ms` milliseconds.
 """
 
-# What names are made of that go into addresses, certificates and files, as a regular expression.
-NAME_PATTERN = r"[A-Za-z0-9._-]{1,64}"
+from typing import Final
 
-KIB = 1024
-MIB = 1024 * KIB
+# What names are made of that go into addresses, certificates and files, as a regular expression.
+NAME_PATTERN: Final = r"[A-Za-z0-9._-]{1,64}"
+
+KIB: Final = 1024
+MIB: Final = 1024 * KIB
 
 # A frame is read whole before it is decoded: 16 MiB bounds what one connection can make us hold.
-FRAME_SIZE_MAX = 16 * MIB
+FRAME_SIZE_MAX: Final = 16 * MIB
 # What a frame holds beside payloads: ids, names, headers. Claims are packed up to this margin.
-FRAME_MARGIN = 64 * KIB
+FRAME_MARGIN: Final = 64 * KIB
 # One entry is one disk write and one network message: small enough not to delay a heartbeat.
-ENTRY_SIZE_MAX = 4 * MIB
+ENTRY_SIZE_MAX: Final = 4 * MIB
 # Tasks in one SubmitTasks, TaskResults, ... frame: bounds the work of one entry (about 10 ms).
-BATCH_COUNT_MAX = 1_000
+BATCH_COUNT_MAX: Final = 1_000
 
-QUEUE_COUNT_MAX = 10_000
-QUEUE_NAME_PATTERN = r"[A-Za-z0-9._:-]{1,200}"
-TASK_NAME_SIZE_MAX = 200
-HEADER_COUNT_MAX = 32
-HEADER_SIZE_MAX = 1 * KIB
+QUEUE_COUNT_MAX: Final = 10_000
+QUEUE_NAME_PATTERN: Final = r"[A-Za-z0-9._:-]{1,200}"
+TASK_NAME_SIZE_MAX: Final = 200
+HEADER_COUNT_MAX: Final = 32
+HEADER_SIZE_MAX: Final = 1 * KIB
 # A task with this header keeps its payload from everybody but workers that claim it.
-HIDE_ARGS_HEADER = "taskq-hide-args"
+HIDE_ARGS_HEADER: Final = "taskq-hide-args"
 # A claim adds these to a task that has a lane or limits, if they fit: the worker should start it
 # at once, because its lease is what counts.
-LANE_HEADER = "taskq-lane"
-LIMITS_HEADER = "taskq-limits"
-WORKER_NAME_SIZE_MAX = 200
+LANE_HEADER: Final = "taskq-lane"
+LIMITS_HEADER: Final = "taskq-limits"
+WORKER_NAME_SIZE_MAX: Final = 200
 # Longer error texts are cut, not refused: losing the tail of a traceback must not lose an outcome.
-ERROR_SIZE_MAX = 64 * KIB
+ERROR_SIZE_MAX: Final = 64 * KIB
 # How many ended attempts are kept with a task; older ones are forgotten.
-ATTEMPT_HISTORY_MAX = 20
+ATTEMPT_HISTORY_MAX: Final = 20
 
-PRIORITY_MAX = 255
-PRIORITY_DEFAULT = 150
+PRIORITY_MAX: Final = 255
+PRIORITY_DEFAULT: Final = 150
 # Lowest priority of the tiers `high` and `normal`; `low` starts at 0.
-TIER_HIGH_MIN = 200
-TIER_NORMAL_MIN = 100
+TIER_HIGH_MIN: Final = 200
+TIER_NORMAL_MIN: Final = 100
 
-RETRIES_MAX = 1_000
-MAX_RETRIES_DEFAULT = 3
-BACKOFF_MS_DEFAULT = 1_000
-BACKOFF_MAX_MS_DEFAULT = 3_600_000
+RETRIES_MAX: Final = 1_000
+MAX_RETRIES_DEFAULT: Final = 3
+BACKOFF_MS_DEFAULT: Final = 1_000
+BACKOFF_MAX_MS_DEFAULT: Final = 3_600_000
 
 # Ten years: further away is a unit mistake (seconds taken for milliseconds), not a plan.
-DURATION_MS_MAX = 10 * 365 * 86_400_000
+DURATION_MS_MAX: Final = 10 * 365 * 86_400_000
 # Wall times up to the year 9999, so that every date library can show them.
-WALL_MS_MAX = 253_402_300_799_999
+WALL_MS_MAX: Final = 253_402_300_799_999
 # A task that no worker of its queue knows by name ends after so many releases.
-UNKNOWN_RELEASES_MAX = 10
+UNKNOWN_RELEASES_MAX: Final = 10
 # Each of these delays is twice the one before, up to the last; 1 s to 64 s are four minutes in all:
 # longer than a rolling deploy stays between two versions.
-UNKNOWN_DELAY_MS_DEFAULT = 1_000
-UNKNOWN_DELAY_MS_MAX = 64_000
+UNKNOWN_DELAY_MS_DEFAULT: Final = 1_000
+UNKNOWN_DELAY_MS_MAX: Final = 64_000
 # A shorter lease would end between two heartbeats of a busy worker.
-LEASE_MS_MIN = 1_000
-LEASE_MS_MAX = 86_400_000
-LEASE_MS_DEFAULT = 30_000
-HEARTBEAT_INTERVAL_MS_DEFAULT = 15_000
+LEASE_MS_MIN: Final = 1_000
+LEASE_MS_MAX: Final = 86_400_000
+LEASE_MS_DEFAULT: Final = 30_000
+HEARTBEAT_INTERVAL_MS_DEFAULT: Final = 15_000
 # A worker is dead after this many heartbeat intervals without any contact.
-DEAD_WORKER_INTERVALS = 2
+DEAD_WORKER_INTERVALS: Final = 2
 # Claims wait in memory at the leader: a longer wait is a new claim.
-WAIT_MS_MAX = 300_000
-CLAIM_QUEUE_COUNT_MAX = 100
-CLAIM_COUNT_MAX = 1_000
+WAIT_MS_MAX: Final = 300_000
+CLAIM_QUEUE_COUNT_MAX: Final = 100
+CLAIM_COUNT_MAX: Final = 1_000
 # Claims of one worker whose answers it has not yet confirmed.
-CLAIMS_REMEMBERED_MAX = 1_000
-HEARTBEAT_TOKEN_COUNT_MAX = 10_000
+CLAIMS_REMEMBERED_MAX: Final = 1_000
+HEARTBEAT_TOKEN_COUNT_MAX: Final = 10_000
 # A lease that no heartbeat can name would run out; each costs about 1 KiB of memory.
-LEASES_PER_WORKER_MAX = HEARTBEAT_TOKEN_COUNT_MAX
-WORKER_COUNT_MAX = 100_000
+LEASES_PER_WORKER_MAX: Final = HEARTBEAT_TOKEN_COUNT_MAX
+WORKER_COUNT_MAX: Final = 100_000
 # What a list of workers shows of each: a thousand of them are one answer.
-WORKER_QUEUES_SHOWN = 10
-WORKER_TASKS_SHOWN = 3
-LIST_LIMIT_MAX = 1_000
+WORKER_QUEUES_SHOWN: Final = 10
+WORKER_TASKS_SHOWN: Final = 3
+LIST_LIMIT_MAX: Final = 1_000
 # Records one listing looks at before it hands back a cursor, however few matched.
-LIST_SCAN_MAX = 2_000
+LIST_SCAN_MAX: Final = 2_000
 # Failures that one answer looks at: their errors are read as well, some 20 ms for so many.
-FAILURE_SCAN_MAX = 1_000
+FAILURE_SCAN_MAX: Final = 1_000
 # Minutes that an answer about the past may have: a day. Nodes keep fewer.
-HISTORY_COUNT_MAX = 1_440
+HISTORY_COUNT_MAX: Final = 1_440
 # Queues of which one question asks what went on.
-HISTORY_QUEUE_COUNT_MAX = 10
+HISTORY_QUEUE_COUNT_MAX: Final = 10
 # Tasks or queues of which one question asks why they wait: two pages of a screen.
-EXPLAIN_COUNT_MAX = 100
+EXPLAIN_COUNT_MAX: Final = 100
 # Deadlines one Advance, and records one purge or Retain, act upon: bounds the work of one entry.
-ADVANCE_LIMIT = 1_000
-DEADLINE_MS_DEFAULT = 30_000
+ADVANCE_LIMIT: Final = 1_000
+DEADLINE_MS_DEFAULT: Final = 30_000
 # Longest time to say Hello on a new connection.
-HELLO_SECS = 10
+HELLO_SECS: Final = 10
 # Default of how long repeats of an ended task's id are recognised at least (cluster time).
-DEDUP_WINDOW_MS_DEFAULT = 600_000
+DEDUP_WINDOW_MS_DEFAULT: Final = 600_000
 
 # Terms of a task (`terms.py`). The longest is a URL, or all names of limits.
-TERM_COUNT_MAX = 16
-TERM_SIZE_MAX = 2_000
-UNIQUE_SIZE_MAX = 500
-LANE_SIZE_MAX = 200
+TERM_COUNT_MAX: Final = 16
+TERM_SIZE_MAX: Final = 2_000
+UNIQUE_SIZE_MAX: Final = 500
+LANE_SIZE_MAX: Final = 200
 # Each is looked at when a run starts and when it ends.
-LIMITS_PER_TASK_MAX = 8
-CONCURRENCY_MAX = 1_000_000
-RATE_MAX = 1_000_000_000
-WEIGHT_MAX = 1_000
-NOTE_SIZE_MAX = 500
+LIMITS_PER_TASK_MAX: Final = 8
+CONCURRENCY_MAX: Final = 1_000_000
+RATE_MAX: Final = 1_000_000_000
+WEIGHT_MAX: Final = 1_000
+NOTE_SIZE_MAX: Final = 500
 # Limits, weights and blocks are all in memory, and read at a start: so many of each.
-RULE_COUNT_MAX = 10_000
+RULE_COUNT_MAX: Final = 10_000
 # So are lines (`machine/flow/line.py`), of which each lane with tasks has at least one.
-LINE_COUNT_MAX = 100_000
+LINE_COUNT_MAX: Final = 100_000
 # A start and an end of a run look at all lines of its lane.
-LINES_PER_LANE_MAX = 200
+LINES_PER_LANE_MAX: Final = 200
 # The machine puts a task into this queue for each task with the term `notify` that ends.
-WEBHOOK_QUEUE = "taskq.webhooks"
+WEBHOOK_QUEUE: Final = "taskq.webhooks"
 
 # Upper bounds in seconds of the buckets of `tq_task_processing_duration_seconds`, in milliseconds.
-DURATION_BUCKETS_MS = (
+DURATION_BUCKETS_MS: Final = (
     5, 10, 25, 50, 100, 250, 500,
     1_000, 2_500, 5_000, 10_000, 30_000, 60_000,
     300_000, 900_000, 3_600_000,

@@ -7,11 +7,14 @@ all other modules have the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
+    "taskq": "limits",
     "taskq.machine": (
-        "claim counters deadline_heap due ending entry finished id_sets keys lease outcome queue"
-        " ready record removal state submit task task_index ttl worker"
+        "advance age claim counters deadline_heap draft due ending entry finished id_sets keys"
+        " lease made_id outcome queue ready record removal settings state submit task"
+        " task_index ttl worker young"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
+    "taskq.machine.schedules": "firing memory planner",
     "cluster.replication.state": "newest_id overlay",
 }
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import (
@@ -45,18 +45,26 @@ if TYPE_CHECKING:
     from taskq.machine.state import State
 
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
-_EXPIRED_MAX = 100
+_EXPIRED_MAX: Final = 100
 # The same for blocked tasks that it moves out of the way, and for limits whose time has come.
-_SET_ASIDE_MAX = 1_000
+_SET_ASIDE_MAX: Final = 1_000
 _OPENED_MAX = 100
 
 
-class Granted(NamedTuple):
+class Granted:
     """What a claim returned, before the payloads are read: only the node that answers the worker
-    needs them (`with_payloads`)."""
+    needs them (`with_payloads`). Each lease has its task."""
 
-    tasks: list[tuple[Task, Lease]]
-    max_tasks: int
+    __slots__ = ("leases", "max_tasks")
+
+    def __init__(self, leases: list[Lease], max_tasks: int) -> None:
+        self.leases = leases
+        self.max_tasks = max_tasks
+
+    @property
+    def tasks(self) -> list[tuple[Task, Lease]]:
+        """The tasks, each with its lease."""
+        return [(lease.task, lease) for lease in self.leases if lease.task is not None]
 
 
 def why_no_claim(command: ClaimTask) -> Refusal | None:
@@ -73,7 +81,8 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
     worker = state.workers.contact(state, command.worker_id)
     if isinstance(worker, Refusal):
         return worker
-    count_max = min(command.max_tasks, state.settings.max_batch_claim, CLAIM_COUNT_MAX)
+    count_max: int = min(command.max_tasks, state.settings.max_batch_claim)
+    count_max = min(count_max, CLAIM_COUNT_MAX)
     state.workers.forget_claims(state, worker, command.lowest_unanswered)
     state.workers.changed(worker)
     if worker.leaving or command.claim_number < worker.claim_floor:
@@ -95,9 +104,11 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
     return Granted(_granted(state, claim), count_max)
 
 
-def _granted(state: State, claim: Claim) -> list[tuple[Task, Lease]]:
-    task_of = state.leases.task_of
-    return [(lease.task or task_of(lease), lease) for lease in claim.leases.values()]
+def _granted(state: State, claim: Claim) -> list[Lease]:
+    leases = list(claim.leases.values())
+    for lease in leases:
+        state.leases.task_of(lease)
+    return leases
 
 
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
@@ -120,7 +131,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                 _set_aside(state, task)
                 aside_max -= 1
                 continue
-            if name in flow.bands:
+            if flow.bands and name in flow.bands:
                 task = _in_turn(state, queue, task, ahead)
             if task is None:
                 break
@@ -144,7 +155,7 @@ def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> T
     `ahead`: heads that this claim has read; `count`: how many tasks it still wants."""
     while (found := queue.window.pop()) is not None:
         place, task_id = found
-        task = ahead.pop(task_id, None) or find_task(state, task_id)
+        task = find_task(state, task_id) or ahead.pop(task_id, None)
         if task is None:
             heads = [task_id, *queue.window.upcoming(min(count, HEADS_AT_ONCE) - 1)]
             ahead.update(read_heads(state, heads))
@@ -202,8 +213,9 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
 def with_payloads(state: State, granted: Granted) -> Claimed:
     """The reply to a claim. To be called before the next entry is applied."""
     tasks = []
-    for task, lease in granted.tasks:
-        if state.leases.by_token.get(lease.token) is not lease:
+    for lease in granted.leases:
+        task = state.leases.task_of(lease)
+        if task.state != LEASED or task.token != lease.token:
             continue  # taken away within the same entry
         payload = payload_of(state, task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
@@ -214,7 +226,7 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         )
         # fmt: on
         tasks.append(tuple.__new__(ClaimedTask, fields))  # the call takes twice as long
-    return Claimed(tasks, granted.max_tasks)
+    return tuple.__new__(Claimed, (tasks, granted.max_tasks))
 
 
 def _with_terms(headers: dict[str, str], terms: Terms) -> dict[str, str]:

@@ -6,12 +6,14 @@ Part of the replicated state, so that they survive restarts and failover; writte
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from typing import Final
 
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine import keys
 from taskq.machine.record import pack, unpack
 from taskq.machine.view import View
+
+_BOUNDS_MS: Final[list[int]] = list(DURATION_BUCKETS_MS)
 
 # Cumulative counts, in the order of the record; append only.
 TOTALS = (
@@ -79,7 +81,10 @@ class Counters:
 
     def observe(self, duration_ms: int) -> None:
         """Counts the run time of a completed task."""
-        self.durations[bisect_left(DURATION_BUCKETS_MS, duration_ms)] += 1
+        bucket = 0
+        while bucket < len(_BOUNDS_MS) and _BOUNDS_MS[bucket] < duration_ms:
+            bucket += 1
+        self.durations[bucket] += 1
         self.duration_sum_ms += duration_ms
 
     def totals(self) -> dict[str, int]:

@@ -11,10 +11,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import msgpack
-
 import taskq.commands  # noqa: F401  # enters the commands into the registry
 from taskq.levels import LEVEL_FIRST, LEVEL_LIMIT, LEVEL_MAX
+from taskq.machine.record import pack_array, unpack_array
 from taskq.registry import MESSAGE_OF, MESSAGES
 
 _HEADS = [bytes((level,)) for level in range(LEVEL_LIMIT + 1)]
@@ -22,7 +21,6 @@ _SHAPES: dict[int, tuple[Any, int]] = {
     code: (message.shape, len(message.shape._fields))  # type: ignore[attr-defined]
     for code, message in MESSAGES.items()
 }
-_packer = msgpack.Packer(use_bin_type=True, autoreset=True)
 
 
 class UnreadableEntry(Exception):
@@ -34,8 +32,7 @@ def encode_entry(
 ) -> bytes:
     """The bytes of an entry of that level. Commands are the registry's `NamedTuple`s."""
     coded = [(MESSAGE_OF[type(command)].code, command) for command in commands]
-    entry: bytes = _HEADS[level] + _packer.pack((elapsed_ms, wall_ms, coded))
-    return entry
+    return _HEADS[level] + pack_array((elapsed_ms, wall_ms, coded))
 
 
 def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, list[Any]]:
@@ -48,9 +45,9 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
             f"start a version that runs level {level}"
         )
     try:
-        elapsed, wall, coded = msgpack.unpackb(memoryview(entry)[1:], strict_map_key=False)
+        elapsed, wall, coded = unpack_array(memoryview(entry)[1:])
         return elapsed, wall, [_command(code, fields) for code, fields in coded]
-    except (ValueError, KeyError, TypeError, msgpack.UnpackException) as error:
+    except Exception as error:  # each decoder has exceptions of its own
         text = f"it holds what no version makes at feature level {level} ({error!r:.200})"
         raise UnreadableEntry(text) from error
 

@@ -4,8 +4,8 @@
 
 A lease ends only by an entry. The leases of one claim stand in one record, `c <worker> <number>`,
 written once per entry in which they changed. It stays while one of them is left, or while the claim
-may be repeated. All leases are in memory: by token, by task, by claim, and in a heap by deadline
-whose entries may be too early (a heartbeat does not touch it).
+may be repeated. All leases are in memory: by token, by task and by claim. Claims are in a heap by
+deadline, whose entries may be too early (a heartbeat does not touch it).
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ class Claim:
     """What one claim gave out. `leases`: by token, as far as they are left; `stored`: the record is
     there; `plain`: all leases are as long as the first, without a timeout, and as they were."""
 
-    __slots__ = ("leases", "number", "plain", "started_ms", "started_wall", "stored", "worker")
+    __slots__ = (
+        *("leases", "number", "plain", "started_ms", "started_wall", "stored", "worker"),
+        *("first_token", "is_changed", "_earliest"),
+    )
 
     def __init__(self, worker: Worker, number: int, started_wall: int, started_ms: int) -> None:
         self.worker = worker
@@ -47,6 +50,26 @@ class Claim:
         self.leases: dict[int, Lease] = {}
         self.plain = True
         self.stored = False
+        self.first_token = 0  # no other claim has a token between this and its last one
+        self.is_changed = False  # in this entry
+        self._earliest = 0  # no lease ends before
+
+    @property
+    def deadline(self) -> int:
+        """When its first lease ends."""
+        return self.first_due().deadline
+
+    def first_due(self) -> Lease:
+        """The lease that ends first; of several, the one with the lowest token."""
+        first: Lease | None = None
+        for lease in self.leases.values():
+            if self.plain or lease.deadline == self._earliest:
+                return lease
+            if first is None or lease.deadline < first.deadline:
+                first = lease
+        assert first is not None, "a claim without leases"
+        self._earliest = first.deadline
+        return first
 
     @property
     def key(self) -> bytes:
@@ -138,13 +161,14 @@ def begin_run(task: Task, lease: Lease) -> None:
 class Leases:
     """All leases."""
 
-    __slots__ = ("_changed", "_deadlines", "_view", "by_task", "by_token")
+    __slots__ = ("_changed", "_deadlines", "_holding", "_view", "by_task", "by_token")
 
     def __init__(self, view: View, workers: Workers) -> None:
         self._view = view
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
         self._changed: dict[Claim, None] = {}  # in the order of the changes
+        self._holding: dict[int, Claim] = {}  # claims with leases, by their `first_token`
         after = None
         while found := view.scan(keys.CLAIM, after, _SCAN_COUNT):
             after = found[-1][0]
@@ -152,19 +176,21 @@ class Leases:
                 worker = workers.find(key[1:17])
                 assert worker is not None, "a claim of an unknown worker"
                 self._hold(Claim.decode(worker, keys.from_u64(key[17:]), record))
-        self._deadlines = DeadlineHeap(self.by_token)
+        self._deadlines = DeadlineHeap(self._holding)
 
     def _hold(self, claim: Claim) -> None:
         for token, lease in claim.leases.items():
             self.by_token[token] = self.by_task[lease.task_id] = lease
+            claim.first_token = claim.first_token or token
+        if claim.leases:
+            self._holding[claim.first_token] = claim
         claim.worker.hold(claim)
 
     def add(self, claim: Claim) -> None:
         """A claim gave out tasks: it has leases."""
         self._hold(claim)
-        self._changed[claim] = None
-        for token, lease in claim.leases.items():
-            self._deadlines.push(token, lease.deadline)
+        self._touch(claim)
+        self._deadlines.push(claim.first_token, claim.deadline)
 
     def remove(self, lease: Lease) -> None:
         """The run ended."""
@@ -175,7 +201,8 @@ class Leases:
         claim.worker.leased -= 1
         if not claim.leases:
             del claim.worker.holding[claim.number]
-        self._changed[claim] = None
+            del self._holding[claim.first_token]
+        self._touch(claim)
 
     def extend(self, lease: Lease, deadline: int) -> None:
         """Moves the deadline, never past the end of the run's timeout, and never back: a heartbeat
@@ -189,11 +216,16 @@ class Leases:
     def changed(self, claim: Claim) -> None:
         """One of its leases is not any more as it was given out."""
         claim.plain = False
-        self._changed[claim] = None
+        self._touch(claim)
 
     def confirmed(self, claim: Claim) -> None:
         """The claim will not be repeated."""
         if not claim.leases:
+            self._touch(claim)
+
+    def _touch(self, claim: Claim) -> None:
+        if not claim.is_changed:
+            claim.is_changed = True
             self._changed[claim] = None
 
     def drop(self, claim: Claim) -> None:
@@ -205,6 +237,7 @@ class Leases:
     def save(self) -> None:
         """Writes the records of claims that changed."""
         for claim in self._changed:
+            claim.is_changed = False
             if claim.leases or claim.number >= claim.worker.claim_floor:
                 write = self._view.put if claim.stored else self._view.create
                 write(claim.key, claim.encode())
@@ -234,7 +267,8 @@ class Leases:
 
     def take_due(self, until: int) -> Lease | None:
         """The lease that ends first, if it ends not later than `until`. It stays held."""
-        return self._deadlines.first(until)
+        claim = self._deadlines.first(until)
+        return None if claim is None else claim.first_due()
 
 
 def lease_ms_for(state: State, queue_lease_ms: int, wanted: int | None) -> int:
@@ -244,8 +278,8 @@ def lease_ms_for(state: State, queue_lease_ms: int, wanted: int | None) -> int:
 
 def valid(state: State, task_id: bytes, token: int) -> Lease | None:
     """The lease of the task, if the token is valid."""
-    lease = state.leases.by_task.get(task_id)
-    return lease if lease is not None and lease.token == token else None
+    lease = state.leases.by_token.get(token)
+    return lease if lease is not None and lease.task_id == task_id else None
 
 
 def stale(state: State, task_id: bytes) -> Refusal:

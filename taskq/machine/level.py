@@ -28,7 +28,7 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
             state.age_offset = state.wall - state.elapsed
         state.level = command.level
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
-        state.open_index()
+        state.follow_level()
     return Done()
 
 

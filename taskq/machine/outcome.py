@@ -5,7 +5,7 @@ Named by (task id, token). The same again is answered the same; an older token i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 from taskq.commands import TaskResult
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -34,10 +34,11 @@ if TYPE_CHECKING:
     from taskq.messages.flow import RetryAfter
 
 # A result is read together with the task's headers and attempts: it must fit a frame with them.
-CONTENT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
+CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
 _UNSAID = TaskResult._field_defaults
 # The same answer for nearly every task.
-_COMPLETED = OutcomeReply(COMPLETED)
+_COMPLETED: Final = OutcomeReply(COMPLETED)
+_COMPLETED_MEMBER: Final[list[object]] = [True, _COMPLETED]
 
 
 def task_result(state: State, command: TaskResult) -> OutcomeReply | Refusal:
@@ -48,9 +49,15 @@ def task_result(state: State, command: TaskResult) -> OutcomeReply | Refusal:
 def task_results(state: State, command: TaskResults) -> BatchReply:
     """Many outcomes; one bad one does not spoil the others."""
     answers: list[list[object]] = []
-    for fields in command.outcomes:
-        answer = _report(state, *fields)
-        answers.append([type(answer) is OutcomeReply, answer])
+    members: Any = command.outcomes
+    fields: list[Any]  # as they came
+    for fields in members:
+        if fields[2]:  # compiled code makes a call with a star through the interpreter
+            answer = _complete(state, fields[0], fields[1], fields[3] if len(fields) > 3 else None)
+        else:
+            answer = _report(state, *fields)
+        usual = answer is _COMPLETED
+        answers.append(_COMPLETED_MEMBER if usual else [type(answer) is OutcomeReply, answer])
     return BatchReply(answers)
 
 

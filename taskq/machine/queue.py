@@ -55,7 +55,7 @@ class Queue:
 
     __slots__ = (
         *("_changed", "_spare", "ageing_ms", "counts", "failed", "is_listed", "lease_ms", "low"),
-        *("name", "paused", "window"),
+        *("is_changed", "name", "paused", "window"),
     )
 
     def __init__(
@@ -69,6 +69,7 @@ class Queue:
     ) -> None:
         self.name = name
         self.is_listed = False
+        self.is_changed = False  # in this entry
         self._spare = spare
         self.ageing_ms = 0
         self.lease_ms = 0  # 0: the broker's
@@ -88,7 +89,9 @@ class Queue:
 
     def touch(self) -> None:
         """The record has to be written at the end of this entry."""
-        self._changed[self.name] = self
+        if not self.is_changed:
+            self.is_changed = True
+            self._changed[self.name] = self
 
     def encode(self) -> bytes:
         """The queue's record."""
@@ -115,7 +118,7 @@ class Queue:
         counts = self.counts
         counts[TIERS[priority] if origin == READY else _POSITION[origin]] -= 1
         counts[TIERS[priority] if to == READY else _POSITION[to]] += 1
-        self._changed[self.name] = self
+        self.touch()
         if not self.is_listed and self.is_spare:
             self._spare.add(self)
 
@@ -123,7 +126,7 @@ class Queue:
         """The task at this place, the smallest of all, was claimed or looked at. Recorded even if
         nothing else changes: `low` is part of the state, the same on a node that restarted."""
         self.low = place
-        self._changed[self.name] = self
+        self.touch()
 
 
 class Queues:
@@ -182,6 +185,7 @@ class Queues:
         """Writes the records of queues that changed."""
         for name, queue in self._changed.items():
             self._view.put(keys.QUEUE + name.encode(), queue.encode())
+            queue.is_changed = False
         self._changed.clear()
 
 

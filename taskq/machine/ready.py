@@ -13,7 +13,7 @@ pops checks the task. `Rooms` keeps the windows of all queues together within bo
 from __future__ import annotations
 
 from bisect import insort
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from taskq.limits import PRIORITY_MAX
 from taskq.machine import keys
@@ -28,8 +28,14 @@ if TYPE_CHECKING:
 # each refill, and so many at most, which makes the scan cheap per task (about 0.3 MiB).
 FIRST_COUNT = 16
 REFILL_COUNT = 2_048
+# While a window has all tasks of its queue it grows further: a scan would make the young tasks
+# write their places.
+WHOLE_REFILLS = 4
 # All windows, beside what each has at first: about 20 MiB where each is as full as it may be.
 TOTAL_COUNT = 65_536
+
+# Tasks that have left a window are let go of while the processor's cache still has them.
+_LEFT_COUNT_MAX: Final = 128
 
 # (place, task id)
 Place = tuple[bytes, bytes]
@@ -45,11 +51,11 @@ class Rooms:
         self._grown: dict[ReadyWindow, None] = {}  # the one refilled last at the end
         self._total = 0
 
-    def grow(self, window: ReadyWindow) -> None:
-        """More room for a window that is refilled."""
+    def grow(self, window: ReadyWindow, room_max: int) -> None:
+        """More room for a window that is refilled, or full."""
         self._grown.pop(window, None)
         self._grown[window] = None
-        room = min(2 * window.room, REFILL_COUNT)
+        room = min(2 * window.room, room_max)
         self._total += room - window.room
         window.room = room
         while self._total > TOTAL_COUNT:
@@ -75,7 +81,16 @@ class ReadyWindow:
     A list in order, because nearly all tasks come at its end and all leave at its start: those
     before `_start` have left."""
 
-    __slots__ = ("_edge", "_next", "_rooms", "_start", "_view", "prefix", "room")
+    __slots__ = (
+        "_edge",
+        "_is_claimed_from",
+        "_next",
+        "_rooms",
+        "_start",
+        "_view",
+        "prefix",
+        "room",
+    )
 
     def __init__(self, view: View, rooms: Rooms, queue: str, edge: bytes | None) -> None:
         self._view = view
@@ -85,6 +100,7 @@ class ReadyWindow:
         self._next: list[Place] = []
         self._start = 0
         self._edge = edge
+        self._is_claimed_from = False
 
     def push(self, place: bytes, task_id: bytes) -> None:
         """A task became ready; one beyond the edge will be read when its turn comes."""
@@ -92,15 +108,18 @@ class ReadyWindow:
             return
         waiting = self._next
         one = (place, task_id)
-        if not waiting or one > waiting[-1]:
+        if not waiting or place > waiting[-1][0]:
             waiting.append(one)
         else:
             insort(waiting, one, self._start)
+        if len(waiting) > 2 * self.room and self._edge is None and self._is_claimed_from:
+            self._rooms.grow(self, WHOLE_REFILLS * REFILL_COUNT)
         if len(waiting) > 2 * self.room:
             self.shrink()
 
     def pop(self) -> Place | None:
         """Takes the next task, or None when no task is ready."""
+        self._is_claimed_from = True
         if not self._next:
             if self._edge is None:
                 return None
@@ -109,7 +128,7 @@ class ReadyWindow:
                 return None
         found = self._next[self._start]
         self._start += 1
-        if self._start == len(self._next) or self._start >= self.room:
+        if self._start == len(self._next) or self._start >= min(self.room, _LEFT_COUNT_MAX):
             del self._next[: self._start]
             self._start = 0
         return found
@@ -128,7 +147,7 @@ class ReadyWindow:
             self._edge = self._next[-1][0]
 
     def _refill(self, edge: bytes) -> None:
-        self._rooms.grow(self)
+        self._rooms.grow(self, REFILL_COUNT)
         found = self._view.scan(self.prefix, self.prefix + edge, self.room)
         size = len(self.prefix)
         self._next = [(key[size:], task_id) for key, task_id in found]
@@ -137,8 +156,7 @@ class ReadyWindow:
 
 def make_ready(state: State, task: Task) -> None:
     """Moves a task to READY and to its place: a new one at the end of its priority, or its own."""
-    move(state, task, READY)
-    queue = state.queues.by_name[task.queue]
+    queue = move(state, task, READY)
     if not task.place:
         state.sequence += 1
         rank = PRIORITY_MAX - task.priority
@@ -150,7 +168,7 @@ def make_ready(state: State, task: Task) -> None:
         line_up(state, task)
         return
     place = task.place
-    state.view.create(queue.window.prefix + place, task.id)
+    state.young.create_place(task, queue.window.prefix)
     queue.window.push(place, task.id)
     if place < queue.low:
         queue.low = place
@@ -161,5 +179,4 @@ def leave_ready(state: State, task: Task) -> None:
     if task.line:
         step_out(state, task).rerank()
     else:
-        state.lately.pop(task.id, None)
-        state.view.delete(state.queues.by_name[task.queue].window.prefix + task.place)
+        state.young.delete_place(task, state.queues.by_name[task.queue].window.prefix)

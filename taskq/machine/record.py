@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import msgpack
@@ -21,27 +22,27 @@ _FORMS = (
 )
 
 
-def _fastest_packer() -> Callable[[Any], bytes]:
+def _fastest() -> tuple[Callable[[Any], bytes], Callable[[bytes | memoryview], Any]]:
     """msgspec comes with a node, and packs a task's head in a quarter of the time. All nodes must
     write the same bytes, so it is used only if it packs as msgpack does."""
-    usual: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True, autoreset=True).pack
+    usual = msgpack.Packer().pack, partial(msgpack.unpackb, strict_map_key=False)
     try:
-        from msgspec.msgpack import Encoder
+        from msgspec.msgpack import Decoder, Encoder
     except ImportError:
         return usual
     fast = Encoder().encode
-    return fast if fast(_FORMS) == msgpack.packb(_FORMS) else usual
+    return (fast, Decoder().decode) if fast(_FORMS) == msgpack.packb(_FORMS) else usual
 
 
-# For values of the forms above only.
-pack_array: Final = _fastest_packer()
-_packer = msgpack.Packer(use_bin_type=True, autoreset=True)
+# For values of the forms above only, and never for bytes that a client sent.
+_CODEC: Final = _fastest()
+pack_array: Final = _CODEC[0]
+unpack_array: Final = _CODEC[1]
 
 
 def pack(*fields: Any) -> bytes:
     """The bytes of a record. Deterministic: the same fields give the same bytes on every node."""
-    record: bytes = _packer.pack((FORMAT, *fields))
-    return record
+    return pack_array([FORMAT, *fields])
 
 
 def format_of(record: bytes) -> int:
@@ -53,7 +54,7 @@ def format_of(record: bytes) -> int:
 def unpack(record: bytes) -> list[Any]:
     """The fields of a record, without the version. Another version is a bug: the node checks the
     format of a state (`format_of` its clocks) before it loads it."""
-    fields: list[Any] = msgpack.unpackb(record, strict_map_key=False)
+    fields: list[Any] = unpack_array(record)
     version = fields.pop(0)
     assert version == FORMAT, f"record of format {version}"
     return fields

@@ -24,6 +24,7 @@ from taskq.machine.task import Task
 from taskq.machine.task_index import SINCE_LEVEL, TaskIndex
 from taskq.machine.view import View
 from taskq.machine.worker import Workers
+from taskq.machine.young import HELD_BACK_LEVEL, YoungTasks
 
 # The due indices whose `low` is stored, in the order of the record; append only.
 _INDEXED = (
@@ -35,11 +36,6 @@ _INDEXED = (
 )
 
 _NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
-
-# At most about 8 MiB. When as many more in a row found no room it is emptied: what has not been
-# claimed by then waits in a backlog, and the next ones may be claimed soon.
-LATELY_COUNT_MAX = 4_096
-
 
 # From here on a move of the log's wall time is noted. A leader makes up for less by itself.
 MOVED_BACK_MS, MOVED_FORWARD_MS = -5_000, 60_000
@@ -64,16 +60,15 @@ class CancelWanted(NamedTuple):
 
 
 class State:
-    """See the module. `elapsed` and `wall` are the stamps of the entry being applied; `lately` are
-    ready tasks that need not be read to be claimed; `age_offset` is that of `age.py`, None at
-    feature level 1. `wall_moved`: the wall time after its last move, and by how many ms."""
+    """See the module. `elapsed` and `wall` are the stamps of the entry being applied; `age_offset`
+    is that of `age.py`, None at feature level 1. `wall_moved`: the wall time after its last move,
+    and by how many ms."""
 
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
-        *("wall_moved", "_left_out"),
-        *("settings", "counters"),
-        *("queues", "leases", "workers", "indices", "finished", "lately", "index"),
-        *("flow", "schedules", "maps"),
+        *("wall_moved", "settings", "counters"),
+        *("queues", "leases", "workers", "indices", "finished", "young", "index"),
+        *("flow", "schedules", "maps", "forgotten"),
         *("readied", "ended", "cancels", "lost", "written"),
     )
 
@@ -99,10 +94,10 @@ class State:
         self.flow = Flow(view)
         self.schedules = Schedules(view)
         self.maps = Maps(view)
-        self.lately: dict[bytes, Task] = {}
-        self._left_out = 0  # tasks in a row that found no room in `lately`
+        self.forgotten = self.indices[keys.FORGET_DUE]  # each submit looks at it
+        self.young = YoungTasks(view)
         self.index: TaskIndex | None = None
-        self.open_index()
+        self.follow_level()
         self.begin(self.elapsed, self.wall)
 
     def runs(self, level: int) -> bool:
@@ -110,8 +105,9 @@ class State:
         feature level or above it. All nodes answer alike at the same entry."""
         return self.level >= level
 
-    def open_index(self) -> None:
-        """From its feature level on there is an index for listings."""
+    def follow_level(self) -> None:
+        """Begins what the feature level brings."""
+        self.young.are_compared = not self.runs(HELD_BACK_LEVEL)
         if self.index is None and self.runs(SINCE_LEVEL):
             self.index = TaskIndex(self.view)
 
@@ -149,16 +145,6 @@ class State:
         self.leases.save()
         if self.index is not None:
             self.index.save()
-
-    def keep_lately(self, task: Task) -> None:
-        """A task became ready: it may be claimed soon."""
-        if len(self.lately) >= LATELY_COUNT_MAX:
-            self._left_out += 1
-            if self._left_out < LATELY_COUNT_MAX:
-                return
-            self.lately.clear()
-        self._left_out = 0
-        self.lately[task.id] = task
 
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:
         """Notes a lease that ended without an outcome."""

@@ -19,17 +19,18 @@ task is leased its record is the one of before, READY, and what has changed is i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
 from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
-from taskq.machine.record import pack_array, unpack_raw
+from taskq.machine.record import pack_array, unpack_array, unpack_raw
 from taskq.results import TaskState
 from taskq.terms import Terms
 
 if TYPE_CHECKING:
+    from taskq.machine.queue import Queue
     from taskq.machine.state import State
     from taskq.machine.view import View
 
@@ -57,6 +58,10 @@ MOVES: dict[int, frozenset[int]] = {
 }
 WAITING_STATES: Final = frozenset({SCHEDULED, READY, RETRYING})
 ENDED_STATES: Final = frozenset({COMPLETED, CANCELLED, EXPIRED})
+# The same as bits, which compiled code tests without a call.
+_MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
+_WAITING_BITS: Final = sum(1 << one for one in WAITING_STATES)
+_ENDED_BITS: Final = sum(1 << one for one in ENDED_STATES)
 
 # What a task costs beside its payload, result and texts: head, keys, indices. For limits in bytes.
 RECORD_SIZE: Final = 300
@@ -65,7 +70,7 @@ RECORD_SIZE: Final = 300
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB
 
 # Heads read together: with their headers some MiB at most.
-HEADS_AT_ONCE = 128
+HEADS_AT_ONCE: Final = 128
 
 # How the run under `token` ended; what makes a repeated outcome recognisable.
 RUNNING: Final = 0
@@ -85,8 +90,6 @@ NO_TTL: Final = -1
 _FIELD_COUNT: Final = 37
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
-_unpack = msgpack.unpackb
-
 
 class Task:
     """A task's head, decoded. `_ms` in cluster time unless the name says wall."""
@@ -94,14 +97,13 @@ class Task:
     __slots__ = (
         *("id", "state", "queue", "name", "priority", "headers", "payload_size", "result_size"),
         *("content", "keep_result", "submitted_wall", "due_clock", "due_ms", "due_sequence"),
-        *("place", "terms", "line"),
+        *("place", "terms", "line", "is_young", "is_held_back", "held_prefix"),
         *("ttl_left", "ttl_deadline", "timeout_ms", "max_retries", "retries"),
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
         *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
     )
 
-    id: bytes
     state: int
     queue: str
     name: str
@@ -141,6 +143,13 @@ class Task:
     terms: Terms | None
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
 
+    def __init__(self, task_id: bytes) -> None:
+        self.id = task_id
+        # These three are no part of the head; see `young.py`.
+        self.is_young = False
+        self.is_held_back = False  # the view does not have its head
+        self.held_prefix: bytes | None = None  # of its place, if the view does not have that
+
     @property
     def size(self) -> int:
         """Bytes that a waiting or dead task is counted with."""
@@ -170,12 +179,23 @@ class Task:
             record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array((self.line, self.terms))
         return record
 
-    @classmethod
-    def decode(cls, task_id: bytes, record: bytes) -> Task:
+    def encode_as_submitted(self) -> bytes:
+        """The first head of a young task, which may have been claimed since."""
+        if self.state != LEASED:
+            return self.encode()
+        run = self.token, self.worker, self.started_wall, self.started_ms, self.cancel_requested
+        self.token, self.worker, self.started_wall, self.started_ms = 0, b"", 0, 0
+        self.state, self.attempt, self.cancel_requested = READY, 0, False
+        record = self.encode()
+        self.state, self.attempt = LEASED, 1
+        self.token, self.worker, self.started_wall, self.started_ms, self.cancel_requested = run
+        return record
+
+    @staticmethod
+    def decode(task_id: bytes, record: bytes) -> Task:
         """The task of a head record."""
-        task = cls()
-        task.id = task_id
-        fields = _unpack(record)
+        task = Task(task_id)
+        fields: list[Any] = unpack_array(record)
         task.line, terms = fields.pop() if len(fields) > _FIELD_COUNT else (0, None)
         task.terms = None if terms is None else Terms(*terms)
         # fmt: off
@@ -226,10 +246,11 @@ def load_task(state: State, task_id: bytes) -> Task | None:
 
 def find_task(state: State, task_id: bytes) -> Task | None:
     """The task as it is now if that is known without reading its head."""
+    task = state.young.by_id.get(task_id)
+    if task is not None:
+        return task
     lease = state.leases.by_task.get(task_id)
-    if lease is not None:
-        return state.leases.task_of(lease)
-    return state.lately.get(task_id)
+    return None if lease is None else state.leases.task_of(lease)
 
 
 def read_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
@@ -237,8 +258,8 @@ def read_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
     unknown = [task_id for task_id in ids if find_task(state, task_id) is None]
     records = state.view.get_many([keys.TASK + task_id for task_id in unknown])
     return {
-        task_id: Task.decode(task_id, record)
-        for task_id, record in zip(unknown, records, strict=True)
+        unknown[position]: Task.decode(unknown[position], record)
+        for position, record in enumerate(records)
         if record is not None
     }
 
@@ -261,28 +282,29 @@ def payload_of(state: State, task: Task) -> bytes:
 def save_task(state: State, task: Task) -> None:
     """Writes the head of a task that exists already and is not leased."""
     assert task.state != LEASED, "a running task stands in its lease"
-    state.view.put(keys.TASK + task.id, task.encode())
+    state.young.change_head(task)
 
 
-def move(state: State, task: Task, to: int) -> None:
-    """Changes the state of a task and the counts that depend on it. The caller saves the task."""
+def move(state: State, task: Task, to: int) -> Queue:
+    """Changes the state of a task and the counts that depend on it. Returns its queue. The caller
+    saves the task."""
     origin = task.state
-    assert to in MOVES[origin], f"no move {origin} -> {to} for task {task.id.hex()}"
+    assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
     counters = state.counters
     states = counters.states
     size = task.payload_size + task.head_size + task.history_size
     if origin != NEW:
         states[origin] -= 1
-        if origin in WAITING_STATES:
+        if _WAITING_BITS >> origin & 1:
             counters.waiting_size -= size
         elif origin == DEAD:
             counters.dead_size -= size
     states[to] += 1
-    if to in WAITING_STATES:
+    if _WAITING_BITS >> to & 1:
         counters.add_waiting(size, size)
     elif to == DEAD:
         counters.dead_size += size
-    elif to in ENDED_STATES:
+    elif _ENDED_BITS >> to & 1:
         counters.finished_size += task.size_ended
     index = state.index
     if index is not None and to != LEASED:
@@ -293,4 +315,6 @@ def move(state: State, task: Task, to: int) -> None:
         else:
             index.moved(task, origin, to)
     task.state = to
-    state.queues.by_name[task.queue].moved(task.priority, origin, to)
+    queue = state.queues.by_name[task.queue]
+    queue.moved(task.priority, origin, to)
+    return queue

@@ -1,7 +1,7 @@
 """Which tasks there are by state, queue and name, so that a listing costs what it finds.
 
     a task changes its state --> noted: in memory and, once per entry, in a record of `j`
-    two thousand are noted   --> the two thousand before them go to their sets (`id_sets.py`)
+    8,192 are noted          --> the 8,192 before them go to their sets (`id_sets.py`)
 
 A task that ends before its turn comes is moved once, whatever happened to it, and many tasks of
 one moment cost few records. Until then the sets say what was: a noted task's `origin` is the state
@@ -41,8 +41,8 @@ from taskq.machine.view import View
 
 # The feature level from which on a state has an index.
 SINCE_LEVEL = 2
-# Tasks that are moved to their sets together. Twice as many are in memory, 200 bytes for each.
-GENERATION_COUNT = 2_048
+# Tasks that are moved to their sets together. Twice as many are in memory, 100 bytes for each.
+GENERATION_COUNT = 8_192
 # Greater than every id: all tasks are in the index.
 _ALL = b"\xff" * (ID_SIZE + 1)
 # Heads read at once while the index is built. A step stops behind so many bytes of them: 32 headers
@@ -192,9 +192,9 @@ class TaskIndex:
     def submitted(self, task: Task, to: int) -> None:
         """A new task is in its first state."""
         task_id, kind = task.id, self._usual
-        state, queue, name = kind
-        if task.name != name or task.queue != queue or to != state:
+        if task.name != kind.name or task.queue != kind.queue or to != kind.state:
             kind = self._usual = Kind(to, task.queue, task.name)
+        task.name = kind.name  # many tasks in memory share one text
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
             self._fresh.append(task_id)
@@ -202,13 +202,9 @@ class TaskIndex:
     def completed(self, task: Task) -> None:
         """A running task is completed."""
         task_id, kind = task.id, self._done
-        _, queue, name = kind
-        if task.name != name or task.queue != queue:
+        if task.name != kind.name or task.queue != kind.queue:
             kind = self._done = Kind(COMPLETED, task.queue, task.name)
-        if task_id in self._kinds:
-            self._kinds[task_id] = kind
-        else:
-            self._move(task_id, READY, kind)
+        self._move(task_id, READY, kind)
 
     def moved(self, task: Task, origin: int, to: int) -> None:
         """A task goes from one state to another in any other way. Claims need not be told."""

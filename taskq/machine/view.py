@@ -6,7 +6,7 @@ A node's view is an overlay over LevelDB (`cluster/storage`); tests and simulati
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 
@@ -27,6 +27,16 @@ class View(Protocol):
 
     def delete(self, key: bytes) -> None:
         """Removes a key, whether it exists or not."""
+
+    def create_uncompared(self, key: bytes, value: bytes) -> None:
+        """As `create`, for a write that other nodes make at another entry, or never."""
+
+    def delete_uncompared(self, key: bytes) -> None:
+        """As `delete`, for such a write."""
+
+    def on_need(self, write_out: Callable[[bytes], None]) -> bool:
+        """Offers to hold records back (`young.py`). A view that returns true calls
+        `write_out(family)` before it scans a family of keys or stores it."""
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """At most `limit` pairs whose keys start with `prefix` and are greater than `after`."""
@@ -63,6 +73,15 @@ class MemoryView:
     def delete(self, key: bytes) -> None:
         if self.values.pop(key, None) is not None:
             del self._order[bisect_left(self._order, key)]
+
+    def create_uncompared(self, key: bytes, value: bytes) -> None:
+        self.create(key, value)
+
+    def delete_uncompared(self, key: bytes) -> None:
+        self.delete(key)
+
+    def on_need(self, write_out: Callable[[bytes], None]) -> bool:
+        return False
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         order = self._order

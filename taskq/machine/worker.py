@@ -83,8 +83,15 @@ class Worker:
     def encode(self) -> bytes:
         """The worker's record."""
         return pack(
-            *(self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor),
-            *(self.cpu_permille, self.memory_size, self.registered_wall, self.leaving),
+            self.name,
+            self.concurrency,
+            self.interval_ms,
+            self.seen_ms,
+            self.claim_floor,
+            self.cpu_permille,
+            self.memory_size,
+            self.registered_wall,
+            self.leaving,
         )
 
     def decode(self, record: bytes) -> Worker:

@@ -28,6 +28,7 @@ from taskq.machine.entry import UnreadableEntry
 from taskq.machine.level import load_level
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.record import format_of
+from taskq.machine.young import HEAD_SIZE_MAX
 
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB
@@ -115,7 +116,8 @@ class Applier:
     @property
     def unwritten_size(self) -> int:
         """Bytes that the state on disk is behind, about."""
-        return self._overlay.unwritten_size
+        held_back = self.machine.state.young.held_head_count * HEAD_SIZE_MAX
+        return self._overlay.unwritten_size + held_back
 
     def begin_write(self) -> Callable[[], None]:
         """Freezes the changes and returns the function that writes them. The function blocks, so

@@ -13,8 +13,7 @@ The applier owns it; the machine sees it as a `View`.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 from zlib import crc32
 
@@ -50,35 +49,28 @@ class Store(Protocol):
 Value = bytes | None  # None marks a deleted key
 
 
-# A scan reads a whole family. Ready tasks are a family for each queue, because the windows of many
-# queues are refilled often.
-_Family = int | bytes
 _READY: Final[int] = keys.READY[0]
 _QUEUE: Final[int] = -keys.PLACE_SIZE  # the end of the queue's name in a key of a ready task
 
 
-# Key family (first byte, or that of a queue's ready tasks) -> key -> value. A `defaultdict`.
-_Layer = dict[_Family, dict[bytes, Value]]
+class _Family:
+    """The layers of the keys with one first byte. A scan reads a whole family. So ready tasks are a
+    family for each queue: the windows of many queues are refilled often."""
 
+    __slots__ = ("changed", "made", "newest", "writing")
 
-def _family_of(key: bytes) -> _Family:
-    first = key[0]
-    return key[:_QUEUE] if first == _READY else first
+    def __init__(self) -> None:
+        self.made: dict[bytes, Value] = {}
+        self.changed: dict[bytes, Value] = {}
+        self.writing: dict[bytes, Value] = {}
+        self.newest: NewestId | None = None
 
-
-def _part(layer: _Layer, prefix: bytes) -> dict[bytes, Value]:
-    """All keys of a layer that may begin with the prefix: one family, or several for a prefix that
-    covers many queues."""
-    if prefix[0] != _READY:
-        return layer[prefix[0]]
-    queue, end, _ = prefix.partition(b"\0")
-    if end:
-        return layer[queue + end]
-    found: dict[bytes, Value] = {}
-    for family, pairs in layer.items():
-        if isinstance(family, bytes) and family.startswith(prefix):
-            found.update(pairs)
-    return found
+    def freeze(self) -> None:
+        assert not self.writing, "one write at a time"
+        self.made.update(self.changed)
+        self.writing, self.made, self.changed = self.made, {}, {}
+        if self.newest is not None:
+            self.newest.note(self.writing)
 
 
 class Overlay:
@@ -86,16 +78,28 @@ class Overlay:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._made: _Layer = defaultdict(dict)
-        self._changed: _Layer = defaultdict(dict)
-        self._writing: _Layer = defaultdict(dict)
+        self._by_byte = [_Family() for _ in range(256)]
+        self._by_queue: dict[bytes, _Family] = {}
+        self.size = 0  # bytes that wait to be written, about
         self._writing_size = 0  # `size` when it was frozen
-        self._large = 0  # bytes of large values put into the first layer
         self._said: list[bytes] = []  # keys and values since the last `take_digest`
-        self._newest: dict[_Family, NewestId] = {
-            family[0]: NewestId(family) for family in (keys.TASK, keys.FORGOTTEN)
-        }
+        self._newest = [NewestId(keys.TASK), NewestId(keys.FORGOTTEN)]
+        for newest in self._newest:
+            self._family_of(newest.family).newest = newest
         self._is_busy = False  # whether the frozen layer has many tasks
+        self._write_out: Callable[[bytes], None] = lambda family: None
+
+    def _family_of(self, key: bytes) -> _Family:
+        if key[0] != _READY:
+            return self._by_byte[key[0]]
+        family = self._by_queue.get(key[:_QUEUE])
+        if family is None:
+            family = self._by_queue[key[:_QUEUE]] = _Family()
+        return family
+
+    def on_need(self, write_out: Callable[[bytes], None]) -> bool:
+        self._write_out = write_out
+        return True
 
     def take_digest(self) -> int:
         """The digest of everything put, created and deleted since the last call (A14)."""
@@ -103,83 +107,76 @@ class Overlay:
         return crc32(b"".join(said))
 
     @property
-    def size(self) -> int:
-        """Bytes that wait to be written, about."""
-        count = sum(map(len, self._made.values())) + sum(map(len, self._changed.values()))
-        return self._large + ENTRY_SIZE * count
-
-    @property
     def unwritten_size(self) -> int:
-        """The same with those that are being written."""
+        """`size`, with the bytes that are being written."""
         return self.size + self._writing_size
 
     def get(self, key: bytes) -> bytes | None:
-        family = _family_of(key)
-        made = self._made[family].get(key)
+        family = self._family_of(key)
+        made = family.made.get(key)
         if made is not None:
             return made
-        changed = self._changed[family]
-        if key in changed:
-            return changed[key]
-        writing = self._writing[family]
-        if key in writing:
-            return writing[key]
-        newest = self._newest.get(family)
-        return None if newest is not None and newest.rules_out(key) else self._store.get(key)
+        if key in family.changed:
+            return family.changed[key]
+        if family.newest is not None and family.newest.rules_out(key):
+            return None
+        return family.writing[key] if key in family.writing else self._store.get(key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        found: dict[bytes, bytes | None] = {}
-        below: list[bytes] = []
-        for key in wanted:
-            family = _family_of(key)
-            for layer in (self._made[family], self._changed[family], self._writing[family]):
-                if key in layer:
-                    found[key] = layer[key]
-                    break
-            else:
-                below.append(key)
-        found.update(zip(below, self._store.get_many(below), strict=True))
-        return [found[key] for key in wanted]
+        below = [key for key in wanted if not self._has(key)]
+        values = self._store.get_many(below)
+        if len(below) == len(wanted):
+            return values
+        found = dict(zip(below, values, strict=True))
+        return [found[key] if key in found else self.get(key) for key in wanted]
+
+    def _has(self, key: bytes) -> bool:
+        family = self._family_of(key)
+        return key in family.made or key in family.changed or key in family.writing
 
     def put(self, key: bytes, value: bytes) -> None:
-        family = _family_of(key)
-        made = self._made[family]
-        old = made.get(key)
+        self._say(key, value)
+        family = self._family_of(key)
+        old = family.made.get(key)
         if old is not None:
-            made[key] = value
-            if len(old) > SMALL_SIZE:
-                self._large -= len(old)
+            family.made[key] = value
+            self.size += _extra_size(value) - _extra_size(old)
         else:
-            self._changed[family][key] = value
-        said = self._said
-        said.append(key)
-        said.append(value)
-        if len(value) > SMALL_SIZE:
-            self._large += len(value)
+            self._change(family, key, value)
 
     def create(self, key: bytes, value: bytes) -> None:
-        family = _family_of(key)
-        changed = self._changed[family]
-        if key in changed:  # a tombstone, which the store still needs
-            changed[key] = value
+        self._say(key, value)
+        self.create_uncompared(key, value)
+
+    def create_uncompared(self, key: bytes, value: bytes) -> None:
+        family = self._family_of(key)
+        if key in family.changed:  # a tombstone, which the store still needs
+            self._change(family, key, value)
         else:
-            self._made[family][key] = value
-        said = self._said
-        said.append(key)
-        said.append(value)
-        if len(value) > SMALL_SIZE:
-            self._large += len(value)
+            family.made[key] = value
+            self.size += ENTRY_SIZE + _extra_size(value)
 
     def delete(self, key: bytes) -> None:
-        said = self._said
-        said.append(key)
-        said.append(_GONE)
-        family = _family_of(key)
-        value = self._made[family].pop(key, None)
-        if value is None:
-            self._changed[family][key] = None
-        elif len(value) > SMALL_SIZE:
-            self._large -= len(value)
+        self._say(key, _GONE)
+        self.delete_uncompared(key)
+
+    def delete_uncompared(self, key: bytes) -> None:
+        family = self._family_of(key)
+        old = family.made.get(key)
+        if old is None:
+            self._change(family, key, None)
+        else:
+            del family.made[key]
+            self.size -= ENTRY_SIZE + _extra_size(old)
+
+    def _say(self, key: bytes, value: bytes) -> None:
+        self._said.append(key)
+        self._said.append(value)
+
+    def _change(self, family: _Family, key: bytes, value: Value) -> None:
+        count = len(family.changed)
+        family.changed[key] = value
+        self.size += (len(family.changed) - count) * ENTRY_SIZE + _extra_size(value or b"")
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         if limit <= 0:
@@ -204,7 +201,21 @@ class Overlay:
         return found + mine[position : position + limit - len(found)]
 
     def _parts(self, prefix: bytes) -> list[dict[bytes, Value]]:
-        return [_part(layer, prefix) for layer in (self._made, self._changed, self._writing)]
+        """The three layers of all keys that may begin with the prefix."""
+        self._write_out(prefix[:1])
+        queue, end, _ = prefix.partition(b"\0")
+        if prefix[0] != _READY:
+            family = self._by_byte[prefix[0]]
+        elif end:
+            family = self._by_queue.get(queue + end) or _Family()
+        else:
+            family = _Family()
+            for name, one in self._by_queue.items():
+                if name.startswith(prefix):
+                    family.made.update(one.made)
+                    family.changed.update(one.changed)
+                    family.writing.update(one.writing)
+        return [family.made, family.changed, family.writing]
 
     def _smallest(
         self,
@@ -263,29 +274,33 @@ class Overlay:
 
     def begin_write(self) -> dict[bytes, Value]:
         """Freezes what has changed and hands it out; a new layer takes what changes from now on."""
-        assert not any(self._writing.values()), "one write at a time"
-        self._writing_size = self.size
-        for family, made in self._made.items():
-            self._changed[family].update(made)
-        self._writing = self._changed
-        self._changed, self._made = defaultdict(dict), defaultdict(dict)
-        self._is_busy = len(self._writing[keys.TASK[0]]) >= BUSY_COUNT
-        for family, newest in self._newest.items():
-            newest.note(self._writing[family])
-        self._large = 0
+        self._write_out(keys.TASK)
+        self._write_out(keys.READY)
+        self._writing_size, self.size = self.size, 0
         changes: dict[bytes, Value] = {}
-        for layer in self._writing.values():
-            changes.update(layer)
+        for family in (*self._by_byte, *self._by_queue.values()):
+            if family.made or family.changed or family.writing:
+                family.freeze()
+                changes.update(family.writing)
+        self._is_busy = len(self._family_of(keys.TASK).writing) >= BUSY_COUNT
         return changes
 
     def learn_newest_ids(self) -> None:
         """For the thread that writes, after its write and before `end_write`: the search may pass
         many deleted keys. Raises what a read of the store raises."""
-        for newest in self._newest.values():
+        for newest in self._newest:
             if self._is_busy and not newest.is_known:
                 newest.learn(self._store.iterate_back(newest.family, newest.end))
 
     def end_write(self) -> None:
         """The store holds what `begin_write` handed out."""
-        self._writing = defaultdict(dict)
+        for family in (*self._by_byte, *self._by_queue.values()):
+            family.writing.clear()
+        self._by_queue = {
+            key: one for key, one in self._by_queue.items() if one.made or one.changed
+        }
         self._writing_size = 0
+
+
+def _extra_size(value: bytes) -> int:
+    return len(value) if len(value) > SMALL_SIZE else 0

@@ -11,7 +11,6 @@ The id of a submit that joined is remembered for the repeat window, so a repeat 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +18,7 @@ from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine import keys
+from taskq.machine.draft import Draft
 from taskq.machine.due import NEVER
 from taskq.machine.ending import end_waiting
 from taskq.machine.flow.line import LineName
@@ -31,9 +31,8 @@ from taskq.machine.schedule import set_due, wait_until
 from taskq.machine.submit import (
     RETRY_AFTER_MS,
     add_task,
-    head_size_of,
+    count_submitted,
     is_known,
-    new_task,
     store_task,
     why_full,
     why_invalid,
@@ -51,7 +50,7 @@ from taskq.machine.task import (
     save_task,
     shown,
 )
-from taskq.messages.flow import Enqueue, Enqueued, terms_in
+from taskq.messages.flow import Enqueue, Enqueued
 from taskq.results import BatchReply
 from taskq.terms import NO_TERMS, REFUSE, REPLACE, Terms, limit_names, read_terms
 
@@ -66,53 +65,50 @@ _TERMS_SIZE = 64
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
     """Many submits. With `atomic` the first that would be refused refuses the command."""
     members: list[Any] = command.tasks  # lists, as they came
-    tasks = [(one[:_TERMS_AT], terms_in(one)) for one in members]
+    tasks = [(Draft(one), one[_TERMS_AT] if len(one) > _TERMS_AT else {}) for one in members]
     if command.atomic and len(tasks) == 1:
         only = enqueue_one(state, *tasks[0])
         return only if isinstance(only, Refusal) else BatchReply([[True, only]])
     if command.atomic and (refusal := _why_not_all(state, tasks)) is not None:
         return refusal
-    answers = [enqueue_one(state, fields, terms) for fields, terms in tasks]
+    answers = [enqueue_one(state, draft, terms) for draft, terms in tasks]
     return BatchReply([[type(answer) is Enqueued, answer] for answer in answers])
 
 
-def enqueue_one(
-    state: State, fields: Sequence[Any], written: Mapping[str, str]
-) -> Enqueued | Refusal:
-    """Submits a task: the fields of a `SubmitTask`, and its terms as on the wire.
+def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued | Refusal:
+    """Submits a task with its terms, which are as on the wire.
 
     Refused: as a submit is; NOT_FOUND for a limit; ALREADY_EXISTS for a key."""
-    new = SubmitTask(*fields)
-    task_id = new.id or b""
+    new = draft.task
+    task_id = new.id
     if task_id and is_known(state, task_id):
         joined = state.view.get(keys.FORGOTTEN + task_id)
         return Enqueued(joined or task_id, bool(joined))
-    terms = _checked(state, new, written)
+    terms = _checked(state, draft, written)
     if isinstance(terms, Refusal):
         return terms
     key = key_in(new.queue, terms.unique) if terms.unique else b""
     hold = find_hold(state, key) if key else None
-    if hold is not None and (answer := _meet(state, new, terms, key, hold)) is not None:
+    if hold is not None and (answer := _meet(state, draft, terms, key, hold)) is not None:
         return answer
-    head_size = _head_size(new, terms)
-    refusal = why_full(state, 1, len(new.payload) + head_size)
+    refusal = why_full(state, 1, new.size)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
     refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
     queue = refusal or ensure_queue(state, new.queue)
     if isinstance(queue, Refusal):
         return queue
     if terms.debounce_ms:
-        new = new._replace(delay_ms=terms.debounce_ms)
+        draft.delay_ms = terms.debounce_ms
     while hold is not None and (old := _waiting(state, hold)) is not None:
         end_waiting(state, old, CANCELLED, f"replaced by {shown(task_id)}")
         hold = find_hold(state, key)
     if hold is not None and not hold.kept_until:
-        _add_successor(state, new, terms, key, hold)
+        _add_successor(state, draft, key, hold)
     else:
         if key:
             take_key(state, key, task_id)
-        add_task(state, new, head_size, None if terms == NO_TERMS else terms)
-    return Enqueued(task_id)
+        add_task(state, draft, queue)
+    return tuple.__new__(Enqueued, (task_id, False))  # the call takes twice as long
 
 
 @lru_cache(maxsize=1_024)  # most tasks have the terms of one shortly before
@@ -120,27 +116,31 @@ def _terms_of(written: tuple[tuple[str, str], ...]) -> Terms:
     return read_terms(dict(written))
 
 
-def _head_size(new: SubmitTask, terms: Terms) -> int:
-    texts = terms.lane + terms.limits + terms.unique + terms.notify
-    return head_size_of(new) + (len(texts.encode()) + _TERMS_SIZE if texts else 0)
+def _terms_size(terms: Terms) -> int:
+    texts: str = terms.lane + terms.limits + terms.unique + terms.notify
+    return len(texts.encode()) + _TERMS_SIZE if texts else 0
 
 
-def _checked(state: State, new: SubmitTask, written: Mapping[str, str]) -> Terms | Refusal:
-    """The terms of a task that is valid."""
+def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Refusal:
+    """Gives the task its terms, and returns them if it is valid."""
     try:
         terms = _terms_of(tuple(written.items()))
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
-    if terms.debounce_ms and (new.delay_ms or new.run_at_wall_ms is not None):
+    if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
         return refuse(ErrorCode.INVALID_REQUEST, "debounce: cannot go with a delay or a date")
     for name in limit_names(terms.limits):
         if state.flow.find_limit(name) is None:
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
             return refuse(ErrorCode.NOT_FOUND, text)
-    return why_invalid(state, new, _head_size(new, terms)) or terms
+    task = draft.task
+    if task.terms is None and terms != NO_TERMS:
+        task.terms = terms
+        task.head_size += _terms_size(terms)
+    return why_invalid(state, draft) or terms
 
 
-def _new_lines(state: State, new: SubmitTask, terms: Terms) -> list[LineName]:
+def _new_lines(state: State, new: Task, terms: Terms) -> list[LineName]:
     if not (terms.lane or terms.limits):
         return []
     name = line_name(new.queue, new.priority, new.name, terms)
@@ -161,28 +161,28 @@ def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
     return None
 
 
-def _why_not_all(state: State, tasks: list[tuple[Any, Any]]) -> Refusal | None:
+def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None:
     """Why one of the tasks might be refused. Each counts as a new one, though it may join."""
     taken: dict[bytes, bytes] = {}
     lines: list[LineName] = []
     queues: set[str] = set()
     count = size = 0
-    for position, (fields, written) in enumerate(tasks):
-        new = SubmitTask(*fields)
+    for position, (draft, written) in enumerate(tasks):
+        new = draft.task
         if new.id and is_known(state, new.id):
             continue
-        terms = _checked(state, new, written)
+        terms = _checked(state, draft, written)
         if isinstance(terms, Terms) and terms.unique:
             key = key_in(new.queue, terms.unique)
             hold = find_hold(state, key)
-            holder = taken.setdefault(key, hold.newest if hold else new.id or b"")
+            holder = taken.setdefault(key, hold.newest if hold else new.id)
             if terms.on_conflict == REFUSE and holder != new.id:
                 terms = key_is_taken(holder)
         if isinstance(terms, Refusal):
             return terms._replace(message=f"tasks[{position}]: {terms.message}")
         lines += _new_lines(state, new, terms)
         queues.update((new.queue, WEBHOOK_QUEUE) if terms.notify else (new.queue,))
-        count, size = count + 1, size + len(new.payload) + _head_size(new, terms)
+        count, size = count + 1, size + new.size
     known = state.queues.by_name
     if len(known) + sum(name not in known for name in queues) > QUEUE_COUNT_MAX:
         lasting = {name for name, queue in known.items() if not queue.is_spare}
@@ -199,9 +199,10 @@ def _waiting(state: State, hold: Hold) -> Task | None:
 
 
 def _meet(
-    state: State, new: SubmitTask, terms: Terms, key: bytes, hold: Hold
+    state: State, draft: Draft, terms: Terms, key: bytes, hold: Hold
 ) -> Enqueued | Refusal | None:
     """The answer to a submit whose key is taken; None if it makes a task all the same."""
+    new = draft.task
     if terms.on_conflict == REFUSE:
         return key_is_taken(hold.newest)
     if terms.on_conflict == REPLACE:
@@ -210,7 +211,7 @@ def _meet(
         task = _waiting(state, hold)
         if task is None or task.name != new.name:
             return None
-        refusal = _rewrite(state, task, new)
+        refusal = _rewrite(state, task, draft)
         if refusal is not None:
             return refusal
         due = state.elapsed + terms.debounce_ms
@@ -221,35 +222,38 @@ def _meet(
         elif task.state == SCHEDULED and not task.token:  # once it was due, it keeps its turn
             set_due(state, task, BY_ELAPSED, due)
         save_task(state, task)
-    assert new.id is not None
     state.view.create(keys.FORGOTTEN + new.id, hold.newest)
     known_until = min(state.elapsed + state.settings.dedup_window_ms, NEVER - 1)
     state.indices[keys.FORGET_DUE].add(known_until, new.id)
     return Enqueued(hold.newest, joined=True)
 
 
-def _rewrite(state: State, task: Task, new: SubmitTask) -> Refusal | None:
+def _rewrite(state: State, task: Task, draft: Draft) -> Refusal | None:
     """Gives a waiting task the payload and headers of a later submit."""
-    size, head_size = len(new.payload), _head_size(new, task.terms or NO_TERMS)
+    new = draft.task
+    size = new.payload_size
+    head_size = new.head_size - _terms_size(new.terms or NO_TERMS)
+    head_size += _terms_size(task.terms or NO_TERMS)
     growth = size + head_size - task.payload_size - task.head_size
     if growth > 0 and (refusal := why_full(state, 0, growth)) is not None:
         return refusal
     if size > CONTENT_SIZE_IN_HEAD:
-        state.view.put(keys.PAYLOAD + task.id, pack_raw(new.payload))
+        state.view.put(keys.PAYLOAD + task.id, pack_raw(draft.payload))
     elif task.payload_size > CONTENT_SIZE_IN_HEAD:
         state.view.delete(keys.PAYLOAD + task.id)
-    task.content = new.payload if size <= CONTENT_SIZE_IN_HEAD else b""
+    task.content = new.content
     task.headers, task.payload_size, task.head_size = new.headers, size, head_size
     state.counters.add_waiting(growth, task.size)
     return None
 
 
-def _add_successor(state: State, new: SubmitTask, terms: Terms, key: bytes, hold: Hold) -> None:
-    task = new_task(state, new, _head_size(new, terms), terms)
+def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
+    task = draft.task
+    count_submitted(state, task)
     wait_until(state, task, SCHEDULED, NO_DUE, 0)
-    store_task(state, task, new.payload)
-    clock, due = BY_ELAPSED, state.elapsed + new.delay_ms
-    if new.run_at_wall_ms is not None:
-        clock, due = BY_WALL, new.run_at_wall_ms
+    store_task(state, task, draft.payload)
+    clock, due = BY_ELAPSED, state.elapsed + draft.delay_ms
+    if draft.run_at_wall_ms is not None:
+        clock, due = BY_WALL, draft.run_at_wall_ms
     hold = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
     save_hold(state, key, hold)

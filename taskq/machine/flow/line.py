@@ -12,7 +12,7 @@ A rank is (time that the lane has worked, place of the line's first task) as one
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from taskq.machine import keys
 from taskq.machine.flow.limit import RunLimit
@@ -23,8 +23,8 @@ from taskq.machine.view import View
 from taskq.results import U63
 
 # Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
-UNITS = 10_000
-_PLACE_BITS = 8 * keys.PLACE_SIZE
+UNITS: Final = 10_000
+_PLACE_BITS: Final = 8 * keys.PLACE_SIZE
 
 
 class LineName(NamedTuple):
@@ -141,14 +141,15 @@ class Line:
         """Its record."""
         return pack(self.name, self.tasks, self.ready, self.running, self.front[:1])
 
-    def push(self, view: View, place: bytes, task_id: bytes, front_max: int) -> None:
+    def push(self, place: bytes, task_id: bytes, front_max: int) -> None:
         """A task became ready."""
-        view.create(self.prefix + place, task_id)
         front, one = self.front, place + task_id
-        if len(front) == self.ready or one < front[-1]:
+        if front and one < front[-1]:
             insort(front, one)
-            if len(front) > front_max:
-                front.pop()
+        elif len(front) == self.ready:
+            front.append(one)
+        if len(front) > front_max:
+            front.pop()
         self.ready += 1
         self.kind.ready += 1
         self.band.ready += 1
@@ -156,18 +157,16 @@ class Line:
 
     def remove(self, view: View, place: bytes, front_max: int) -> None:
         """A task is no longer ready."""
-        key = self.prefix + place
-        view.delete(key)
         self.ready -= 1
         self.kind.ready -= 1
         self.band.ready -= 1
-        position = bisect_left(self.front, place)
+        position = 0 if self.front[0].startswith(place) else bisect_left(self.front, place)
         if position < len(self.front):
             del self.front[position]
         if not self.ready:
             del self.band.waiting[self]
         elif not self.front:
-            found = view.scan(self.prefix, key, min(self.ready, front_max))
+            found = view.scan(self.prefix, self.prefix + place, min(self.ready, front_max))
             self.front = [later[len(self.prefix) :] + task_id for later, task_id in found]
             assert self.front, "a line without its tasks"
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 Thing = TypeVar("Thing")
 
 # The rank of a thing that is not in the ranking.
-OUT = -1
+OUT: Final = -1
 
 
 class Ranking(Generic[Thing]):

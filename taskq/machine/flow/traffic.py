@@ -61,7 +61,8 @@ def line_up(state: State, task: Task) -> None:
         join_line(state, task)
     flow = state.flow
     line = flow.lines[task.line]
-    line.push(state.view, task.place, task.id, flow.front_max)
+    state.young.create_place(task, line.prefix)
+    line.push(task.place, task.id, flow.front_max)
     line.rerank()
     flow.records.changed[line.key] = line.encode
 
@@ -70,7 +71,7 @@ def step_out(state: State, task: Task) -> Line:
     """A task of a line is no longer ready. The caller reranks the line."""
     flow = state.flow
     line = flow.lines[task.line]
-    state.lately.pop(task.id, None)
+    state.young.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
     flow.records.changed[line.key] = line.encode
     return line

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
-from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from taskq.commands import SubmitTask
 from taskq.errors import Refusal
 from taskq.limits import LEASE_MS_DEFAULT, WEBHOOK_QUEUE
 from taskq.machine import keys
+from taskq.machine.draft import Draft
+from taskq.machine.made_id import made_id
 from taskq.machine.queue import ensure_queue
-from taskq.machine.submit import add_task, head_size_of, is_known
+from taskq.machine.submit import add_task, is_known
 from taskq.machine.task import Task, shown
 from taskq.results import TaskState
 
@@ -54,8 +55,7 @@ def submit_notices(state: State) -> None:
     if keep_webhook_queue(state) is not None:
         return  # an operator has deleted the queue, and there is no room for another
     for notice in notices:
-        lot = sha256(keys.u64(state.sequence) + notice).digest()
-        task_id = keys.u64(state.wall)[2:] + b"\x70" + lot[:1] + b"\x80" + lot[1:8]  # a UUIDv7
+        task_id = made_id(state.wall, keys.u64(state.sequence) + notice)
         if not is_known(state, task_id):
-            fields = _DELIVERY._replace(id=task_id, payload=notice)
-            add_task(state, fields, head_size_of(fields), None)
+            draft = Draft(list(_DELIVERY._replace(id=task_id, payload=notice)))
+            add_task(state, draft, state.queues.by_name[WEBHOOK_QUEUE])

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from taskq.commands import CancelTask, SubmitTask
+from taskq.commands import CancelTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine import keys
 from taskq.machine.cancel import cancel_task
+from taskq.machine.draft import Draft
 from taskq.machine.due import NEVER
 from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.made_id import made_id
 from taskq.machine.record import unpack
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, TEMPLATE, Schedule
-from taskq.machine.submit import is_known, submit_task
+from taskq.machine.submit import is_known
 from taskq.machine.task import COMPLETED, load_task, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 RETRY_MS = 2_000
 # Refusals that may pass: no room, or a missing limit. After any other the due time is skipped.
 _PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
+# A template is payload, priority, times and retries, headers, `keep_result`, terms.
+_HEADERS_AT = -3
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -156,12 +159,12 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
     """The caller saves the schedule."""
     record = state.view.get(TEMPLATE + schedule.name.encode())
     assert record is not None, "a schedule without its task"
-    payload, priority, *times_and_retries, headers, keep_result, terms = unpack(record)
+    template = unpack(record)
+    headers, terms = template[_HEADERS_AT], template.pop()
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
-    at_once = (task_id, schedule.queue, schedule.task, payload, priority, 0, None)
+    at_once = [task_id, schedule.queue, schedule.task, template[0], template[1], 0, None]
     before = state.counters.submitted
-    task = SubmitTask._make((*at_once, *times_and_retries, headers, keep_result))
-    answer = enqueue_one(state, task, terms) if terms else submit_task(state, task)
+    answer = enqueue_one(state, Draft(at_once + template[2:]), terms)
     if isinstance(answer, Refusal):
         return answer
     made = state.counters.submitted > before
@@ -172,11 +175,8 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
 
 
 def run_id(name: str, due: int) -> bytes:
-    """The id of the task of a due time: a UUIDv7 of that time, with a hash in place of chance."""
-    time = due.to_bytes(6)
-    rest = bytearray(sha256(time + name.encode()).digest()[:10])
-    rest[0], rest[2] = 0x70 | rest[0] & 0x0F, 0x80 | rest[2] & 0x3F
-    return time + rest
+    """The id of the task of a due time."""
+    return made_id(due, name.encode())
 
 
 @lru_cache(maxsize=16)
