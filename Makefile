@@ -44,6 +44,14 @@ test: $(READY) ## Run every test that needs neither root nor Docker and is not m
 	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist worksteal \
 		-m "not root and not docker and not slow" $(ARGS)
 
+# pytest's own process otherwise runs pure Python. These tests reach compiled modules in it.
+IN_PROCESS := $(addprefix tests/unit/,client machine protocol replication schedules server test_scripts.py) \
+	tests/integration/client tests/integration/replication/test_peers.py
+.PHONY: test-compiled
+test-compiled: compile ## Run the tests of compiled modules against the extension (IN_PROCESS=tests: all)
+	@TASKQ_BUILD=compiled $(BIN)/python -m pytest $(IN_PROCESS) -q -n $(WORKERS) --dist worksteal \
+		-m "not root and not docker and not slow and not pure" $(ARGS)
+
 # These only compute.
 SIMULATED := tests/integration/sim tests/unit/chaos/models
 .PHONY: test-sim

@@ -9,12 +9,15 @@ is allowed, and how the value looks on the wire. Messages are `NamedTuple`s whos
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, get_type_hints
 
 Names = dict[str, Any]
+
+# Fields of a submit without options, and of an outcome without an error.
+SHORT_COUNT = 4
 
 
 class Kind:
@@ -60,6 +63,23 @@ class Bool(Kind):
         return "bool"
 
 
+class _Matches(dict[str, bool]):
+    """Text -> whether it matches a pattern. Most tasks name the queue of one shortly before."""
+
+    _COUNT_MAX = 256
+
+    def __init__(self, pattern: str) -> None:
+        self._match = re.compile(pattern).fullmatch
+
+    def __missing__(self, text: str) -> bool:
+        if self._match(text) is None:
+            return False
+        if len(self) >= self._COUNT_MAX:
+            self.clear()
+        self[text] = True
+        return True
+
+
 @dataclass(frozen=True)
 class Text(Kind):
     """Text of `size_min` to `size_max` characters; a `pattern` must match the whole of it."""
@@ -70,8 +90,7 @@ class Text(Kind):
 
     def expression(self, value: str, names: Names) -> str:
         if self.pattern is not None:
-            match = _bind(names, re.compile(self.pattern).fullmatch)
-            return f"type({value}) is str and {match}({value}) is not None"
+            return f"type({value}) is str and {_bind(names, _Matches(self.pattern))}[{value}]"
         return f"type({value}) is str and {self.size_min} <= len({value}) <= {self.size_max}"
 
     def allowed(self) -> str:
@@ -118,10 +137,10 @@ class ListOf(Kind):
     count_min: int = 0
 
     def expression(self, value: str, names: Names) -> str:
-        inner = _bind(names, compile_kind(self.inner))
+        each = _bind(names, compile_each(self.inner))
         return (
             f"type({value}) is list and {self.count_min} <= len({value}) <= {self.count_max}"
-            f" and all(map({inner}, {value}))"
+            f" and {each}({value})"
         )
 
     def allowed(self) -> str:
@@ -137,11 +156,11 @@ class MapOf(Kind):
     count_max: int
 
     def expression(self, value: str, names: Names) -> str:
-        key = _bind(names, compile_kind(self.key))
-        inner = _bind(names, compile_kind(self.value))
+        key = _bind(names, compile_each(self.key))
+        inner = _bind(names, compile_each(self.value))
         return (
             f"type({value}) is dict and len({value}) <= {self.count_max}"
-            f" and all(map({key}, {value})) and all(map({inner}, {value}.values()))"
+            f" and (not {value} or {key}({value}) and {inner}({value}.values()))"
         )
 
     def allowed(self) -> str:
@@ -200,6 +219,25 @@ def compile_kind(kind: Kind) -> Callable[[Any], bool]:
     names: Names = {}
     source = kind.expression("v", names)
     return eval(f"lambda v: {source}", names)  # type: ignore[no-any-return]  # noqa: S307
+
+
+@cache
+def compile_each(kind: Kind) -> Callable[[Iterable[Any]], bool]:
+    """A function that is true if all values are legal. It is one loop, without a call for each
+    value, also for the usual lengths of a record."""
+    names: Names = {}
+    lines = ["def each(values):", "  for v in values:"]
+    if isinstance(kind, Record):
+        kinds = list(kinds_of(kind.shape).values())
+        lines.append("    count = len(v) if type(v) is list else -1")
+        for count in sorted({len(kinds), min(max(kind.count_min, SHORT_COUNT), len(kinds))} - {0}):
+            legal = " and ".join(f"({kinds[n].expression(f'f{n}', names)})" for n in range(count))
+            lines.append(f"    if count == {count}:")
+            lines.append(f"      {''.join(f'f{n}, ' for n in range(count))}= v")
+            lines.append(f"      if {legal}: continue")
+    lines += [f"    if not ({kind.expression('v', names)}): return False", "  return True"]
+    exec("\n".join(lines), names)  # noqa: S102
+    return names["each"]  # type: ignore[no-any-return]
 
 
 def counts_of(shape: type) -> tuple[int, int]:

@@ -80,13 +80,19 @@ class Message:
         return compile_check(self.shape)
 
     @_FirstUse
-    def _make(self) -> Callable[..., Any]:
+    def make(self) -> Callable[..., Any]:
+        """Takes the fields. Returns the command, or None if one is not legal."""
         return compile_make(self.shape)
 
     @_FirstUse
     def _counts(self) -> range:
         least, most = counts_of(self.shape)
         return range(least, most + 1)
+
+    @_FirstUse
+    def may_wait(self) -> bool:
+        """Whether it has the field `wait_ms`."""
+        return hasattr(self.shape, "wait_ms")
 
     @property
     def name(self) -> str:
@@ -102,7 +108,7 @@ class Message:
         Raises ValueError naming the first wrong field.
         """
         if type(fields) is list and len(fields) in self._counts:
-            command = self._make(*fields)
+            command = self.make(*fields)
             if command is not None:
                 return command
         raise ValueError(explain(self.shape, fields))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from taskq.limits import (
@@ -74,7 +75,12 @@ def write_terms(terms: Terms) -> dict[str, str]:
 
 def read_terms(written: Mapping[str, str]) -> Terms:
     """The terms of a map. Raises ValueError that names the first invalid term."""
-    values = {name: _read(name, text) for name, text in written.items()}
+    return _terms_of(tuple(written.items()))
+
+
+@lru_cache(maxsize=1_024)  # most tasks have the terms of one shortly before
+def _terms_of(written: tuple[tuple[str, str], ...]) -> Terms:
+    values = {name: _read(name, text) for name, text in written}
     for name, value in values.items():
         if value and name in _NEEDS and not values.get(_NEEDS[name]):
             raise ValueError(f"{name}: give {_NEEDS[name]} as well")

@@ -16,7 +16,8 @@ from chaos.attack.stranger import Closed, Stranger
 from chaos.attack.tries import Tries
 from chaos.live.cluster import SECRET
 from cluster.replication.links.channels import CHANNELS, FORWARD, FOUNDING, NOTE
-from cluster.replication.peers.frames import MESSAGE, FrameError, FrameReader, Sealer, pack_frame
+from cluster.replication.peers.errors import FrameError
+from cluster.replication.peers.frames import MESSAGE, FrameReader, Sealer, pack_frame
 from cluster.replication.peers.handshake import Dialling, NotAuthenticated, Refused
 from cluster.replication.peers.introduction import INCARNATION_SIZE, Introduction
 from cluster.replication.peers.trust import trust_loopback, trust_secret

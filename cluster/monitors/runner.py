@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Protocol
 
 import structlog
@@ -28,6 +29,8 @@ REST_MS = 50
 HELD_MS = 500
 # The shortest time between two checks: timers and cluster time use different clocks.
 LOOK_MIN_MS = 1
+# While entries follow each other, the duties are asked this often, unless a deadline is nearer.
+REVIEW_MS = 50
 # How often the warnings of the duties are checked.
 WARN_MS = 10_000
 
@@ -86,6 +89,7 @@ class Runner:
         self._rests: dict[str, float] = {}  # name -> loop time at which its pause ends
         self._warnings: dict[str, str] = {}
         self._warned_at = 0.0
+        self._reviewed_at = -inf  # when the duties were last asked how long they can wait
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self.proposed: dict[str, int] = dict.fromkeys(self._duties, 0)
@@ -129,10 +133,19 @@ class Runner:
                 why=lost.why,
                 expiries=lost.expiries,
             )
-        self._arm(self._next_ms())
+        now = self._loop.time()
+        if now >= self._reviewed_at + REVIEW_MS / 1000:
+            self._arm(self._next_ms())
+            return
+        # Entries follow each other closely. The stamps of this one are a few milliseconds old.
+        machine = self._replica.machine
+        by_elapsed, by_wall = machine.next_due()
+        is_near = min(by_elapsed - machine.elapsed_ms, by_wall - machine.wall_ms) < REVIEW_MS
+        self._arm(self._next_ms() if is_near else REVIEW_MS)
 
     def _next_ms(self) -> float:
         """How long until any duty has to be checked."""
+        self._reviewed_at = self._loop.time()
         replica, now = self._replica, self._loop.time()
         machine, elapsed, wall = replica.machine, replica.cluster_time_ms(), replica.wall_ms()
         waits = [
@@ -203,6 +216,7 @@ class Runner:
         epoch, name = tag
         if epoch != self._epoch:
             return
+        self._reviewed_at = -inf
         was_due = self._in_flight.pop(name)
         refused = type(value) is Refusal
         if refused:

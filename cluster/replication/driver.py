@@ -7,6 +7,10 @@
     5 tick: commit flushed entries, apply them, answer
     6 when the flush returns: send the messages that waited for it, and begin the next round
 
+While only entries and their acknowledgements pass, rounds are short: they leave out timers, members
+and leadership, and a follower applies nothing. So its acknowledgement waits for no state machine.
+Anything else causes a whole round, and so does a timer a few milliseconds after a short one.
+
 While the disk syncs, the loop reads sockets. So more load makes batches larger, not latency longer.
 No answer goes out before the flush that it depends on (A2). With `durability: interval` clients do
 not wait for the flush. Term, vote and truncation always do.
@@ -29,6 +33,7 @@ from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.log_writer import LogWriter
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
+from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
 from cluster.replication.raft.transfer import Done
 from cluster.replication.state.applier import Applier
@@ -44,6 +49,10 @@ log = structlog.get_logger(__name__)
 
 # The longest time between two rounds, so that cluster time follows the clock (A5). Seconds.
 WAKE_SECS = 0.25
+# After a short round a whole one follows within this time. Seconds.
+SHORT_ROUNDS_SECS = 0.02
+# Bytes of entries that one page of a disk takes.
+SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
 STOP_SECS = 2.0
 NOT_LEADER_RETRY_MS = 200
@@ -106,6 +115,10 @@ class Driver:
         self._proposals: list[Proposal] = []
         self._proposed: dict[int, list[Proposal]] = {}
         self._round_scheduled = False
+        self._is_steady = False  # whether the next round may be a short one
+        self._roster_number = 0  # as of the last whole round
+        self._whole_is_near = False  # whether the timer was set for the short rounds since then
+        self._has_raced = False  # whether an entry went to all members since then
         self.round_count = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -130,7 +143,7 @@ class Driver:
         still needs them: it waits for acknowledgements."""
         if not self.stopped and (self.consensus.leads or not self._stopping):
             self._inbox.append((peer_id, message))
-            self.wake()
+            self._schedule()
 
     def propose(self, command: Any, sink: Sink, tag: Any) -> None:
         """Puts the command into the next entry. `sink.deliver(tag, value)` is called once."""
@@ -138,7 +151,7 @@ class Driver:
             sink.deliver(tag, self._not_leading())
             return
         self._proposals.append((command, sink, tag))
-        self.wake()
+        self._schedule()
 
     def read(self, reader: Callable[[bool], None]) -> None:
         """Calls `reader(True)` when the state includes everything that was acknowledged before now
@@ -168,7 +181,11 @@ class Driver:
         return self.consensus.changes.take(change, leading, self._loop.time())
 
     def wake(self) -> None:
-        """Schedules a round, after the messages that have already arrived on the sockets."""
+        """Schedules a whole round, after the messages that have already arrived on the sockets."""
+        self._is_steady = False
+        self._schedule()
+
+    def _schedule(self) -> None:
         if not self._round_scheduled and not self.stopped:
             self._round_scheduled = True
             self._loop.call_soon(self._round)
@@ -227,34 +244,81 @@ class Driver:
         self.round_count += 1
         if self.stopped:
             return
-        consensus = self.consensus
         try:
             if self._inbox:
                 inbox, self._inbox = self._inbox, []
                 for peer_id, message in inbox:
-                    consensus.receive(peer_id, message)
-            self.clock.advance()
-            consensus.turn()
-            consensus.judge_disk(self._log_writer.stuck_secs())
-            self._notice_leadership()
-            self._pack()
-            consensus.send()
-            consensus.outbox.flush()  # before the disk's thread wants the interpreter
-            self._log_writer.begin()
-            self.raft.doTick(0)
-            consensus.applied()
-            self._tell_clock()
-            self._notice_leadership()
-            self._log_writer.begin()
-            consensus.release()
-            consensus.outbox.flush()
-            self._state_writer.begin()
+                    if not self.consensus.receive(peer_id, message):
+                        self._is_steady = False
+            if self._is_steady and self.raft.roster.number == self._roster_number:
+                self._short_round()
+            else:
+                self._whole_round()
         except BaseException as error:  # noqa: BLE001  # a bug or a damaged disk: the node stops
             self.fail(error)
-            return
+
+    def _whole_round(self) -> None:
+        consensus = self.consensus
+        self._is_steady = True  # unless `wake` is called meanwhile
+        self._whole_is_near = self._has_raced = False
+        self.clock.advance()
+        consensus.turn()
+        consensus.judge_disk(self._log_writer.stuck_secs())
+        self._notice_leadership()
+        self._pack()
+        consensus.send()
+        consensus.release()
+        consensus.outbox.flush()  # before the disk's thread wants the interpreter
+        self._log_writer.begin()
+        self.raft.doTick(0)
+        consensus.applied()
+        self._tell_clock()
+        self._notice_leadership()
+        self._log_writer.begin()
+        consensus.release()
+        consensus.outbox.flush()
+        self._state_writer.begin()
+        self._roster_number = self.raft.roster.number
+        self._is_steady = self._is_steady and bool(self.leader) and consensus.is_steady()
         self._arm(consensus.due())
         if self.raft.behind:
             self.wake()
+
+    def _short_round(self) -> None:
+        consensus = self.consensus
+        if not self._whole_is_near:
+            self._whole_is_near = True
+            self._arm(self._loop.time() + SHORT_ROUNDS_SECS)
+        leading = consensus.leading
+        if leading is None:
+            consensus.release()
+            consensus.outbox.flush()
+            self._log_writer.begin()
+            return
+        last_before = self._journal.last_index
+        if self._proposals and not self._log_writer.busy:
+            self._replicate(leading)
+        self._log_writer.begin()
+        if self.raft.applied_index < max(last_before, self._journal.flushed_index):
+            self.raft.doTick(0)
+            leading.answer_reads(self._loop.time())
+            if self.applier.wants_write:
+                self._state_writer.begin()
+            if self.raft.behind:
+                self._schedule()
+
+    def _replicate(self, leading: Leading) -> None:
+        """A small entry costs a member little more than the sync. So in a row of them, members that
+        no majority needs get them together, in the next whole round. The first of a row goes to
+        all, and shows which members are fastest."""
+        self.clock.advance()
+        self._pack()
+        if self._has_raced and self._journal.pending_size <= SMALL_SIZE:
+            leading.send_to_majority()
+        else:
+            self._has_raced = True
+            leading.send_appends()
+        self.consensus.outbox.flush()
 
     def _pack(self) -> None:
         """Group commit: packs the waiting commands into as few entries as the limits allow. During
@@ -323,6 +387,7 @@ class Driver:
         was suspended would take its own pause for the leader's silence (A5). libuv runs timers
         before it reads sockets, and a callback of a callback afterwards."""
         self._timer = None
+        self._is_steady = False
         self._loop.call_soon(self._loop.call_soon, self.wake)
 
     def _tell_clock(self) -> None:

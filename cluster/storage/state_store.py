@@ -193,19 +193,20 @@ class StateStore:
             raise ValueError(f"state index {index} after {self.index}")
         drops = self._batches.next_drops()
         floor = self._batches.floor + len(drops)
-        puts: list[tuple[bytes, bytes]] = []
-        deletes = drops[:]
-        size = 0
-        for key, value in changes.items():
-            size += len(key)
-            if value is None:
-                deletes.append(DATA + key)
-            else:
-                size += len(value)
-                puts.append((DATA + key, value))
-        number = self._batches.number + 1
-        puts.append((batch_key(number), encode_state_head(floor, index, terms, digest)))
-        self._db.write(puts, deletes)
+        deletes = [DATA + key for key, value in changes.items() if value is None]
+        size = sum(map(len, deletes)) - len(deletes)
+
+        def puts() -> Iterator[tuple[bytes, bytes]]:
+            """One by one: a list would take half as much memory again as the changes."""
+            nonlocal size
+            for key, value in changes.items():
+                if value is not None:
+                    size += len(key) + len(value)
+                    yield DATA + key, value
+            head = encode_state_head(floor, index, terms, digest)
+            yield batch_key(self._batches.number + 1), head
+
+        self._db.write(puts(), drops + deletes)
         self._batches.written(len(drops), size)
         self.index, self.terms, self.digest = index, terms, digest
 

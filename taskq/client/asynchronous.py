@@ -25,7 +25,8 @@ from taskq.client.features.lanes import AsyncLanes
 from taskq.client.features.limits import AsyncLimits
 from taskq.client.features.maps import AsyncMaps
 from taskq.client.features.schedules import AsyncSchedules
-from taskq.client.features.terms import TermArguments, with_terms
+from taskq.client.features.term_arguments import TermArguments
+from taskq.client.features.terms import with_terms
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, seconds_of, wall_ms
@@ -249,10 +250,14 @@ class AsyncClient:
     async def _submit(
         self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
-        if isinstance(command, NewTask):
-            return (await self._submit_atomic([command], timeout, retry_full))[0]
         assert command.id is not None
         with sending([command], self.channel.name) as sent:
+            if type(command) is NewTask:
+                reply = await self.send(
+                    Enqueue(sent.commands, True), timeout, retry_full=retry_full
+                )
+                ((_, answer),) = reply.answers  # an atomic one is refused as a whole
+                return AsyncTaskHandle(self, *answer)
             await self.send(sent.commands[0], timeout, retry_full=retry_full)
         return AsyncTaskHandle(self, command.id)
 
@@ -268,12 +273,9 @@ class AsyncClient:
         if len(specs) > BATCH_COUNT_MAX:
             raise ValueError(f"tasks: {len(specs)}; at most {BATCH_COUNT_MAX} go in one request")
         commands = [NewTask(*spec.command()) for spec in specs]
-        return await self._submit_atomic(commands, timeout, retry_full) if commands else []
-
-    async def _submit_atomic(
-        self, tasks: list[NewTask], timeout: Duration | None, retry_full: bool
-    ) -> list[AsyncTaskHandle]:
-        with sending(tasks, self.channel.name) as sent:
+        if not commands:
+            return []
+        with sending(commands, self.channel.name) as sent:
             batch = Enqueue(sent.commands, atomic=True)
             answers = batch_answers(batch, await self.send(batch, timeout, retry_full=retry_full))
         return [AsyncTaskHandle(self, *answer) for answer in answers]
@@ -295,10 +297,10 @@ class AsyncClient:
         commands = [as_command(task) for task in tasks]
         with sending(commands, self.channel.name) as sent:
             answers = sent(
-                await submit_all(sent.commands, self.send, seconds, retry_full=retry_full)
+                await submit_all(sent.commands, self.send, seconds, retry_full=bool(retry_full))
             )
         return [
-            answer if isinstance(answer, TaskqError) else AsyncTaskHandle(self, *answer)
+            AsyncTaskHandle(self, *answer) if isinstance(answer, tuple) else answer
             for answer in answers
         ]
 

@@ -96,7 +96,7 @@ class Call:
         # Called with a reply that comes after the caller has given up.
         self.late = late
         # The node may hold its answer back for long. Such calls never take up a whole connection.
-        self.parks: bool = getattr(command, "wait_ms", 0) > 0
+        self.parks: bool = self.row.may_wait and command.wait_ms > 0
         # The connection on which it is in flight, which sets and clears this.
         self.connection: Any = None
         self.cluster_id = ""  # the cluster to which it was sent

@@ -38,6 +38,8 @@ from taskq.results import HelloReply, PingReply
 # that wait for a slow node stay small objects, without a second copy of their payloads.
 WRITE_SIZE = 128 * KIB
 HIGH_WATER_SIZE = 256 * KIB
+# So many calls are written at once. Then the node works on them while the program makes the next.
+EARLY_COUNT = 64
 # The client's own limit, beside the node's `requests_in_flight_max`.
 IN_FLIGHT_MAX = 10_000
 # Ticks in one idle time-out. An idle connection gets a ping every 3 ticks. An unanswered request is
@@ -110,10 +112,15 @@ class Connection(asyncio.Protocol):
         return self.hello is not None and not self._draining and not self._ended
 
     def wake(self) -> None:
-        """Called when the outbox has a call. All calls of one round of the loop go into one
-        write."""
-        if self._pump_handle is None and self.usable:
+        """Called when the outbox has a call. The calls of one round of the loop go into one write,
+        unless they are many."""
+        if not self.usable:
+            return
+        if self._pump_handle is None:
             self._pump_handle = self._loop.call_soon(self._pump)
+        elif len(self._outbox.calls) == EARLY_COUNT:
+            self._pump_handle.cancel()
+            self._pump()
 
     def drain(self) -> None:
         """Sends nothing more, and closes when every call is answered."""

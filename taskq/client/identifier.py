@@ -12,15 +12,16 @@ import threading
 import time
 from collections.abc import Callable
 from struct import Struct
+from typing import Final
 from uuid import UUID
 
 # The counter starts in the lower half of its 42 bits: 2^41 ids fit a millisecond before it ends.
-_START_BITS = 41
-_COUNTER_MAX = (1 << 42) - 1
+_START_BITS: Final = 41
+_COUNTER_MAX: Final = (1 << 42) - 1
 # Random bytes are drawn for many ids at once, but anew in each millisecond: a copy of a process may
 # not know that it is one, as in a virtual machine that was cloned.
-_DRAWN_SIZE = 128
-_pack = Struct(">QI4s").pack
+_DRAWN_SIZE: Final = 256
+_pack: Final = Struct(">QI4s").pack
 
 TaskIdLike = UUID | str | bytes
 
@@ -43,14 +44,15 @@ class IdSource:
         self._last_ms = 0
         self._counter = 0
         self._drawn = b""
+        self._used = _DRAWN_SIZE
 
     def next(self) -> bytes:
         """An id of 16 bytes, greater than every id that this source made before."""
         with self._lock:
             now_ms = self._milliseconds()
             if now_ms > self._last_ms:
-                self._last_ms, self._drawn = now_ms, b""
-                self._counter = int.from_bytes(self._random(6)) & ((1 << _START_BITS) - 1)
+                self._last_ms, self._used = now_ms, _DRAWN_SIZE
+                self._counter = int.from_bytes(self._random(6), "big") & ((1 << _START_BITS) - 1)
             else:  # the same millisecond, or the clock was set back
                 self._counter += 1
                 if self._counter > _COUNTER_MAX:
@@ -60,10 +62,10 @@ class IdSource:
             return _pack(high, 0x8000_0000 | self._counter & 0x3FFF_FFFF, self._random(4))
 
     def _random(self, size: int) -> bytes:
-        if len(self._drawn) < size:
-            self._drawn = self._entropy(_DRAWN_SIZE)
-        some, self._drawn = self._drawn[:size], self._drawn[size:]
-        return some
+        if self._used + size > _DRAWN_SIZE:
+            self._drawn, self._used = self._entropy(_DRAWN_SIZE), 0
+        self._used += size
+        return self._drawn[self._used - size : self._used]
 
 
 _source = IdSource()
@@ -73,7 +75,7 @@ if hasattr(os, "register_at_fork"):
 new_task_id = _source.next
 
 
-def task_id_bytes(task_id: TaskIdLike) -> bytes:
+def task_id_bytes(task_id: object) -> bytes:
     """The 16 bytes of an id given as `UUID`, text or bytes. Raises TypeError or ValueError."""
     if isinstance(task_id, UUID):
         return task_id.bytes

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from taskq.client.call import Call
 from taskq.commands import Ack, SubmitTask, SubmitTasks, TaskResult, TaskResults
 from taskq.errors import ProtocolError, Refusal
+from taskq.fields import compile_make
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import BatchReply
@@ -26,6 +27,8 @@ COUNT_MAX = 128
 SIZE_MAX = 4 * KIB
 # A batch has one deadline at the node. Those of its calls differ by at most this many seconds.
 DEADLINE_SPREAD = 0.05
+
+_new: Final[Any] = tuple.__new__  # the call of a `NamedTuple` takes twice as long
 
 _BATCH_OF: dict[type, type] = {
     SubmitTask: SubmitTasks,
@@ -68,7 +71,7 @@ def _member(call: Call) -> Sequence[Any] | None:
     command = call.command
     if type(command) is Enqueue:
         return _with_terms(call)
-    if not call.row.check(list(command)):
+    if call.row.make(*command) is None:
         return None
     if type(command) is Ack:
         return (*command, True)
@@ -80,10 +83,13 @@ def _member(call: Call) -> Sequence[Any] | None:
 def _with_terms(call: Call) -> NewTask | None:
     """A single submit with terms is an atomic `Enqueue` of one task. A URL that may not be notified
     refuses a whole request."""
-    match call.command:
-        case ([NewTask() as task], True) if call.row.check([[list(task)]]):
-            return task if "notify" not in task.terms and _is_small(task) else None
-    return None
+    tasks, atomic = call.command
+    if atomic is not True or type(tasks) is not list or len(tasks) != 1:
+        return None
+    task = tasks[0]
+    if type(task) is not NewTask or compile_make(NewTask)(*task) is None:
+        return None
+    return task if "notify" not in task.terms and _is_small(task) else None
 
 
 def _is_small(task: SubmitTask | NewTask) -> bool:
@@ -104,6 +110,8 @@ def split(calls: list[Call], value: Any) -> list[Any]:
         return [value]
     if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
         if reply is BatchReply:
-            return [BatchReply([one]) if one[0] else Refusal(*one[1]) for one in value.answers]
+            return [
+                _new(BatchReply, ([one],)) if one[0] else Refusal(*one[1]) for one in value.answers
+            ]
         return [(reply if accepted else Refusal)(*fields) for accepted, fields in value.answers]
     raise ProtocolError(f"{row.name} was answered with {type(value).__name__}")

@@ -111,7 +111,7 @@ class Link:
         loop = self.loop
         deadline = loop.time() + timeout
         future: asyncio.Future[Any] = loop.create_future()
-        call = Call(command, deadline, future, retry_full=retry_full, late=late)
+        call = Call(command, deadline, future, retry_full=bool(retry_full), late=late)
         self._deadlines.add(call, timeout)
         self._outbox.add(call)
         connection = self._connection

@@ -32,6 +32,8 @@ def duration_ms(value: Duration, name: str) -> int:
 
     Raises TypeError or ValueError naming the argument `name`.
     """
+    if type(value) is int and 0 <= value <= DURATION_MS_MAX // 1000:
+        return value * 1000
     # Rounded at the microsecond first: 0.1 + 0.2 seconds are 300 ms, not 301.
     milliseconds = math.ceil(round(seconds_of(value, name) * 1000, 3))
     if milliseconds > DURATION_MS_MAX:

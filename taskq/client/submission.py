@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import attrgetter
 from typing import Any
 
 from taskq import limits
-from taskq.client.features.terms import TERM_ARGUMENTS, with_terms
+from taskq.client.features.term_arguments import TERM_ARGUMENTS
+from taskq.client.features.terms import with_terms
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.commands import SubmitTask
@@ -18,9 +19,6 @@ from taskq.messages.flow import NewTask
 from taskq.registry import MESSAGE_OF
 
 PRIORITIES = {"high": 255, "normal": limits.PRIORITY_DEFAULT, "low": 50}
-
-# What a task takes in a frame beside its texts and bytes: id, numbers, field headers.
-_OVERHEAD_SIZE = 120
 
 # A task as it goes on the wire: plain, or with terms.
 Submit = SubmitTask | NewTask
@@ -60,6 +58,10 @@ class TaskSpec:
 
     def command(self) -> Submit:
         """The command, with an id. Raises what `submit_command` raises."""
+        if self._has_no_options():
+            plain: SubmitTask | None = _row.make(new_task_id(), self.queue, self.name, self.payload)
+            if plain is not None:
+                return plain
         command = submit_command(
             queue=self.queue,
             payload=self.payload,
@@ -80,6 +82,31 @@ class TaskSpec:
         if terms == _NO_TERMS:
             return command
         return with_terms(command, dict(zip(TERM_ARGUMENTS, terms, strict=True)))
+
+    def _has_no_options(self) -> bool:
+        """Written out: a loop over the fields would take as long as all the rest of a submit."""
+        return (
+            self.delay is None
+            and self.run_at is None
+            and self.ttl is None
+            and self.run_timeout is None
+            and self.headers is None
+            and self.task_id is None
+            and self.unique is None
+            and self.unique_for is None
+            and self.on_conflict is None
+            and self.debounce is None
+            and self.debounce_max is None
+            and self.lane is None
+            and self.lane_concurrency is None
+            and self.limits is None
+            and self.notify is None
+            and self.priority == "normal"
+            and self.max_retries is limits.MAX_RETRIES_DEFAULT
+            and self.backoff == 1.0
+            and self.backoff_max == 3600.0
+            and self.keep_result is True
+        )
 
 
 _terms_of = attrgetter(*TERM_ARGUMENTS)
@@ -131,12 +158,11 @@ def submit_command(
         keep_result,
     ]
     # Checked before it is sent: a node refuses the whole frame if one of its tasks is invalid.
-    if not _row.check(fields):
-        try:
-            _row.parse(fields)
-        except ValueError as error:
-            raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
-    return tuple.__new__(SubmitTask, fields)
+    try:
+        command: SubmitTask = _row.make(*fields) or _row.parse(fields)
+    except ValueError as error:
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
+    return command
 
 
 def _as_bytes(payload: object) -> bytes:
@@ -159,28 +185,3 @@ def as_command(spec: TaskSpec | Mapping[str, Any]) -> Submit | InvalidRequest:
         return error
     except (TypeError, ValueError) as error:
         return InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}")
-
-
-def in_frames(commands: Iterable[Submit]) -> list[list[Submit]]:
-    """Commands in order, in batches of at most 1,000 tasks and about 4 MiB.
-
-    A larger frame would become a log entry that delays heartbeats.
-    """
-    frames: list[list[Submit]] = []
-    batch: list[Submit] = []
-    batch_size = 0
-    for command in commands:
-        size = _OVERHEAD_SIZE + len(command.payload) + len(command.queue) + len(command.name)
-        for key, value in command.headers.items():
-            size += len(key) + len(value) + 8
-        if isinstance(command, NewTask):
-            size += sum(len(key) + len(value) + 8 for key, value in command.terms.items())
-        full = len(batch) == limits.BATCH_COUNT_MAX or batch_size + size > limits.ENTRY_SIZE_MAX
-        if batch and full:
-            frames.append(batch)
-            batch, batch_size = [], 0
-        batch.append(command)
-        batch_size += size
-    if batch:
-        frames.append(batch)
-    return frames

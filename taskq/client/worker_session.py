@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
-from taskq.client.batch import batch_answers
+from taskq.client.batch import outcome_batches, state_of, states_in
 from taskq.client.moment import Duration, duration_ms, seconds_of
 from taskq.commands import (
     Ack,
@@ -35,7 +35,7 @@ from taskq.commands import (
     TaskResults,
 )
 from taskq.errors import ConnectionFailed, TaskqError
-from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX, ERROR_SIZE_MAX, WAIT_MS_MAX
+from taskq.limits import ERROR_SIZE_MAX, WAIT_MS_MAX
 from taskq.results import (
     Claimed,
     ClaimedTask,
@@ -48,6 +48,8 @@ from taskq.telemetry.points import receiving, settling_one
 
 # The deadline of one heartbeat: an unanswered one is repeated within 2 s.
 HEARTBEAT_SECONDS = 2.0
+# The default of the broker's `max_batch_claim`.
+CLAIM_SIZE_DEFAULT = 10
 
 
 class InCluster(Protocol):
@@ -87,6 +89,8 @@ class AsyncWorkerSession:
     ) -> None:
         self.worker_id = os.urandom(16)
         self.on_cancel = on_cancel
+        # How many tasks one claim can return, as far as the answers have shown.
+        self.claim_size = CLAIM_SIZE_DEFAULT
         self._client = client
         self._name = name
         self._concurrency = concurrency
@@ -97,12 +101,12 @@ class AsyncWorkerSession:
         self._cluster_id = ""  # where it registered
         self._renewing: asyncio.Future[Any] | None = None
         self._last_number = 0
-        self._unanswered: set[int] = set()
+        self._unanswered: dict[int, None] = {}  # the lowest first
 
     @property
     def lowest_unanswered(self) -> int:
         """The lowest claim number whose answer has not come."""
-        return min(self._unanswered, default=self._last_number + 1)
+        return next(iter(self._unanswered), self._last_number + 1)
 
     async def register(self, timeout: Duration | None = None) -> Registered:
         """Registers the worker. The reply says after how long without contact it counts as dead."""
@@ -118,11 +122,12 @@ class AsyncWorkerSession:
     def _renew(self) -> None:
         """Registers again after a silence, or in another cluster, before the next request is sent.
         A claim or heartbeat alone would register an unknown worker without name and interval."""
-        silences = [now - before for now, before in zip(_now(), self._heard_at, strict=True)]
+        now, before = _now(), self._heard_at
+        silence = max(now[0] - before[0], now[1] - before[1])
         under_way = self._renewing is not None and not self._renewing.done()
         cluster_id = self._client.channel.cluster_id
         moved = bool(self._cluster_id) and cluster_id != self._cluster_id
-        if not under_way and (moved or max(silences) >= self._dead_after_seconds):
+        if not under_way and (moved or silence >= self._dead_after_seconds):
             self._cluster_id = cluster_id
             # Not awaited: the worker works without the answer, too.
             self._renewing = self._client.send(self._registration())
@@ -158,7 +163,7 @@ class AsyncWorkerSession:
         wait_ms = min(duration_ms(wait, "wait"), WAIT_MS_MAX)
         lease_ms = None if lease is None else duration_ms(lease, "lease")
         number = self._last_number + 1
-        lowest = min(self._unanswered, default=number)
+        lowest = next(iter(self._unanswered), number)
         command = ClaimTask(
             self.worker_id, number, lowest, list(queues), max_tasks, wait_ms, lease_ms
         )
@@ -166,10 +171,13 @@ class AsyncWorkerSession:
             command, timeout, wait=wait_ms / 1000, late=self._release_late
         )
         self._last_number = number
-        self._unanswered.add(number)
+        self._unanswered[number] = None
         try:
             with receiving(queues, self._name) as told:
-                tasks = told((await future).tasks)
+                claimed = await future
+                tasks = told(claimed.tasks)
+            if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
+                self.claim_size = claimed.max_tasks
             self._heard_at = _now()
             return tasks
         except asyncio.CancelledError:
@@ -178,7 +186,7 @@ class AsyncWorkerSession:
                 self._release_late(future.result())
             raise
         finally:
-            self._unanswered.discard(number)
+            del self._unanswered[number]
 
     async def complete(
         self, task: ClaimedTask, result: bytes | None = None, timeout: Duration | None = None
@@ -204,7 +212,7 @@ class AsyncWorkerSession:
         self, task: ClaimedTask, command: Ack | TaskResult, timeout: Duration | None
     ) -> TaskState:
         with settling_one(task, self._name) as told:
-            (state,) = told([TaskState((await self._client.send(command, timeout)).state)])
+            (state,) = told([state_of((await self._client.send(command, timeout)).state)])
         return state
 
     async def complete_many(
@@ -214,15 +222,13 @@ class AsyncWorkerSession:
 
         `taskq.client.worker_session` has `completed` and `failed`, which make outcomes.
         """
-        batches = [TaskResults(batch) for batch in _in_batches(outcomes)]
+        batches = [TaskResults(batch) for batch in outcome_batches(outcomes)]
         futures = [self._client.send(batch, timeout) for batch in batches]
         answers: list[TaskState | TaskqError] = []
         try:
             for batch, future in zip(batches, futures, strict=True):
                 try:
-                    for reply in batch_answers(batch, await future):
-                        refused = isinstance(reply, TaskqError)
-                        answers.append(reply if refused else TaskState(reply.state))
+                    answers += states_in(batch, await future)
                 except TaskqError as error:
                     answers += [error] * len(batch.outcomes)
         finally:
@@ -299,25 +305,13 @@ def _now() -> tuple[float, float]:
 
 def completed(task: ClaimedTask, result: bytes | None = None) -> TaskResult:
     """The outcome of a completed run, for `complete_many`."""
-    return TaskResult(task.task_id, task.token, True, result)
+    # The call of a `NamedTuple` takes twice as long.
+    return tuple.__new__(TaskResult, (task.task_id, task.token, True, result, "", True))
 
 
 def failed(task: ClaimedTask, error: str, retry: bool = True) -> TaskResult:
     """The outcome of a failed run, for `complete_many`."""
     return TaskResult(task.task_id, task.token, False, None, error[:ERROR_SIZE_MAX], retry)
-
-
-def _in_batches(outcomes: Iterable[TaskResult]) -> list[list[TaskResult]]:
-    batches: list[list[TaskResult]] = []
-    size = ENTRY_SIZE_MAX
-    for outcome in outcomes:
-        added = 100 + len(outcome.result or b"") + len(outcome.error)
-        if size + added > ENTRY_SIZE_MAX or len(batches[-1]) == BATCH_COUNT_MAX:
-            batches.append([])
-            size = 0
-        batches[-1].append(outcome)
-        size += added
-    return batches
 
 
 def _look(future: Any) -> None:

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from taskq.compiled.choice import GROUP, MANIFEST, ROOT, hash_of, source_of
 from taskq.compiled.modules import MODULES
@@ -22,6 +27,8 @@ _MYPY_OPTIONS = (
 _ANY_NAME = "def __getattr__(name): ..."
 # Most time is spent in the interpreter's own functions, so higher levels only compile longer.
 _OPTIMISATION = "1"
+# Calls within the library, and into the interpreter, take no detour.
+_C_OPTIONS = ("-fvisibility=hidden", "-fno-plt") if sys.platform == "linux" else ()
 
 
 def compile_into(folder: Path) -> None:
@@ -49,13 +56,36 @@ def compile_into(folder: Path) -> None:
 def _compile(target: str) -> None:
     from mypyc.build import mypycify
     from setuptools import setup
+    from setuptools.command.build_ext import build_ext
 
     extensions = mypycify(
         [*_MYPY_OPTIONS, *map(source_of, MODULES)],
         opt_level=_OPTIMISATION,
         debug_level="0",
         group_name=GROUP,
+        multi_file=True,
     )
+    for extension in extensions:
+        extension.extra_compile_args = [*extension.extra_compile_args, *_C_OPTIONS]
+
+    class SideBySide(build_ext):  # type: ignore[misc]  # setuptools is not typed
+        """setuptools compiles the files of one library one after the other."""
+
+        def build_extensions(self) -> None:
+            self.compiler.compile = partial(_side_by_side, self.compiler.compile)
+            super().build_extensions()
+
     jobs = f"--parallel={os.cpu_count() or 1}"
     arguments = ["--quiet", "build_ext", jobs, f"--build-lib={target}"]
-    setup(name=GROUP, packages=[], ext_modules=extensions, script_args=arguments)
+    setup(
+        name=GROUP,
+        packages=[],
+        ext_modules=extensions,
+        script_args=arguments,
+        cmdclass={"build_ext": SideBySide},
+    )
+
+
+def _side_by_side(compile_: Callable[..., list[str]], sources: list[str], **how: Any) -> list[str]:
+    with ThreadPoolExecutor(os.cpu_count()) as threads:
+        return list(threads.map(lambda source: compile_([source], **how)[0], sources))

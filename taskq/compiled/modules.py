@@ -1,21 +1,34 @@
-"""The modules that are compiled: those that run for every task.
+"""The modules that are compiled: those that run for every task, request or entry.
 
-Compiled code checks its annotations at run time, and calls other compiled code directly. So in
-these modules each annotation must be true, and a test cannot replace their functions. A generator
-expression becomes a list, so it must not be one that is read only in part. To mypyc, the names of
-all other modules have the type `Any`: the extension depends on no other source.
+`docs/compiled.md` has the rules that hold in them. To mypyc, the names of all other modules have
+the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
-    "taskq": "limits",
+    "taskq": "limits packing terms",
+    "taskq.client": "batch call connection deadlines identifier joining outbox",
+    "taskq.client.features": "terms",
     "taskq.machine": (
         "advance age claim counters deadline_heap draft due ending entry finished id_sets keys"
-        " lease made_id outcome queue ready record removal settings state submit task"
+        " lease machine made_id outcome queue ready record removal settings state submit task"
         " task_index ttl worker young"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
     "taskq.machine.schedules": "firing memory planner",
-    "cluster.replication.state": "newest_id overlay",
+    "taskq.protocol": "codec connection frame revive spread",
+    "cluster.replication": "driver",
+    "cluster.replication.links": "links",
+    "cluster.replication.log": "journal log_writer",
+    "cluster.replication.peers": "frames receiving sending",
+    "cluster.replication.raft": (
+        "clock consensus elections following leading majority messages outbox progress"
+    ),
+    "cluster.replication.state": "newest_id overlay packing",
+    "cluster.server.connections": "session",
+    "cluster.server.dispatch": "dispatcher",
+    "cluster.server.requests": "account intake",
+    "cluster.server.waiting": "parked_claims wait_clock",
+    "cluster.storage": "log_plan",
 }
 
 MODULES = tuple(

@@ -153,7 +153,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
 def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> Task | None:
     """The first ready task of a queue outside of lines; places that were left are dropped.
     `ahead`: heads that this claim has read; `count`: how many tasks it still wants."""
-    while (found := queue.window.pop()) is not None:
+    while (found := queue.window.pop(queue.ready)) is not None:
         place, task_id = found
         task = find_task(state, task_id) or ahead.pop(task_id, None)
         if task is None:

@@ -13,7 +13,7 @@ from typing import Any
 
 import taskq.commands  # noqa: F401  # enters the commands into the registry
 from taskq.levels import LEVEL_FIRST, LEVEL_LIMIT, LEVEL_MAX
-from taskq.machine.record import pack_array, unpack_array
+from taskq.packing import pack_array, unpack_array
 from taskq.registry import MESSAGE_OF, MESSAGES
 
 _HEADS = [bytes((level,)) for level in range(LEVEL_LIMIT + 1)]

@@ -116,8 +116,10 @@ class Queue:
     def moved(self, priority: int, origin: int, to: int) -> None:
         """Counts a task out of a state and into another."""
         counts = self.counts
-        counts[TIERS[priority] if origin == READY else _POSITION[origin]] -= 1
-        counts[TIERS[priority] if to == READY else _POSITION[to]] += 1
+        left = TIERS[priority] if origin == READY else _POSITION[origin]
+        entered = TIERS[priority] if to == READY else _POSITION[to]
+        counts[left] = counts[left] - 1
+        counts[entered] = counts[entered] + 1
         self.touch()
         if not self.is_listed and self.is_spare:
             self._spare.add(self)

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 # each refill, and so many at most, which makes the scan cheap per task (about 0.3 MiB).
 FIRST_COUNT = 16
 REFILL_COUNT = 2_048
-# While a window has all tasks of its queue it grows further: a scan would make the young tasks
-# write their places.
+# A window grows to so many refills if it then has all tasks of its queue: each scan makes the
+# young tasks write their places.
 WHOLE_REFILLS = 4
 # All windows, beside what each has at first: about 20 MiB where each is as full as it may be.
 TOTAL_COUNT = 65_536
@@ -117,13 +117,14 @@ class ReadyWindow:
         if len(waiting) > 2 * self.room:
             self.shrink()
 
-    def pop(self) -> Place | None:
-        """Takes the next task, or None when no task is ready."""
+    def pop(self, ready_count: int = 0) -> Place | None:
+        """Takes the next task, or None when no task is ready. `ready_count`: how many are, if that
+        is known."""
         self._is_claimed_from = True
         if not self._next:
             if self._edge is None:
                 return None
-            self._refill(self._edge)
+            self._refill(self._edge, ready_count)
             if not self._next:
                 return None
         found = self._next[self._start]
@@ -146,8 +147,9 @@ class ReadyWindow:
             del self._next[self.room :]
             self._edge = self._next[-1][0]
 
-    def _refill(self, edge: bytes) -> None:
-        self._rooms.grow(self, REFILL_COUNT)
+    def _refill(self, edge: bytes, ready_count: int) -> None:
+        whole = WHOLE_REFILLS * REFILL_COUNT
+        self._rooms.grow(self, whole if 0 < ready_count < whole else REFILL_COUNT)
         found = self._view.scan(self.prefix, self.prefix + edge, self.room)
         size = len(self.prefix)
         self._next = [(key[size:], task_id) for key, task_id in found]

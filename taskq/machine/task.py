@@ -25,7 +25,8 @@ import msgpack
 
 from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
-from taskq.machine.record import pack_array, unpack_array, unpack_raw
+from taskq.machine.record import unpack_raw
+from taskq.packing import pack_array, unpack_array
 from taskq.results import TaskState
 from taskq.terms import Terms
 
@@ -294,12 +295,12 @@ def move(state: State, task: Task, to: int) -> Queue:
     states = counters.states
     size = task.payload_size + task.head_size + task.history_size
     if origin != NEW:
-        states[origin] -= 1
+        states[origin] = states[origin] - 1  # mypyc leaves `-=` on a list to the interpreter
         if _WAITING_BITS >> origin & 1:
             counters.waiting_size -= size
         elif origin == DEAD:
             counters.dead_size -= size
-    states[to] += 1
+    states[to] = states[to] + 1
     if _WAITING_BITS >> to & 1:
         counters.add_waiting(size, size)
     elif to == DEAD:

@@ -41,13 +41,13 @@ class YoungTasks:
 
     def admit(self, task: Task, ready_count: int) -> None:
         """A new task is about to become ready, in a queue with so many ready tasks."""
-        if ready_count > COUNT_MAX or task.head_size > HEAD_SIZE_MAX:
+        if task.head_size > HEAD_SIZE_MAX:
             return
-        if len(self.by_id) >= COUNT_MAX:
+        if ready_count > COUNT_MAX or len(self.by_id) >= COUNT_MAX:
             self._left_out += 1
-            if self._left_out < COUNT_MAX:
-                return
-            self._drop_all()
+            if self._left_out % COUNT_MAX == 0:
+                self._drop_all()
+            return
         self._left_out = 0
         self.by_id[task.id] = task
         task.is_young = True

@@ -13,14 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.explain import explain, shown
-from taskq.fields import compile_check
+from taskq.fields import SHORT_COUNT, Record, compile_check, compile_each
 from taskq.limits import DURATION_MS_MAX
 from taskq.protocol.frame import pack_frame
 from taskq.protocol.revive import revive, trimmed
@@ -56,8 +56,8 @@ _REQUESTS = {
 _SPREAD = {MESSAGE_OF[shape].code: spread for shape, spread in SPREAD.items()}
 _PUSHES = {code: row for code, row in MESSAGES.items() if row.sort is Sort.PUSH}
 # The options of a submit follow its id, queue, name and payload.
-_OPTIONS_AT = 4
-_NO_OPTIONS = SubmitTask(None, "")[_OPTIONS_AT:]
+_OPTIONS_AT: Final[int] = SHORT_COUNT
+_NO_OPTIONS: Final = SubmitTask(None, "")[_OPTIONS_AT:]
 
 
 class Request(NamedTuple):
@@ -161,7 +161,8 @@ def decode_request(kind: int, payload: bytes) -> Request | Rejected:
         return Rejected(request_id, refuse(ErrorCode.INVALID_REQUEST, text))
     spread = _SPREAD.get(kind)
     size = len(payload) if spread is None else len(payload) + spread(command)
-    return Request(request_id, row, command, head[2], size)
+    # The call of a `NamedTuple` takes twice as long.
+    return tuple.__new__(Request, (request_id, row, command, head[2], size, None))
 
 
 def encode_reply(pack: Pack, code: int, request_id: int, value: Any) -> bytes:
@@ -232,12 +233,20 @@ def _decode_reply(kind: int, head: list[Any]) -> Reply:
     value = revive(row.reply, head[2])
     if row.member is not None:
         _check_members(row.member, value)
-    return Reply(head[1], value)
+    return tuple.__new__(Reply, (head[1], value))
+
+
+@cache
+def _each_check(member: type) -> Callable[[Any], bool]:
+    return compile_each(Record(member))
 
 
 def _check_members(member: type, batch: BatchReply) -> None:
     """Checks the answers in a batch. They stay lists: there may be thousands, and most are only
     counted."""
+    accepted_ones = [answer[1] for answer in batch.answers if answer[0]]
+    if len(accepted_ones) == len(batch.answers) and _each_check(member)(accepted_ones):
+        return
     good, bad = compile_check(member), compile_check(Refusal)
     for position, (accepted, fields) in enumerate(batch.answers):
         check = good if accepted else bad

@@ -9,7 +9,7 @@ ProtocolError they close the connection.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from taskq.commands import PROTOCOL_VERSION, Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
@@ -43,15 +43,16 @@ _HELLO_OR_LESS = (b"", bytes((_HELLO,)))
 # All connections of a node share one packer: with one each, every connection would keep a buffer as
 # large as its largest reply. A client may have a loop in each thread, so its connections have their
 # own.
-_NODE_PACK = make_pack()
+_NODE_PACK: Final = make_pack()
 
 
 class ServerConnection:
     """The node's end of one connection. `beginning`: its first bytes, until they are a frame."""
 
-    __slots__ = ("_frames", "_greeted", "beginning", "opened")
+    __slots__ = ("_frames", "_greeted", "_pack", "beginning", "opened")
 
-    def __init__(self) -> None:
+    def __init__(self, pack: Pack = _NODE_PACK) -> None:
+        self._pack = pack
         self.beginning = b""
         self._frames = FrameReader(HELLO_SIZE_MAX)
         self._greeted = False
@@ -101,7 +102,7 @@ class ServerConnection:
         """The frame that answers a request. If a reply is too large for a frame, it is a
         refusal."""
         try:
-            return encode_reply(_NODE_PACK, code, request_id, value)
+            return encode_reply(self._pack, code, request_id, value)
         except ProtocolError as error:
             refusal = refuse(ErrorCode.RESULT_TOO_LARGE, str(error))
             return encode_reply(_NODE_PACK, code, request_id, refusal)

@@ -62,7 +62,7 @@ def _builder(shape: type) -> Callable[[list[Any]], Any]:
     def build(body: list[Any]) -> Any:
         for position, build_record in nested:
             if position < len(body):
-                body[position] = [build_record(record) for record in body[position]]
+                body[position] = list(map(build_record, body[position]))
         return shape(*body)
 
     if nested:

@@ -321,6 +321,7 @@ class Worker:
             self._is_hungry,
             self._changed,
             min(WAIT_SECS, self._inactivity_secs / 2),
+            self._link.claim_size,
         )
         await claims.claim_all()
 

@@ -56,7 +56,13 @@ def run(path: Path, monkeypatch: pytest.MonkeyPatch, **options: Any) -> Script:
     return script
 
 
-@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
+def _case(path: Path) -> Any:
+    lines = [line for block in parse(path.read_text("utf-8")) for line in block.lines]
+    lowers_limits = any(line.startswith("limit ") for line in lines)
+    return pytest.param(path, id=path.stem, marks=[pytest.mark.pure] if lowers_limits else [])
+
+
+@pytest.mark.parametrize("path", [_case(path) for path in SCRIPTS])
 def test_script(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     straight = run(path, monkeypatch)
     monkeypatch.undo()
@@ -79,10 +85,10 @@ class Seen:
         self.tried: set[tuple[int, int]] = set()
         self.commands: set[type] = set()
 
-    def move(self, state: Any, task: Task, to: int) -> None:
+    def move(self, state: Any, task: Task, to: int) -> Any:
         """Stands in for `task.move`."""
         self.moves.add((task.state, to))
-        move(state, task, to)
+        return move(state, task, to)
 
     def watch(self, tasks: dict[bytes, Task], command: Any) -> None:
         """A command is about to run."""
@@ -132,6 +138,7 @@ def _intents(tasks: dict[bytes, Task], command: Any) -> list[tuple[int, int]]:
     return []
 
 
+@pytest.mark.pure
 def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = Seen()
     for path in SCRIPTS:

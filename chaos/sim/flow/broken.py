@@ -21,6 +21,7 @@ from taskq.machine.maps import changes
 from taskq.machine.schedules import firing, planner
 from taskq.messages.flow import PutLimit
 from taskq.messages.maps import AddToKey, SetKey
+from taskq.terms import read_terms
 
 
 def _failovers(seed: int) -> list[Fault]:
@@ -104,9 +105,9 @@ def _free_while_running(stack: ExitStack) -> None:
 
 @build("a key that is kept for ever", "left behind")
 def _kept_for_ever(stack: ExitStack) -> None:
-    read = enqueue._terms_of
+    read = read_terms
     stack.enter_context(
-        patch.object(enqueue, "_terms_of", lambda terms: read(terms)._replace(unique_for_ms=10**9))
+        patch.object(enqueue, "read_terms", lambda terms: read(terms)._replace(unique_for_ms=10**9))
     )
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from cluster.replication.links.build import OWN_BUILD
+from cluster.replication.links.write_thread import Writer, WriteThread
 from cluster.replication.peers.dialler import Obstacle
 from cluster.replication.peers.network import PeerNetwork
 from taskq.levels import Build
@@ -32,8 +33,8 @@ class Network(Protocol):
     def obstacle(self, peer_id: str) -> Obstacle | None: ...
 
 
-def _thread(name: str) -> Executor:
-    return ThreadPoolExecutor(1, name)
+def _thread(name: str) -> Executor | Writer:
+    return WriteThread(name) if name == "log" else ThreadPoolExecutor(1, name)
 
 
 def _at_once(work: Callable[[], Any]) -> asyncio.Future[Any]:
@@ -54,8 +55,8 @@ class Environment:
     # Processor time of the calling thread.
     thread_secs: Callable[[], float] = time.thread_time
     random: random.Random = field(default_factory=random.Random)
-    # Takes a name, and makes an executor that runs one task at a time.
-    executor: Callable[[str], Executor] = _thread
+    # Takes a name, and makes an executor that runs one task at a time; for "log" a `Writer`.
+    executor: Callable[[str], Any] = _thread
     # Has the arguments of `PeerNetwork`.
     network: Callable[..., Network] = PeerNetwork
     # Runs work that blocks for long: on the loop, or in a thread, so that the loop can go on.

@@ -1,15 +1,13 @@
 """The log as PySyncObj sees it: a list of (command, index, term) over the log on disk.
 
 Changes gather in a pending batch, in order. The driver takes the batch, has it synced, and then
-calls `flushed`. The newest entries stay in memory (at most about 16 MiB of flushed ones). Older
+calls `flushed`. The newest entries stay in memory (at most about 4 MiB of flushed ones). Older
 entries are read from disk when they are needed.
 """
 
 from __future__ import annotations
 
 from typing import Any
-
-from pysyncobj.journal import Journal
 
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import MEMBERS
@@ -21,7 +19,7 @@ from taskq.limits import MIB
 # command, index, term: the order that PySyncObj uses
 Entry = tuple[bytes, int, int]
 
-MEMORY_SIZE_MAX = 16 * MIB
+MEMORY_SIZE_MAX = 4 * MIB
 # Replaces an entry that only the state includes (A12). Its index and term are the entry's.
 STAND_IN = b"\2"
 # After each such number of bytes a mark remembers the index, to find where a tail of some size
@@ -31,7 +29,7 @@ MARK_SIZE = MIB
 MARK_COUNT = 64
 
 
-class LogJournal(Journal):  # type: ignore[misc]  # PySyncObj is not typed
+class LogJournal:
     """See the module.
 
     `synced_index`: the last entry that is known to be on disk.
@@ -307,7 +305,7 @@ class LogJournal(Journal):  # type: ignore[misc]  # PySyncObj is not typed
         self.flushed_index = max(self.flushed_index, self.synced_index)
 
     def forget_applied(self, applied_index: int) -> None:
-        """Drops applied entries that are on disk from memory, if there are more than 16 MiB."""
+        """Drops applied entries that are on disk from memory, if there are more than 4 MiB."""
         if self._recent_size <= MEMORY_SIZE_MAX:
             return
         last = min(applied_index, self.synced_index)

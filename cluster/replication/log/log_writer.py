@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from functools import partial
 
+from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.journal import LogJournal
+from cluster.storage.log_records import LogBatch
 from cluster.storage.log_store import LogStore
 
 
@@ -28,7 +30,7 @@ class LogWriter:
         self,
         journal: LogJournal,
         store: LogStore,
-        executor: Executor,
+        executor: Writer,
         interval_secs: float,
         *,
         on_flushed: Callable[[], None],
@@ -43,7 +45,8 @@ class LogWriter:
         self._on_failure = on_failure
         self._wake = wake
         self._loop = asyncio.get_running_loop()
-        self._write: Future[None] | None = None
+        self.writing = False  # whether a write is under way
+        self._settled: asyncio.Event | None = None
         self._begun_at = 0.0
         self.written_count = 0
         self._interval_over = True
@@ -51,16 +54,11 @@ class LogWriter:
     @property
     def busy(self) -> bool:
         """Whether an entry that is proposed now would have to wait for the present write."""
-        return self._write is not None and not self._interval_secs
-
-    @property
-    def writing(self) -> bool:
-        """Whether a write is under way."""
-        return self._write is not None
+        return self.writing and not self._interval_secs
 
     def stuck_secs(self) -> float:
         """How long the present write has taken; 0 if there is none."""
-        return 0.0 if self._write is None else self._loop.time() - self._begun_at
+        return self._loop.time() - self._begun_at if self.writing else 0.0
 
     def begin(self) -> None:
         """Writes the pending batch, unless another one is being written."""
@@ -72,18 +70,24 @@ class LogWriter:
             journal.count_unflushed()
             if not self._interval_over:
                 return
-        if self._write is not None:
+        if self.writing:
             return
         if self._interval_secs:
             self._interval_over = False
             self._loop.call_later(self._interval_secs, self._interval_ended)
         batch, last_index = journal.take_pending()
         self._begun_at = self._loop.time()
-        # Not by `run_in_executor`, whose future costs one more round of the loop.
-        self._write = self._executor.submit(self._store.write, batch)
-        self._write.add_done_callback(
-            lambda done: self._loop.call_soon_threadsafe(self._written, done, last_index)
-        )
+        self.writing = True
+        self._executor.submit(partial(self._write, batch, last_index))
+
+    def _write(self, batch: LogBatch, last_index: int) -> None:
+        """In the executor."""
+        failure = None
+        try:
+            self._store.write(batch)
+        except Exception as error:  # noqa: BLE001  # handed to the loop
+            failure = error
+        self._loop.call_soon_threadsafe(self._written, failure, last_index)
 
     def hurry(self) -> None:
         """Ends the interval now."""
@@ -93,10 +97,11 @@ class LogWriter:
     def _interval_ended(self) -> None:
         self.hurry()
 
-    def _written(self, done: Future[None], last_index: int) -> None:
-        self._write = None
+    def _written(self, error: Exception | None, last_index: int) -> None:
+        self.writing = False
         self.written_count += 1
-        error = done.exception()
+        if self._settled is not None:
+            self._settled.set()
         if error is not None:
             self._on_failure(error)
             return
@@ -105,10 +110,10 @@ class LogWriter:
 
     async def settle(self) -> None:
         """Waits for the present write, whether it succeeds or fails."""
-        if self._write is not None:
-            # `_written` handles its error.
-            await asyncio.gather(asyncio.wrap_future(self._write), return_exceptions=True)
+        if self.writing:
+            self._settled = asyncio.Event()
+            await self._settled.wait()
 
     def close(self) -> None:
         """Waits for the present write: a database must not be closed while it is written to."""
-        self._executor.shutdown(wait=True)
+        self._executor.shutdown()

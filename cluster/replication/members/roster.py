@@ -64,7 +64,10 @@ class Roster:
 
     def at(self, index: int) -> Voters:
         """The set as of an entry that this process has applied."""
-        return next((one for one in reversed(self._sets) if one.entry <= index), self._sets[0])
+        for one in reversed(self._sets):
+            if one.entry <= index:
+                return one
+        return self._sets[0]
 
     def was_member(self, node_id: str) -> bool:
         """Whether it is or was in any set that this process knows of."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import structlog
 
-from cluster.replication.peers.frames import FrameError
+from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Dialling,
     NotAuthenticated,

@@ -19,7 +19,7 @@ from typing import Protocol
 
 from cluster.listening import listen
 from cluster.replication.peers.copies import Copies, Place
-from cluster.replication.peers.frames import FrameError
+from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Accepting,
     NotAuthenticated,

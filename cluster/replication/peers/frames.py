@@ -13,6 +13,7 @@ from __future__ import annotations
 import hmac
 from struct import Struct
 
+from cluster.replication.peers.errors import FrameError
 from taskq.limits import KIB, MIB
 
 # Before the peer is authenticated: the largest Hello has about 900 bytes.
@@ -32,10 +33,6 @@ _NUMBERED = Struct(">QB")
 
 # Its kind and its payload.
 Frame = tuple[int, bytes]
-
-
-class FrameError(Exception):
-    """The peer sent something that no node sends: the connection is closed."""
 
 
 def pack_frame(kind: int, payload: bytes) -> bytes:
@@ -89,7 +86,7 @@ class Sealer:
     __slots__ = ("_key", "_number")
 
     def __init__(self, key: bytes) -> None:
-        self._key = key
+        self._key = hmac.new(key, digestmod="sha256")
         self._number = 0
 
     def seal(self, message: bytes) -> bytes:
@@ -108,7 +105,7 @@ class Opener:
     __slots__ = ("_key", "_number")
 
     def __init__(self, key: bytes) -> None:
-        self._key = key
+        self._key = hmac.new(key, digestmod="sha256")
         self._number = 0
 
     def open(self, frame: Frame) -> bytes:
@@ -125,5 +122,8 @@ class Opener:
         return message
 
 
-def _seal(key: bytes, number: int, message: bytes) -> bytes:
-    return hmac.digest(key, _NUMBERED.pack(number, MESSAGE) + message, "sha256")[:SEAL_SIZE]
+def _seal(key: hmac.HMAC, number: int, message: bytes) -> bytes:
+    sealed = key.copy()  # OpenSSL 3 takes several times as long to begin anew
+    sealed.update(_NUMBERED.pack(number, MESSAGE))
+    sealed.update(message)
+    return sealed.digest()[:SEAL_SIZE]

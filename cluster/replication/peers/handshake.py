@@ -20,15 +20,8 @@ import hmac
 from collections.abc import Callable, Collection
 from enum import IntEnum
 
-from cluster.replication.peers.frames import (
-    CHALLENGE,
-    HELLO,
-    PROOF,
-    VERDICT,
-    Frame,
-    FrameError,
-    pack_frame,
-)
+from cluster.replication.peers.errors import FrameError
+from cluster.replication.peers.frames import CHALLENGE, HELLO, PROOF, VERDICT, Frame, pack_frame
 from cluster.replication.peers.introduction import (
     FORMAT,
     NONCE_SIZE,

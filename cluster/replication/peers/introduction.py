@@ -10,7 +10,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import NamedTuple
 
-from cluster.replication.peers.frames import FrameError
+from cluster.replication.peers.errors import FrameError
 
 MAGIC = b"taskqRFT"
 # Grows when a frame or the handshake changes. Two nodes use the lower one of their formats.

@@ -12,12 +12,8 @@ import asyncio
 import ssl
 from typing import TYPE_CHECKING, cast
 
-from cluster.replication.peers.frames import (
-    FRAME_SIZE_MAX,
-    FrameError,
-    FrameReader,
-    Opener,
-)
+from cluster.replication.peers.errors import FrameError
+from cluster.replication.peers.frames import FRAME_SIZE_MAX, FrameReader, Opener
 from cluster.replication.peers.handshake import Accepting, Verdict
 from cluster.replication.peers.tally import UNAUTHENTICATED
 

@@ -13,12 +13,8 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-from cluster.replication.peers.frames import (
-    OVERHEAD,
-    FrameError,
-    FrameReader,
-    Sealer,
-)
+from cluster.replication.peers.errors import FrameError
+from cluster.replication.peers.frames import OVERHEAD, FrameReader, Sealer
 from cluster.replication.peers.handshake import Dialling, Refused, SecretRefused, Verdict
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.timings import Timings

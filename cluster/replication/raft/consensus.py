@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from typing import Any
 
 import structlog
 
@@ -22,12 +23,15 @@ from cluster.replication.raft.following import Following
 from cluster.replication.raft.leading import Leading, Read, StateDiverged
 from cluster.replication.raft.messages import (
     Append,
+    AppendAck,
     Diverged,
+    HeartbeatReply,
     LeaderHeartbeat,
     Message,
     Newer,
     PreVote,
     PreVoteReply,
+    Reject,
     Resigned,
     TimeoutNow,
     Vote,
@@ -46,6 +50,7 @@ FALLBACK = 1.5
 # A4: an election raises the term by one. A message that is further ahead than this comes from a bug
 # or an intruder. It would have to be accepted 2**31 times to use up all terms, which have 63 bits.
 TERM_LEAP_MAX = 2**32
+_ANSWERS = (AppendAck, Reject, HeartbeatReply, Newer)
 
 
 class Consensus:
@@ -102,8 +107,9 @@ class Consensus:
 
     # --- the inbox --------------------------------------------------------------------------------
 
-    def receive(self, peer_id: str, data: bytes | memoryview) -> None:
-        """A message of an authenticated node of this cluster."""
+    def receive(self, peer_id: str, data: bytes | memoryview) -> bool:
+        """A message of an authenticated node of this cluster. True if it was only an append or an
+        acknowledgement in the present term."""
         try:
             message = decode(data)
         except ValueError as error:
@@ -112,7 +118,7 @@ class Consensus:
                 member=peer_id,
                 error=str(error),
             )
-            return
+            return False
         raft = self.raft
         if not _plausible(message, raft.term):
             log.error(
@@ -122,13 +128,16 @@ class Consensus:
                 own_term=raft.term,
                 term=message.term,
             )
-            return
+            return False
+        is_routine = type(message) in (Append, AppendAck)
         if message.term > raft.term:
+            is_routine = False
             self._adopt(message.term)
         elif message.term < raft.term:
             self._answer_older(peer_id, message)
-            return
+            return False
         self._take(peer_id, message)
+        return is_routine
 
     def _adopt(self, term: int) -> None:
         self.raft.adopt_term(term)
@@ -155,6 +164,9 @@ class Consensus:
         if isinstance(message, Append):
             self._follow(peer_id)
             self.following.append(peer_id, message)
+        elif isinstance(message, _ANSWERS):
+            if self.leading is not None:
+                self.leading.receive(peer_id, message, self._now())
         elif isinstance(message, LeaderHeartbeat):
             self._follow(peer_id)
             self.following.heartbeat(peer_id, message)
@@ -174,8 +186,6 @@ class Consensus:
                 raise StateDiverged(text)
         elif isinstance(message, Resigned):
             elections.lost_sight(peer_id)
-        elif self.leading is not None:
-            self.leading.receive(peer_id, message, self._now())
 
     def _follow(self, leader: str) -> None:
         self.raft.follow(leader)
@@ -365,6 +375,13 @@ class Consensus:
         self.outbox.release()
         self.following.acknowledge()
 
+    def is_steady(self) -> bool:
+        """Whether the members are settled and up to date, and no leader is about to hand over."""
+        if self.leading is not None and self.leading.is_catching_up():
+            return False
+        settled = self.raft.roster.newest.entry <= self.raft.applied_index
+        return settled and not self.transfer.holding and self.outbox.is_empty
+
     def due(self) -> float:
         """When `turn` has something to do, in loop time."""
         timer = self.elections.deadline if self.leading is None else self.leading.due()
@@ -384,5 +401,6 @@ def _plausible(message: Message, own_term: int) -> bool:
         return False
     if not isinstance(message, Append):
         return True
-    terms = [message.prev_term, *(term for term, _ in message.entries), message.term]
+    entries: list[Any] = message.entries  # lists, as they came
+    terms = [message.prev_term, *[entry[0] for entry in entries], message.term]
     return terms == sorted(terms)

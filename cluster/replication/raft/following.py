@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from cluster.replication.raft.digests import Digests
 from cluster.replication.raft.messages import (
@@ -91,7 +91,7 @@ class Following:
             raise AssertionError(text)
         return held == term
 
-    def _take(self, prev: int, entries: list[tuple[int, bytes]], committed: int) -> None:
+    def _take(self, prev: int, entries: list[Any], committed: int) -> None:
         journal = self._journal
         held = 0
         for position in range(len(entries)):

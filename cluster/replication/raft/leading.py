@@ -149,13 +149,27 @@ class Leading:
     # --- sending ----------------------------------------------------------------------------------
 
     def send_appends(self) -> None:
-        """Once per round: sends the peers the entries that they lack, up to the bytes that may be
-        in flight."""
+        """Sends all peers the entries that they lack, up to the bytes that may be in flight."""
+        self._send_to(list(self.peers))
+
+    def send_to_majority(self) -> None:
+        """The same for just enough members to commit: those that were first to acknowledge."""
+        ranked = [
+            (-peer.match, peer.heard_at, one)
+            for one, peer in self.peers.items()
+            if peer.connected and peer.stage is Stage.REPLICATE and self._counts(one)
+        ]
+        ranked.sort()
+        needed = self._raft.majority - self._raft.own_disk_counts
+        self._send_to([one for _, _, one in ranked[:needed]])
+
+    def _send_to(self, peer_ids: list[str]) -> None:
         if not self._outbox.clear:
             return
         last = self._raft.tellable_index
         encoded: dict[int, tuple[bytes, int, int]] = {}
-        for peer_id, peer in self.peers.items():
+        for peer_id in peer_ids:
+            peer = self.peers[peer_id]
             while peer.may_send(last) and peer.next_index <= last + 1:
                 start = peer.next_index
                 if start <= self._journal.base_index:
@@ -169,6 +183,14 @@ class Leading:
                     break
                 peer.sent(end, size)
                 peer.told_commit = self._raft.commit_index
+
+    def is_catching_up(self) -> bool:
+        """Whether a peer is to get more of the log as soon as it acknowledges."""
+        last = self._journal.last_index
+        return any(
+            peer.connected and (peer.stage is Stage.PROBE or peer.next_index <= last)
+            for peer in self.peers.values()
+        )
 
     def _encode(self, start: int, last: int) -> tuple[bytes, int, int]:
         raft = self._raft

@@ -25,7 +25,8 @@ class Outbox:
     ) -> None:
         self._journal = journal
         self._transmit = transmit
-        self.flush = flush
+        self._flush = flush
+        self._is_unflushed = False
         self._waiting: list[tuple[int, str, Message]] = []
 
     def send(self, peer_id: str, message: Message) -> None:
@@ -39,7 +40,8 @@ class Outbox:
 
     def _send(self, mark: int, peer_id: str, message: Message) -> None:
         if mark <= self._journal.flushed_mark:
-            self._transmit(peer_id, encode(message))
+            self.release()  # the leader takes an older answer after a newer one for a lost log
+            self.send_encoded(peer_id, encode(message))
         else:
             self._waiting.append((mark, peer_id, message))
 
@@ -51,7 +53,19 @@ class Outbox:
     def send_encoded(self, peer_id: str, data: bytes) -> bool:
         """Hands encoded bytes over now. Call it only while `clear`. Returns whether there was a
         connection."""
+        self._is_unflushed = True
         return self._transmit(peer_id, data)
+
+    def flush(self) -> None:
+        """Makes the network write now what was sent."""
+        if self._is_unflushed:
+            self._is_unflushed = False
+            self._flush()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no message waits for the disk."""
+        return not self._waiting
 
     def release(self) -> None:
         """A flush returned."""
@@ -61,6 +75,6 @@ class Outbox:
         waiting, self._waiting = self._waiting, []
         for mark, peer_id, message in waiting:
             if mark <= flushed:
-                self._transmit(peer_id, encode(message))
+                self.send_encoded(peer_id, encode(message))
             else:
                 self._waiting.append((mark, peer_id, message))

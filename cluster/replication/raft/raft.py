@@ -144,24 +144,24 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def is_leader(self) -> bool:
         """A6: leader, and its own no-op is applied, so that it knows everything before it."""
         state: int = self._SyncObj__raftState
-        return state == LEADER and self.raftLastApplied >= self._noop_index
+        return state == LEADER and self._SyncObj__raftLastApplied >= self._noop_index
 
     @property
     def applied_index(self) -> int:
         """Index of the last applied entry."""
-        index: int = self.raftLastApplied
+        index: int = self._SyncObj__raftLastApplied
         return index
 
     @property
     def commit_index(self) -> int:
         """Index of the last entry known to be committed."""
-        index: int = self.raftCommitIndex
+        index: int = self._SyncObj__raftCommitIndex
         return index
 
     @property
     def term(self) -> int:
         """The current term."""
-        term: int = self.raftCurrentTerm
+        term: int = self._SyncObj__raftCurrentTerm
         return term
 
     @property
@@ -415,10 +415,11 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         if not self.applies:
             self.journal.forget_applied(self.commit_index)
             return False
-        started = self._clock() if self.behind else 0.0  # that clock costs a system call
+        is_due = self.behind
+        started = self._clock() if is_due else 0.0  # that clock costs a system call
         waiting = self._SyncObj__commandsWaitingCommit
         spent = False
-        while self.behind and not spent:
+        while is_due:
             ready = min(self.commit_index, self.journal.flushed_index) - self.applied_index
             first = self.applied_index + 1
             for command, index, term in self.journal.entries(
@@ -432,6 +433,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
                 spent = self._clock() - started >= _APPLY_SECS
                 if spent:
                     break
+            is_due = not spent and self.behind
         self.journal.forget_applied(self.applied_index)
         return False
 

@@ -33,6 +33,9 @@ from taskq.machine.young import HEAD_SIZE_MAX
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB
 WRITE_BEHIND_SECS = 1.0
+# A write makes records for young tasks that would soon end without them. So both limits double with
+# this many such tasks, and treble with twice as many, if workers are claiming.
+HELD_BACK_COUNT = 2_048
 
 Changes = dict[bytes, bytes | None]
 
@@ -61,6 +64,7 @@ class Applier:
         self.digests = Digests(store.index, store.digest)
         self.index = store.index
         self._terms = store.terms
+        self._claimed = self.machine.state.counters.claimed  # at the last write
 
     @property
     def written_index(self) -> int:
@@ -106,7 +110,14 @@ class Applier:
     @property
     def wants_write(self) -> bool:
         """Whether the overlay is large enough to be written at once."""
-        return self._overlay.size >= OVERLAY_SIZE_MAX
+        return self._overlay.size >= OVERLAY_SIZE_MAX * self.patience
+
+    @property
+    def patience(self) -> int:
+        """The factor for size and age at which the overlay is written: from 1 to 3."""
+        state = self.machine.state
+        passing = min(state.young.held_head_count, state.counters.claimed - self._claimed)
+        return min(1 + passing // HELD_BACK_COUNT, 3)
 
     @property
     def unwritten(self) -> bool:
@@ -125,6 +136,7 @@ class Applier:
         the loop when it has returned."""
         changes, index, terms = self._overlay.begin_write(), self.index, self._terms
         digest = self.digests.digest
+        self._claimed = self.machine.state.counters.claimed
 
         def write() -> None:
             self._store.write(changes, index, terms, digest)

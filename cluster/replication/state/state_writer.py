@@ -59,8 +59,10 @@ class StateWriter:
         if self._frozen is None:
             now = self._loop.time()
             if not applier.unwritten:
+                self._written_at = now  # a burst after a pause is not written at its first entry
                 return
-            if not applier.wants_write and now - self._written_at < WRITE_BEHIND_SECS:
+            is_old = now - self._written_at >= WRITE_BEHIND_SECS * applier.patience
+            if not (is_old or applier.wants_write):
                 return
             self._written_at = now
             self._frozen = (applier.index, applier.begin_write())

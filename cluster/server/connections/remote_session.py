@@ -13,7 +13,7 @@ One such session serves many clients, so bytes limit it, not a count of requests
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from cluster.server.access.scope import Scope
@@ -29,13 +29,13 @@ from cluster.server.requests.intake import answer_deferred, take, take_backlog
 from cluster.server.requests.requester import Handler, Tag
 from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import MIB
+from taskq.packing import pack_array
 from taskq.protocol.codec import (
     Rejected,
     Request,
     decode_request,
     encode_reply,
     join_reply,
-    make_pack,
 )
 from taskq.protocol.frame import Frame
 
@@ -47,8 +47,6 @@ ANSWER_WINDOW_SIZE = 16 * MIB
 # How soon answers that the connection did not take are tried again. Seconds.
 RETRY_SECS = 0.01
 RETRY_AFTER_MS = 200
-
-_pack = make_pack()
 
 
 def _decode(frames: list[Frame]) -> list[Request | Rejected]:
@@ -137,7 +135,7 @@ class RemoteSession:
         self._dirty = False  # a flush is due
         self.deferred: deque[Tag] = deque()
         self.parked = ParkedById()
-        self.forwarded: set[Any] = set()
+        self.forwarded: MutableSet[Any] = set()
         self.workers: dict[bytes, None] = {}
         self.closed = False
         self.stuck_at = self.closing_at = 0.0
@@ -226,10 +224,10 @@ class RemoteSession:
     @staticmethod
     def _packed(code: int, number: int, value: Any) -> bytes:
         try:
-            return encode_reply(_pack, code, number, value)
+            return encode_reply(pack_array, code, number, value)
         except ProtocolError as error:
             refusal = refuse(ErrorCode.RESULT_TOO_LARGE, str(error))
-            return encode_reply(_pack, code, number, refusal)
+            return encode_reply(pack_array, code, number, refusal)
 
     def _send(self, frame: bytes) -> None:
         self._out.append(frame)

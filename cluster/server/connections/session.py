@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from cluster.server.access import audit
@@ -28,6 +28,7 @@ from cluster.server.requests.quota import PROGRESS_SIZE
 from cluster.server.requests.requester import Handler, Tag
 from taskq.commands import Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
+from taskq.packing import pack_array
 from taskq.protocol.codec import Rejected, Request, join_reply
 from taskq.protocol.connection import ServerConnection
 from taskq.registry import MESSAGE_OF
@@ -84,7 +85,7 @@ class ClientSession(asyncio.Protocol):
         self.account = Account(
             sessions.total, quota.connection_size_max, request_count_max=quota.request_count_max
         )
-        self._connection = ServerConnection()
+        self._connection = ServerConnection(pack_array)
         self._transport: asyncio.Transport | None = None
         self._out: list[bytes] = []  # frames to write in the next flush
         self._dirty = False  # a flush is due
@@ -95,8 +96,8 @@ class ClientSession(asyncio.Protocol):
         self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
         self.handlers: dict[int, Handler] = {HELLO: sessions.greet}
         self.deferred: deque[Tag] = deque()  # reads that wait until the peer has read
-        self.parked: set[Any] = set()  # what `Waiting` keeps for this session
-        self.forwarded: set[Any] = set()  # what `Forwarding` keeps for this session
+        self.parked: MutableSet[Any] = set()  # what `Waiting` keeps for this session
+        self.forwarded: MutableSet[Any] = set()  # what `Forwarding` keeps for this session
         self.workers: dict[bytes, None] = {}  # workers whose pushes go here
         self.open = False  # Hello was accepted
         self.closed = False

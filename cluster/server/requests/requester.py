@@ -7,7 +7,7 @@ of its clients.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from cluster.server.requests.account import Account
@@ -37,7 +37,7 @@ class Requester(Protocol):
     remote: ClassVar[bool]  # another node, which passes on requests of its clients
     handlers: dict[int, Handler]  # message code -> what carries it out
     deferred: deque[Tag]  # reads that wait until there is room for their answers
-    forwarded: set[Any]  # requests that wait for the leader, or are there
+    forwarded: MutableSet[Any]  # requests that wait for the leader, or are there
     workers: dict[bytes, None]  # workers whose pushes go here
     stuck_at: float  # since when the peer does not read its answers; 0: it reads
     closing_at: float  # since when it is being closed; 0: it is not

@@ -167,9 +167,9 @@ class ParkedClaims:
         after one write to the log instead of two. If the claim finds none, it is parked again."""
         if not self.count:
             return
-        for queue in map(_queue_filled_by, commands):
+        for queue in dict.fromkeys(map(_queue_filled_by, commands)):
             line = self._queues.get(queue)
-            if line is not None and queue not in self._expected:
+            if line is not None:
                 waiter = next(iter(line))
                 if not waiter.session.is_full():
                     self._unpark(waiter)

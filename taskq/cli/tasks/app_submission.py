@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from taskq.app.application import App
-from taskq.client.features.terms import TERM_ARGUMENTS
+from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec
 from taskq.worker.functions.target import WorkerError, load, parse_target
 

@@ -16,7 +16,8 @@ from taskq.cli.tasks.app_submission import app_spec
 from taskq.cli.tasks.arguments import parse_arguments
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.terminal.output import note, print_json, print_text
-from taskq.client.features.terms import TERM_ARGUMENTS, with_terms
+from taskq.client.features.term_arguments import TERM_ARGUMENTS
+from taskq.client.features.terms import with_terms
 from taskq.client.submission import TaskSpec
 from taskq.commands import SubmitTask
 from taskq.spelling import plain

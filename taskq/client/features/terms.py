@@ -2,30 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, TypedDict
+from collections.abc import Mapping
+from typing import Any
 
-from taskq.client.moment import Duration, duration_ms
+from taskq.client.features.term_arguments import TERM_ARGUMENTS
+from taskq.client.moment import duration_ms
 from taskq.commands import SubmitTask
 from taskq.messages.flow import NewTask
 from taskq.terms import read_terms
 
-
-class TermArguments(TypedDict, total=False):
-    """Further arguments of `submit`, which explains them."""
-
-    unique: str | None
-    unique_for: Duration | None
-    on_conflict: str | None
-    debounce: Duration | None
-    debounce_max: Duration | None
-    lane: str | int | None
-    lane_concurrency: int | None
-    limits: Sequence[str] | None
-    notify: str | None
-
-
-TERM_ARGUMENTS = tuple(TermArguments.__annotations__)
 _DURATIONS = ("unique_for", "debounce", "debounce_max")
 
 
@@ -49,7 +34,7 @@ def with_terms(command: SubmitTask, arguments: Mapping[str, Any]) -> SubmitTask 
         read_terms(terms)
     except ValueError as error:
         raise ValueError(str(error).replace("_ms", "")) from None
-    return NewTask(*command, terms)
+    return tuple.__new__(NewTask, (*command, terms))  # the call takes twice as long
 
 
 def _text(name: str, value: Any) -> str:

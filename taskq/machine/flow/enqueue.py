@@ -11,8 +11,7 @@ The id of a submit that joined is remembered for the repeat window, so a repeat 
 from __future__ import annotations
 
 from collections import Counter
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -25,7 +24,7 @@ from taskq.machine.flow.line import LineName
 from taskq.machine.flow.traffic import line_name
 from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, save_hold, take_key
 from taskq.machine.flow.webhooks import keep_webhook_queue
-from taskq.machine.queue import ensure_queue
+from taskq.machine.queue import Queue, ensure_queue
 from taskq.machine.record import pack_raw
 from taskq.machine.schedule import set_due, wait_until
 from taskq.machine.submit import (
@@ -57,14 +56,14 @@ from taskq.terms import NO_TERMS, REFUSE, REPLACE, Terms, limit_names, read_term
 if TYPE_CHECKING:
     from taskq.machine.state import State
 
-_TERMS_AT = len(SubmitTask._fields)
+_TERMS_AT: Final = len(SubmitTask._fields)
 # What terms cost beside their texts. For limits in bytes.
-_TERMS_SIZE = 64
+_TERMS_SIZE: Final = 64
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
     """Many submits. With `atomic` the first that would be refused refuses the command."""
-    members: list[Any] = command.tasks  # lists, as they came
+    members: list[list[Any]] = cast(Any, command.tasks)  # lists, as they came
     tasks = [(Draft(one), one[_TERMS_AT] if len(one) > _TERMS_AT else {}) for one in members]
     if command.atomic and len(tasks) == 1:
         only = enqueue_one(state, *tasks[0])
@@ -95,7 +94,7 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
     refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
     queue = refusal or ensure_queue(state, new.queue)
-    if isinstance(queue, Refusal):
+    if not isinstance(queue, Queue):
         return queue
     if terms.debounce_ms:
         draft.delay_ms = terms.debounce_ms
@@ -111,11 +110,6 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     return tuple.__new__(Enqueued, (task_id, False))  # the call takes twice as long
 
 
-@lru_cache(maxsize=1_024)  # most tasks have the terms of one shortly before
-def _terms_of(written: tuple[tuple[str, str], ...]) -> Terms:
-    return read_terms(dict(written))
-
-
 def _terms_size(terms: Terms) -> int:
     texts: str = terms.lane + terms.limits + terms.unique + terms.notify
     return len(texts.encode()) + _TERMS_SIZE if texts else 0
@@ -124,7 +118,7 @@ def _terms_size(terms: Terms) -> int:
 def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Refusal:
     """Gives the task its terms, and returns them if it is valid."""
     try:
-        terms = _terms_of(tuple(written.items()))
+        terms = read_terms(written)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
     if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
@@ -143,8 +137,8 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
 def _new_lines(state: State, new: Task, terms: Terms) -> list[LineName]:
     if not (terms.lane or terms.limits):
         return []
-    name = line_name(new.queue, new.priority, new.name, terms)
-    return [] if name in state.flow.named else [name]
+    name = line_name(new)
+    return [] if name in state.flow.named else [LineName(*name)]
 
 
 def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:

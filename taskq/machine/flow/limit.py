@@ -9,7 +9,7 @@ restarted finds a limit as open or closed as the others do.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import LIMIT, key_of
@@ -18,9 +18,9 @@ from taskq.machine.record import pack
 if TYPE_CHECKING:
     from taskq.machine.flow.line import Kind
 
-SLOT_COUNT = 64
+SLOT_COUNT: Final = 64
 # More room than any claim can use.
-PLENTY = 1 << 40
+PLENTY: Final = 1 << 40
 
 
 class RunLimit:

@@ -20,10 +20,10 @@ from taskq.machine.flow.ranking import OUT, Ranking
 from taskq.machine.flow.records import BAND, LINE, SHARE, key_of
 from taskq.machine.record import pack
 from taskq.machine.view import View
-from taskq.results import U63
 
 # Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
 UNITS: Final = 10_000
+_WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years; compiled code is slow with greater numbers
 _PLACE_BITS: Final = 8 * keys.PLACE_SIZE
 
 
@@ -63,7 +63,7 @@ class Share:
     def charge(self, now: int, weight: int, more: int = 0) -> None:
         """Adds what its runs have worked since the last time, and `more` units."""
         worked = self.running * (now - self.charged_ms) * UNITS + more
-        self.worked = min(self.worked + worked // weight, U63)
+        self.worked = min(self.worked + worked // weight, _WORKED_MAX)
         self.charged_ms = now
 
 
@@ -136,6 +136,9 @@ class Line:
         self.front: list[bytes] = []
         self.free = 0
         self.rank = OUT
+        # What `rank` was made of. It is a number of 192 bits, which is slow to make.
+        self._ranked_first = b""
+        self._ranked_worked = 0
 
     def encode(self) -> bytes:
         """Its record."""
@@ -180,9 +183,13 @@ class Line:
         self.free = free
         rank = OUT
         if free:
-            rank = int.from_bytes(self.front[0][: keys.PLACE_SIZE], "big")
+            first, worked = self.front[0], self.share.worked
+            if self.rank != OUT and first is self._ranked_first and worked == self._ranked_worked:
+                return
+            self._ranked_first, self._ranked_worked = first, worked
+            rank = int.from_bytes(first[: keys.PLACE_SIZE], "big")
             if self.has_lane:
-                rank |= self.share.worked << _PLACE_BITS
+                rank |= worked << _PLACE_BITS
         if rank != self.rank:
             kind.lines.move(self, self.rank, rank)
             self.rank = rank

@@ -7,33 +7,35 @@ lane with long tasks cannot take all workers before the first of them ends.
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 from taskq.machine import keys
 from taskq.machine.flow.line import UNITS, Band, Kind, Line, LineName, Share
 from taskq.machine.flow.ranking import OUT, Ranking
 from taskq.machine.task import Task
-from taskq.terms import NO_TERMS, Terms
+from taskq.terms import NO_TERMS
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
 
 # What a start is charged by itself: lanes take turns inside one claim, where no time passes.
-START_UNITS = UNITS // 10
+START_UNITS: Final = UNITS // 10
 # Kinds of a ranking that `startable_count` looks at.
 _KINDS_SEEN = 16
 
 
-def line_name(queue: str, priority: int, name: str, terms: Terms) -> LineName:
-    """The line in which such a task waits."""
-    return LineName(queue, priority, terms.lane, terms.lane_concurrency, name, terms.limits)
+def line_name(task: Task) -> Any:
+    """The line in which a task waits, as a plain tuple. That finds a `LineName` in a dictionary,
+    and is made in a fraction of the time."""
+    terms = task.terms or NO_TERMS
+    return task.queue, task.priority, terms.lane, terms.lane_concurrency, task.name, terms.limits
 
 
 def join_line(state: State, task: Task) -> None:
     """The task belongs to a line from now on, until it ends. The caller saves it."""
     flow = state.flow
-    name = line_name(task.queue, task.priority, task.name, task.terms or NO_TERMS)
-    line = flow.named.get(name) or flow.add_line(name, state.token)
+    name = line_name(task)
+    line = flow.named.get(name) or flow.add_line(LineName(*name), state.token)
     line.tasks += 1
     task.line = line.number
     flow.records.changed[line.key] = line.encode

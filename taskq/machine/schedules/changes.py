@@ -70,7 +70,7 @@ def store(state: State, command: PutSchedule, app: str) -> bool:
     if schedule is None:
         return False
     template = _template(command)
-    state.view.put(TEMPLATE + command.name.encode(), template)
+    state.schedules.put_template(command.name, template)
     state.schedules.size += len(template) - schedule.size
     schedule.size, schedule.rests_until = len(template), 0
     schedule.jitter_ms = min(schedule.jitter_ms, schedule.jitter_max_ms)

@@ -16,8 +16,8 @@ from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.made_id import made_id
 from taskq.machine.record import unpack
 from taskq.machine.schedules.changes import not_found
-from taskq.machine.schedules.memory import RUN_SIZE, TEMPLATE, Schedule
-from taskq.machine.submit import is_known
+from taskq.machine.schedules.memory import RUN_SIZE, Schedule
+from taskq.machine.submit import is_known, submit
 from taskq.machine.task import COMPLETED, load_task, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
@@ -40,6 +40,7 @@ RETRY_MS = 2_000
 _PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
 # A template is payload, priority, times and retries, headers, `keep_result`, terms.
 _HEADERS_AT = -3
+_FIELD_COUNT = len(Firing._fields)  # a call of the shape takes twice as long as `tuple.__new__`
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -47,7 +48,7 @@ def fire(state: State, command: Fire) -> Done:
     """Carries out the firings that still fit their schedules."""
     schedules = state.schedules
     for fields in command.firings:
-        firing = Firing(*fields)
+        firing = tuple.__new__(Firing, fields) if len(fields) == _FIELD_COUNT else Firing(*fields)
         schedule = schedules.by_name.get(firing.name)
         if schedule is not None and fits(schedule, firing):
             _step(state, schedule, firing)
@@ -157,21 +158,20 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
 
 def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:
     """The caller saves the schedule."""
-    record = state.view.get(TEMPLATE + schedule.name.encode())
-    assert record is not None, "a schedule without its task"
-    template = unpack(record)
+    template = unpack(state.schedules.template(schedule.name))
     headers, terms = template[_HEADERS_AT], template.pop()
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
     at_once = [task_id, schedule.queue, schedule.task, template[0], template[1], 0, None]
     before = state.counters.submitted
-    answer = enqueue_one(state, Draft(at_once + template[2:]), terms)
+    draft = Draft(at_once + template[2:])
+    answer = enqueue_one(state, draft, terms) if terms else submit(state, draft)
     if isinstance(answer, Refusal):
         return answer
     made = state.counters.submitted > before
     if made:
         schedule.runs += 1
         schedule.recent = task_id + keys.u64(due) + schedule.recent[: RUN_SIZE * (RECENT_COUNT - 1)]
-    return Triggered(answer.task_id, made)
+    return tuple.__new__(Triggered, (task_id if answer is None else answer.task_id, made))
 
 
 def run_id(name: str, due: int) -> bytes:

@@ -13,6 +13,7 @@ put, resume --> unplanned --Fire--> planned --Fire--> planned ... --Fire--> ende
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections import deque
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, fields
 from operator import attrgetter
@@ -32,6 +33,8 @@ RUN_SIZE = 24
 LATE_MS = 5_000
 # Records that are read at once at a start.
 _SCAN_COUNT = 1_000
+# Tasks up to this size stay in memory; the schedule itself takes more.
+_KEPT_SIZE_MAX = 256
 
 
 @dataclass(slots=True)
@@ -125,13 +128,32 @@ class Schedules:
         # Firings that counted since this node started. No part of the state.
         self.fired = 0
         self._wakes = {one.name: one.wake for one in found}
-        self._order = sorted((one.wake, one.name) for one in found)
+        self._order = deque(sorted([(one.wake, one.name) for one in found]))
+        self._templates: dict[str, bytes] = {}  # small ones, by name
 
     def _load(self) -> Iterator[Schedule]:
         after = COUNTS
         while found := self._view.scan(SCHEDULE, after, _SCAN_COUNT):
             yield from (Schedule.decode(record) for _, record in found)
             after = found[-1][0]
+
+    def template(self, name: str) -> bytes:
+        """The record of a schedule's task."""
+        record = self._templates.get(name) or self._view.get(TEMPLATE + name.encode())
+        assert record is not None, "a schedule without its task"
+        self._keep(name, record)
+        return record
+
+    def put_template(self, name: str, record: bytes) -> None:
+        """Writes that record."""
+        self._view.put(TEMPLATE + name.encode(), record)
+        self._keep(name, record)
+
+    def _keep(self, name: str, record: bytes) -> None:
+        if len(record) <= _KEPT_SIZE_MAX:
+            self._templates[name] = record
+        else:
+            self._templates.pop(name, None)
 
     def next_wake(self) -> int:
         """When the leader has to act next, or NEVER."""
@@ -188,6 +210,7 @@ class Schedules:
     def remove(self, name: str) -> None:
         """Deletes a schedule with its task."""
         schedule = self.by_name.pop(name)
+        self._templates.pop(name, None)
         self.size -= schedule.size
         self._of_deleted = self._totals([schedule])
         del self.names[bisect_left(self.names, name)]

@@ -1,12 +1,11 @@
-"""Claims tasks: one claim that waits at the broker, or several at once while there is a backlog.
+"""Claims tasks: claims that wait at the broker, or many at once while there is a backlog.
 
-    idle: one claim waits --full answer--> backlog: claims side by side, none waits
+    idle: few claims wait --full answer--> backlog: claims side by side, none waits
      ^                                                        |
      +------------------- an answer that is not full ---------+
 
 A cluster takes milliseconds to answer a claim and hands out only so many tasks with one
-(`max_batch_claim`), so that a worker of short tasks needs several under way. How many come at most
-is learnt from the answers.
+(`max_batch_claim`), so that a worker of short tasks needs several under way.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ from taskq.results import ClaimedTask
 
 # A claim waits at the broker for this long, then asks again.
 WAIT_SECS = 20.0
+# Claims that wait while tasks trickle in: one is at the broker while the others are answered.
+WAITING_MAX = 3
 # Claims under way at once in a backlog.
 CLAIMS_MAX = 48
-# How many tasks come with a claim where nobody changed `max_batch_claim`.
-SIZE_START = 10
 SIZE_MAX = 1_000
 # Every so many claims ask for twice as many as ever came, to see whether they come.
 PROBE_EVERY = 16
@@ -35,7 +34,8 @@ class Claims:
 
     `room()`: how many tasks could be taken now, without those asked for. `hungry(asked)`: whether
     runs will soon end with nothing to follow, so that even a small claim is worth its way.
-    `changed` is set when either may have become more.
+    `changed` is set when either may have become more. `size()`: how many tasks one claim can
+    return.
     """
 
     def __init__(
@@ -46,6 +46,7 @@ class Claims:
         hungry: Callable[[int], bool],
         changed: asyncio.Event,
         wait_secs: float,
+        size: Callable[[], int],
     ) -> None:
         self._claim = claim
         self._take = take
@@ -53,12 +54,13 @@ class Claims:
         self._hungry = hungry
         self._changed = changed
         self._wait_secs = wait_secs
-        self._size = SIZE_START
-        self._last_short = 0
+        self._size = size
         self._backlog = False
+        self._is_lively = False  # whether the last claim brought a task
         self._asked = 0
         self._begun = 0
         self._open: dict[asyncio.Task[None], int] = {}  # with the count that each asks for
+        self._waiting: list[asyncio.Task[None]] = []  # those of them that may wait
         self._error: BaseException | None = None
 
     async def claim_all(self) -> None:
@@ -81,24 +83,25 @@ class Claims:
         room = self._room() - self._asked
         if room <= 0:
             return False
+        size = self._size()
         if not self._backlog:
-            if self._open:
+            if len(self._open) >= (WAITING_MAX if self._is_lively and room >= size else 1):
                 return False
-            self._begin(min(room, SIZE_MAX), self._wait_secs)
+            self._begin(min(room, 2 * size if self._is_lively else room, SIZE_MAX), self._wait_secs)
             return True
         if len(self._open) >= CLAIMS_MAX:
             return False
-        if room < self._size and not self._hungry(self._asked):
+        if room < size and not self._hungry(self._asked):
             return False
         probe = self._begun % PROBE_EVERY == 0
-        self._begin(min(room, self._size * 2 if probe else self._size, SIZE_MAX), 0.0)
+        self._begin(min(room, size * 2 if probe else size, SIZE_MAX), 0.0)
         return True
 
     def withdraw(self) -> None:
-        """Ends the claim that waits, if by now nothing fits any more: runs turned out long. What it
-        still brings is given back at once."""
-        if not self._backlog and self._room() <= 0:
-            for claim in tuple(self._open):
+        """Ends the claims that wait, if by now nothing fits any more: runs turned out long. What
+        they still bring is given back at once."""
+        if self._waiting and self._room() <= 0:
+            for claim in tuple(self._waiting):
                 claim.cancel()
 
     def _begin(self, count: int, wait_secs: float) -> None:
@@ -106,10 +109,14 @@ class Claims:
         self._begun += 1
         claim = asyncio.create_task(self._one(count, wait_secs))
         self._open[claim] = count
+        if wait_secs:
+            self._waiting.append(claim)
         # A claim that is withdrawn before its first step runs none of its own code.
         claim.add_done_callback(self._close)
 
     def _close(self, claim: asyncio.Task[None]) -> None:
+        if claim in self._waiting:
+            self._waiting.remove(claim)
         if claim in self._open:
             self._asked -= self._open.pop(claim)
             self._changed.set()
@@ -124,18 +131,7 @@ class Claims:
             own = asyncio.current_task()
             assert own is not None, "a claim is a task of its own"
             self._close(own)
-        self._learn(count, len(tasks))
+        self._backlog = len(tasks) >= min(count, self._size())
+        self._is_lively = bool(tasks)
         if tasks:
             self._take(tasks)
-
-    def _learn(self, asked: int, got: int) -> None:
-        self._backlog = got >= min(asked, self._size)
-        if got > self._size:
-            self._size = got
-        elif 0 < got < min(asked, self._size):
-            # Twice in a row the same number, and less than asked for: that is all that ever come.
-            if got == self._last_short:
-                self._size, self._backlog = got, True
-            self._last_short = got
-            return
-        self._last_short = 0

@@ -67,6 +67,10 @@ class ClusterLink:
             list(queues), max_tasks=max_tasks, wait=wait_secs, lease=self._lease
         )
 
+    def claim_size(self) -> int:
+        """See `Link`."""
+        return self._session.claim_size
+
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int
     ) -> HeartbeatReply:

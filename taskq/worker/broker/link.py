@@ -48,6 +48,9 @@ class Link(Protocol):
     ) -> list[ClaimedTask]:
         """Takes up to `max_tasks` tasks; waits up to `wait_secs` for the first."""
 
+    def claim_size(self) -> int:
+        """How many tasks one claim can return, as far as is known."""
+
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int
     ) -> HeartbeatReply:

@@ -56,6 +56,7 @@ def test_many_that_wait_for_the_end_of_one_task_are_answered_in_turns() -> None:
     assert all(len(peer.answers) == 1 + WAITING // 4 for peer in peers)
 
 
+@pytest.mark.pure
 def test_waits_that_end_together_are_answered_in_turns() -> None:
     rig = Rig()
     producer, peers = rig.peer(), [rig.peer() for _ in range(4)]

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import math
-
 import pytest
 
 from taskq.client import joining
@@ -10,4 +8,4 @@ from taskq.client import joining
 @pytest.fixture(autouse=True)
 def _a_request_for_each_call(monkeypatch: pytest.MonkeyPatch) -> None:
     """The scripts of these tests act on single requests. `test_joining.py` is about shared ones."""
-    monkeypatch.setattr(joining, "COUNT_MIN", math.inf)
+    monkeypatch.setattr(joining, "COUNT_MIN", 10**9)

@@ -12,6 +12,7 @@ from bench.broker import Cluster
 from taskq import AsyncClient, InvalidRequest, NotFound, QueueFull, TaskState
 from taskq import commands as c
 from taskq.client import joining
+from taskq.client.connection import EARLY_COUNT
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, refuse
 from taskq.results import BatchReply
@@ -44,7 +45,7 @@ async def send_all(client: AsyncClient, commands: list[Any]) -> list[Any]:
 
 
 async def test_submits_share_requests_and_keep_order_and_options(node, client):
-    tasks = submits(2 * joining.COUNT_MAX)
+    tasks = submits(2 * EARLY_COUNT)
     tasks[5] = tasks[5]._replace(priority=1, headers={"a": "b"})
     assert [reply.task_id for reply in await send_all(client, tasks)] == [one.id for one in tasks]
     assert list(node.tasks.values()) == tasks

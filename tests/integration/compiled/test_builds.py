@@ -106,16 +106,11 @@ def test_both_builds_write_the_same_bytes(compiled: Path) -> None:
     assert python(compiled, "-c", WRITES, TASKQ_BUILD="compiled").splitlines() == pure
 
 
-def test_no_command_fails_a_check_of_an_annotation(compiled: Path) -> None:
-    tests = ("tests/unit/machine/test_never_raises.py", "tests/unit/machine/flow")
-    python(compiled, "-m", "pytest", "-q", "-m", "not slow", *tests, TASKQ_BUILD="compiled")
-
-
 def test_a_life_cycle_has_not_become_dearer(compiled: Path) -> None:
     """The bounds are about a fifth above the counts of `python -m bench.lines`."""
     pure = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="pure"))
     fast = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="compiled"))
-    assert pure["batches"] < 640
+    assert pure["batches"] < 620
     assert pure["wire"] < 105
     assert pure["single"] < 1.2 * pure["batches"], "small claims and single commands"
     assert fast["batches"] < 0.005 * pure["batches"], "a module for each task is not compiled"

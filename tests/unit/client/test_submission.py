@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import dataclasses
 import inspect
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
@@ -8,8 +9,9 @@ import pytest
 
 from taskq import limits
 from taskq.client.asynchronous import AsyncClient
-from taskq.client.features.terms import TERM_ARGUMENTS
-from taskq.client.submission import TaskSpec, as_command, in_frames, submit_command
+from taskq.client.batch import in_frames
+from taskq.client.features.term_arguments import TERM_ARGUMENTS
+from taskq.client.submission import TaskSpec, as_command, submit_command
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest
 from taskq.registry import MESSAGE_OF
@@ -122,3 +124,8 @@ def test_headers_count_towards_the_size():
 
 def test_a_command_is_legal_on_the_wire():
     assert MESSAGE_OF[SubmitTask].check(list(submit_command("q", b"x", delay=1)))
+
+
+@pytest.mark.parametrize("name", [field.name for field in dataclasses.fields(TaskSpec)])
+def test_no_field_of_a_spec_is_overlooked(name: str) -> None:
+    assert isinstance(as_command({"queue": "q", name: object()}), InvalidRequest)

@@ -48,7 +48,8 @@ def show_result(command: Any, reply: Any) -> list[str]:
         lines = []
         for good, answer in reply.answers:
             assert good == (not isinstance(answer, Refusal))
-            lines += show_result(command, answer)
+            plain = type(answer) is tuple
+            lines += show_result(command, results.Submitted(*answer) if plain else answer)
         return lines
     if isinstance(reply, Refusal):
         again = f" (again after {time_text(reply.retry_after_ms)})" if reply.retry_after_ms else ""

@@ -57,6 +57,7 @@ def test_a_delayed_task_is_ready_when_it_is_due_not_at_the_next_look() -> None:
     assert len(bench.advances()) == 1
 
 
+@pytest.mark.pure
 def test_a_state_that_cannot_be_read_is_told_to_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """Seed 110112: the monitor met the damaged table first, and its timer was gone for good."""
     bench = Bench()
@@ -213,3 +214,13 @@ def test_dead_letters_that_would_be_dropped_are_announced() -> None:
     assert "exceed" not in words[0]
     assert "exceed" in words[1]
     assert bench.replica.machine.ask(commands.GetStats()).dead_size == 3 * size
+
+
+@pytest.mark.parametrize("delay_ms", [5, 49, 50, 80])
+def test_a_deadline_is_kept_right_behind_another_entry(delay_ms: int) -> None:
+    bench = Bench()
+    bench.loop.advance(3)
+    bench.put(submit(1))
+    bench.put(submit(2, delay_ms=delay_ms))
+    bench.loop.advance((delay_ms + 2) / 1000)
+    assert bench.state(2) == 2

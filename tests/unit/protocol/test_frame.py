@@ -92,6 +92,7 @@ class CountingReader(FrameReader):
 
 
 @pytest.mark.parametrize("piece_size", [1, 7, 4096])
+@pytest.mark.pure
 def test_the_work_is_linear_in_the_bytes(piece_size: int) -> None:
     payload = bytes(200_000)
     stream = pack_frame(1, payload) * 2

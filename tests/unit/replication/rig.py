@@ -11,6 +11,7 @@ import random
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import Any
+from unittest.mock import patch
 
 from cluster.replication.driver import Driver
 from cluster.replication.feature_level import unfit
@@ -83,14 +84,18 @@ class Held(Executor):
         """The oldest write fails, before or after its bytes reached the disk."""
         if not self.waiting:
             return False
-        task, future = self.waiting.pop(0)
-        if written:
-            task()
-        assert self.handle is not None
-        self.handle.fail()
-        future.set_exception(StorageFailed("the disk said no"))
-        self._loop.settle()
-        return True
+        handle = self.handle
+        assert handle is not None
+        write = handle.write
+
+        def failing(*arguments: Any) -> None:
+            if written:
+                write(*arguments)
+            handle.fail()
+            raise StorageFailed("the disk said no")
+
+        with patch.object(handle, "write", failing):
+            return self.finish()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         assert not self.waiting, "ended while a write was under way"

@@ -113,11 +113,12 @@ def test_a_node_that_does_not_apply_committed_entries_is_stalled(
     assert verdicts(group) == {"n1": "", "n2": stall_detector.ENTRIES, "n3": ""}
 
 
+@pytest.mark.pure
 def test_a_driver_that_does_not_turn_is_wedged(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group.elect("n1")
-    monkeypatch.setattr(group["n3"].driver, "wake", lambda: None)
+    monkeypatch.setattr(group["n3"].driver, "_schedule", lambda: None)
     assert verdicts(group) == {"n1": "", "n2": "", "n3": stall_detector.DRIVER}
 
 

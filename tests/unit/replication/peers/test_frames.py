@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.frames import (
     FRAME_SIZE_MAX,
     GREETING_SIZE_MAX,
@@ -13,7 +14,6 @@ from cluster.replication.peers.frames import (
     MESSAGE,
     MESSAGE_SIZE_MAX,
     SEAL_SIZE,
-    FrameError,
     FrameReader,
     Opener,
     Sealer,

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.frames import (
     CHALLENGE,
     GREETING_SIZE_MAX,
@@ -17,7 +18,6 @@ from cluster.replication.peers.frames import (
     PROOF,
     VERDICT,
     Frame,
-    FrameError,
     FrameReader,
 )
 from cluster.replication.peers.handshake import (

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from cluster.replication.driver import SHORT_ROUNDS_SECS
 from cluster.replication.raft.messages import (
     Append,
     AppendAck,
@@ -196,6 +197,8 @@ def test_an_acknowledgement_waits_for_the_disk(follower: Follower) -> None:
     (ack,) = follower.answers()
     assert isinstance(ack, AppendAck)
     assert ack.match == 5
+    assert node.raft.applied_index == 4, "the acknowledgement waits for no state machine"
+    group.tick(SHORT_ROUNDS_SECS)
     assert node.raft.applied_index == 5
     assert node.log.finish()
     (ack,) = follower.answers()

@@ -41,6 +41,7 @@ def told(peer: Peer) -> list[str]:
 # --- unauthenticated connections ------------------------------------------------------------------
 
 
+@pytest.mark.pure
 def test_nothing_behind_a_hello_without_a_valid_key_is_decoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -347,6 +347,7 @@ def test_answers_to_a_lost_connection_are_dropped() -> None:
     assert isinstance(rig.peer().ask(commands.QueryStatus(task_id(1))), TaskView)
 
 
+@pytest.mark.pure
 def test_a_reply_larger_than_a_frame_is_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig()
     peer = rig.peer()

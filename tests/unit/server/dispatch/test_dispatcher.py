@@ -73,6 +73,7 @@ def test_a_closed_disk_is_said_not_read() -> None:
         assert peer.ask(question).code == "UNAVAILABLE"
 
 
+@pytest.mark.pure
 def test_a_read_that_fails_is_refused_and_the_node_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig()
     peer = rig.peer()

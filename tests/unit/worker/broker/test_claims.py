@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from taskq.results import ClaimedTask
-from taskq.worker.broker.claims import CLAIMS_MAX, Claims
+from taskq.worker.broker.claims import CLAIMS_MAX, WAITING_MAX, Claims
 
 WAIT_SECS = 20.0
 
@@ -31,6 +31,7 @@ class Queue:
             lambda asked: self.taken + asked <= 2,
             self.changed,
             WAIT_SECS,
+            lambda: batch_max,
         )
 
     async def claim(self, count: int, wait_secs: float) -> list[ClaimedTask]:
@@ -171,7 +172,7 @@ async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() ->
         asked.append(count)
         await asyncio.Event().wait()
 
-    claims = Claims(claim, list, lambda: room[0], lambda _: True, asyncio.Event(), 20.0)
+    claims = Claims(claim, list, lambda: room[0], lambda _: True, asyncio.Event(), 20.0, lambda: 10)
     claiming = asyncio.create_task(claims.claim_all())
     await asyncio.sleep(0)
     assert asked == []
@@ -183,3 +184,21 @@ async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() ->
     claiming.cancel()
     await asyncio.gather(claiming, return_exceptions=True)
     assert asked == [1]
+
+
+async def test_tasks_that_trickle_in_meet_claims_that_wait() -> None:
+    """A claim that does not wait is an entry of the log, even if it finds nothing."""
+    queue = Queue(0, 10, 600)
+    task = await claiming(queue)
+    for _ in range(20):
+        queue.count = 1
+        await queue.answer()
+        assert len(queue.waiting) == WAITING_MAX
+    assert queue.taken == 20
+    assert {wait for _, wait in queue.claims} == {WAIT_SECS}
+    queue.count, queue.room = 10, 30  # a full answer, and no room for more
+    await queue.answer()
+    queue.loop.withdraw()
+    await asyncio.sleep(0)
+    assert [answer.cancelled() for _, answer in queue.waiting] == [True] * (WAITING_MAX - 1)
+    task.cancel()

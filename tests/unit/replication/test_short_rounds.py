@@ -1,0 +1,74 @@
+"""What the driver leaves for later while only entries pass, and that it comes soon."""
+
+import pytest
+
+from cluster.replication.driver import SHORT_ROUNDS_SECS, SMALL_SIZE
+from cluster.replication.raft.messages import HeartbeatReply, LeaderHeartbeat, encode
+from taskq.commands import SubmitTask
+
+
+@pytest.fixture
+def row(group):
+    """After a row of small entries: the member that was left out, and the one that has all."""
+    group.elect("n1")
+    group.submit("n1", range(1, 6))
+    assert group["n1"].accepted() == set(range(1, 6))
+    return sorted(("n2", "n3"), key=lambda name: group[name].raft.last_index)
+
+
+def test_the_member_that_no_majority_needs_gets_small_entries_together(group, row):
+    late, prompt = row
+    last = group["n1"].raft.last_index
+    assert group[late].disk.head.last < group[prompt].disk.head.last == last
+    group.tick(SHORT_ROUNDS_SECS)
+    assert group[late].disk.head.last == last
+    group.tick(SHORT_ROUNDS_SECS)
+    assert {node.raft.applied_index for node in group.nodes.values()} == {last}
+    assert not group.repeats()
+
+
+def test_a_large_entry_goes_to_all_at_once(group, row):
+    leader = group["n1"]
+    leader.driver.propose(SubmitTask(b"l" * 16, "q", payload=bytes(SMALL_SIZE)), leader, "large")
+    group.flow()
+    assert group[row[0]].disk.head.last == leader.raft.last_index
+
+
+def test_a_member_that_hangs_delays_one_entry_until_the_next_whole_round(group, row):
+    group.isolate(row[1])
+    group.submit("n1", [6])
+    assert 6 not in group["n1"].accepted()
+    group.tick(SHORT_ROUNDS_SECS)
+    group.submit("n1", range(7, 12))
+    assert group["n1"].accepted() == set(range(1, 12))
+
+
+def test_a_member_that_crashes_delays_nothing(group, row):
+    group.crash(row[1])
+    group.submit("n1", range(6, 12))
+    assert group["n1"].accepted() == set(range(1, 12))
+
+
+def test_the_member_that_has_all_entries_takes_over_at_once(group, row):
+    group.crash("n1")
+    group.tick(0.06, steps=6)
+    assert group.leaders() == [row[1]]
+    assert group[row[0]].disk.entries() == group[row[1]].disk.entries()
+
+
+def test_an_answer_does_not_overtake_one_that_waited_for_the_term(group):
+    """The leader would take the older answer for a log that has lost its end."""
+    group.speak_for("n2", "n3")
+    group.slow.add("n1")
+    node, beat = group["n1"], LeaderHeartbeat(5, 0, 1, 0, 0, 0, 0, 0)
+    group.say("n2", "n1", beat)
+    while not node.log.waiting:
+        group.step()
+    while node.raft.journal.dirty:
+        node.log.finish()
+    write, _ = node.log.waiting.pop()
+    write()
+    node.driver.receive("n2", encode(beat._replace(round=2)))
+    group.flow()
+    rounds = [one.round for one in group.waiting("n1", "n2") if type(one) is HeartbeatReply]
+    assert rounds == [1, 2]
