@@ -20,6 +20,7 @@ IDLE_GOAL = 0.97
 LANES_GOAL = 0.7
 HELD_GOAL = 1.2
 BURST_GOAL_SECS = 1
+_LANES = {"taskq_lanes": "Tasks in lanes", "taskq_lanes_ahead": "In lanes with `--prefetch 512`"}
 
 
 def page(found: Mapping[str, str]) -> str:
@@ -28,6 +29,7 @@ def page(found: Mapping[str, str]) -> str:
     lines = [
         *_peers(rows.get("peers", ())),
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
+        *map(_before, rows.get("before", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
         "",
@@ -37,7 +39,7 @@ def page(found: Mapping[str, str]) -> str:
         "",
         *_backlogs(rows["backlog"]),
         "",
-        *_shares(rows["where"]),
+        *_where(rows["where"]),
         "",
         "</details>",
     ]
@@ -119,6 +121,9 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
     slowest = max(first for first, _ in listing["listing"].values())
     ours, *others = workers["workers"]
     rates = ", ".join(f"{one['worker']} {one['version']} {one['rate']:,.0f}" for one in others)
+    lanes = "".join(
+        f". {_LANES[one['worker']]}: {one['rate']:,.0f}" for one in workers.get("lanes", ())
+    )
     gap = max(backup["leader_gap_ms"], backup["follower_gap_ms"])
     return [
         "## Workers and features",
@@ -133,7 +138,7 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
         line(
             "`python -m bench.workers`",
             f"{ours['rate']:,.0f} no-op tasks/s with two slots and three nodes that sync; with one"
-            f" Redis that keeps nothing: {rates}",
+            f" Redis that keeps nothing: {rates}{lanes}",
             "",
             workers["commit"],
         ),
@@ -193,19 +198,33 @@ def _by_grpc(row: Row) -> str:
     )
 
 
-def _shares(rows: Iterable[Row]) -> list[str]:
-    loads = {row["load"]: row["shares"] for row in rows}
-    names = {
-        name: max(each.get(name, 0) for each in loads.values())
-        for each in loads.values()
-        for name in each
-    }
+def _where(rows: Iterable[Row]) -> list[str]:
+    loads = {row["load"]: row["us"] for row in rows}
+    first: Row = next(iter(loads.values()), {})
     return [
-        "## Where the time of a node goes",
+        "## Where the time goes",
+        "",
+        "`python -m bench.where`: the time of all processors for a life cycle of `bench.peers`.",
         "",
         *head("", *loads),
         *(
-            line(name, *(f"{each.get(name, 0):.0%}" for each in loads.values()))
-            for name in sorted(names, key=lambda one: -names[one])
+            line(name, *(f"{each[name]:.0f} us" for each in loads.values()))
+            for name in sorted(first, key=lambda one: -first[one])
         ),
     ]
+
+
+def _before(row: Row) -> str:
+    pure, built, submit = (
+        row[load][name][figure] / row[load]["before"][figure]
+        for load, name, figure in (
+            ("life_cycles", "pure", "nodes_us"),
+            ("life_cycles", "built", "nodes_us"),
+            ("submits", "built", "p50_ms"),
+        )
+    )
+    text = (
+        f"against {row['before']}, a plain task costs {row['build']} nodes {built:.2f} x the"
+        f" processor time (pure Python: {pure:.2f} x); one submit takes {submit:.2f} x as long"
+    )
+    return line("`python -m bench.before`", text, goal("1 x", built <= 1), row["commit"])

@@ -1,62 +1,66 @@
-"""`python -m bench.where FILE LOAD`: where a broker's processor time goes, from a recording.
+"""`python -m bench.where`: where the processors' time goes under the load of `bench.peers`.
 
-    py-spy record -d 5 -r 400 -f raw -o FILE -p PID      while `python -m bench --only LOAD` runs
-
-Stacks are put into groups by the functions in them, first match first; threads that wait for work
-are left out. Kept in `where.jsonl`, from which `RESULTS.md` shows the newest of each load.
+It reads what the kernel has counted for each thread, so it measures the compiled build undisturbed.
 """
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
-from pathlib import Path
+import json
+import os
+from contextlib import ExitStack
+from statistics import median
 
-from bench.record import commit, save
+import psutil
 
-# A stack belongs to the first group of which it holds a function.
-GROUPS = (
-    ("state write (own thread)", ("StateStore.write",)),
-    ("log write (own thread)", ("LogStore.write",)),
-    ("machine: submit", ("submit_tasks ", "submit_task ")),
-    ("machine: claim", ("claim_task ", "with_payloads ")),
-    ("machine: complete, fail", ("task_results ", "task_result ", "ack ")),
-    ("machine: entry and the rest", ("Machine.apply", "Machine.reply")),
-    ("waiting", ("_worker (concurrent",)),
-    ("entries: encode", ("Driver._pack",)),
-    ("answers: encode", ("Session.deliver", "encode_reply")),
-    ("answers: write to sockets", ("Session.flush", "Sessions._flush")),
-    ("requests: decode and check", ("ServerConnection.receive",)),
-    ("requests: dispatch", ("Session.data_received",)),
-    ("driver, Raft, journal", ("Driver.",)),
+from bench.peers import ours
+from bench.peers.comparison import SIZES
+from bench.peers.loads import Figures, life_cycles, passing_queue
+from bench.peers.system import System
+from bench.record import circumstances, save
+
+TURN_COUNT, TURN_SECS = 3, 8.0
+PARTS = (
+    "leader's loop: requests, Raft, state machine",
+    "two followers' loops: Raft, state machine",
+    "threads of three nodes: LevelDB, syncs",
 )
 
 
-def shares(recording: str) -> list[tuple[str, float]]:
-    """(group, share of the time at work) of a recording in py-spy's raw format, largest first."""
-    counts: Counter[str] = Counter()
-    for line in recording.splitlines():
-        stack, _, samples = line.rpartition(" ")
-        counts[_group(stack)] += int(samples)
-    del counts["waiting"]
-    total = sum(counts.values())
-    return [(group, count / total) for group, count in counts.most_common()]
+def _secs_by_part(system: System) -> list[float]:
+    leader, *followers = [
+        thread.user_time + thread.system_time
+        for pid in system.pids
+        for thread in psutil.Process(pid).threads()
+        if thread.id == pid
+    ]
+    return [leader, sum(followers), system.cpu_secs() - leader - sum(followers)]
 
 
-def _group(stack: str) -> str:
-    for group, functions in GROUPS:
-        if any(function in stack for function in functions):
-            return group
-    return "event loop and the rest"
+def _turn(system: System, size: int) -> Figures:
+    """Microseconds for a life cycle, by part."""
+    with passing_queue(system) as queue:
+        before = _secs_by_part(system)
+        figures = life_cycles(system, queue, size, TURN_SECS)
+        spent = [now - then for now, then in zip(_secs_by_part(system), before, strict=True)]
+    parts = {
+        name: figures["nodes_us"] * secs / sum(spent)
+        for name, secs in zip(PARTS, spent, strict=True)
+    }
+    parts["producers and workers"] = figures["clients_us"]
+    whole = (os.cpu_count() or 1) * 1e6 / figures["rate"]
+    return {**parts, "idle, and the rest of the machine": whole - sum(parts.values())}
 
 
-def main(path: str, load: str) -> None:
-    """Prints the shares and keeps them."""
-    found = shares(Path(path).read_text())
-    for name, share in found:
-        print(f"{share:6.1%}  {name}")
-    save("where", {"commit": commit(), "load": load, "shares": dict(found)})
+def main() -> None:
+    with ExitStack() as stack:
+        system = ours.start(stack, {})
+        for size in SIZES:
+            turns = [_turn(system, size) for _ in range(TURN_COUNT)]
+            parts = {name: round(median(one[name] for one in turns), 1) for name in turns[0]}
+            row = {**circumstances(), "load": f"{size} B", "us": parts}
+            print(json.dumps(row))
+            save("where", row)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

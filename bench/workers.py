@@ -13,7 +13,6 @@ the worker with its children, and of the brokers, for each task.
 
 from __future__ import annotations
 
-import compileall
 import json
 import os
 import shutil
@@ -23,7 +22,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import chdir, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
@@ -34,14 +33,14 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
-from bench.broker import Cluster, free_port
+from bench.broker import free_port
+from bench.earlier import ROOT, cluster_of, export
 from bench.record import circumstances, save
 
 PATIENCE_SECS = 180.0
 LOOK_SECS = 0.02
 # Slower systems get this many times fewer tasks, so that all runs take about as long.
-FEWER = {"celery": 10, "rq": 20, "dramatiq": 3}
-ROOT = Path(__file__).parents[1]
+FEWER = {"taskq_lanes": 10, "celery": 10, "rq": 20, "dramatiq": 3}
 
 OURS = """
 import taskq
@@ -55,6 +54,12 @@ def fill(count):
         for start in range(0, count, 1000):
             app.submit_many(noop.spec() for _ in range(min(1000, count - start)))
 """
+# A worker claims no task with a lane ahead, so each slot waits for the cluster after each run.
+IN_LANES = (
+    OURS.replace("keep_result=False", 'keep_result=False, lane="tenant"')
+    .replace("noop():", "noop(tenant):")
+    .replace("spec() for _", "spec(n % 20) for n")
+)
 CELERY = """
 import os, celery
 app = celery.Celery(broker=os.environ["REDIS"])
@@ -148,7 +153,7 @@ def main(
     try:
         systems = _systems(concurrency, executor, theirs)
         if before is not None:
-            tree = _export(before, home / "before")
+            tree = export(before, home / "before")
             systems.insert(1, replace(systems[0], name="taskq_before", tree=tree, commit=before))
         systems = [one for one in systems if any(part in one.name for part in only.split(","))]
         found: dict[str, list[Measured]] = {system.name: [] for system in systems}
@@ -166,7 +171,8 @@ def main(
     session = {
         **circumstances(),
         "executor": executor,
-        "workers": [row for row in rows if row["worker"] != "taskq_before"],
+        "workers": [row for row in rows if not row["worker"].startswith("taskq_")],
+        "lanes": [row for row in rows if row["worker"].startswith("taskq_lanes")],
         "before": next((row for row in rows if row["worker"] == "taskq_before"), None),
     }
     if keep:
@@ -174,20 +180,10 @@ def main(
     print(json.dumps(session))
 
 
-def _export(commit: str, folder: Path) -> Path:
-    """Puts the sources of a commit into a new folder."""
-    folder.mkdir()
-    archive = subprocess.check_output(["git", "archive", commit, "taskq", "cluster"], cwd=ROOT)
-    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    # Else each process may have to compile them.
-    compileall.compile_dir(folder, quiet=1)
-    return folder
-
-
 def _version(system: System) -> str:
     if system.commit:
         return system.commit
-    package = "taskq-cluster" if system.name == "taskq" else system.name
+    package = "taskq-cluster" if system.tree else system.name
     code = f"from importlib.metadata import version; print(version({package!r}))"
     done = subprocess.run([system.python, "-c", code], capture_output=True, text=True, check=True)
     return done.stdout.strip()
@@ -198,6 +194,9 @@ def _systems(concurrency: int, executor: str, theirs: Path | None) -> list[Syste
     ours = ["-m", "taskq.cli", "worker", "work_taskq:app", f"--concurrency={slots}"]
     ours += [f"--executor={executor}", "--log-level=warning"]
     systems = [System("taskq", OURS, Path(sys.executable), ours, ROOT)]
+    for name, more in (("taskq_lanes", []), ("taskq_lanes_ahead", ["--prefetch=512"])):
+        words = [word.replace("work_taskq", f"work_{name}") for word in ours]
+        systems.append(System(name, IN_LANES, Path(sys.executable), words + more, ROOT))
     if theirs is not None:
         python = theirs / "bin" / "python"
         celery = ["-m", "celery", "-A", "work_celery", "worker", "-c", slots, "-l", "ERROR"]
@@ -221,11 +220,7 @@ Serving = tuple[dict[str, str], list[int], Left]
 def _cluster(tree: Path) -> Iterator[Serving]:
     from taskq import Client
 
-    # Earlier versions have no gateway, and refuse the settings that switch it off.
-    has_gateway = (tree / "cluster/gateway").exists()
-    settings = {} if has_gateway else {"api.enable_rest": None, "api.enable_grpc": None}
-    # Nodes start by `python -m`, which looks into the working folder first.
-    with chdir(tree), Cluster(3, settings) as cluster, Client(cluster.url) as client:
+    with cluster_of(tree) as cluster, Client(cluster.url) as client:
         pids = [broker.pid for broker in cluster.brokers.values()]
 
         def left(_: str) -> int:

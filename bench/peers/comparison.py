@@ -26,11 +26,11 @@ def measure(rounds: int, secs: float) -> dict[str, Any]:
         taskq = ours.start(stack, {})
         systems = [taskq, ours.with_single_calls(taskq), *peers]
         cycles = {
-            str(size): _in_turns(systems, rounds, partial(life_cycles, size=size, secs=secs))
+            str(size): in_turns(systems, rounds, partial(life_cycles, size=size, secs=secs))
             for size in SIZES
         }
         singly = {
-            str(count): _in_turns([taskq, *peers], rounds, partial(_submits, count, secs / 3))
+            str(count): in_turns([taskq, *peers], rounds, partial(_submits, count, secs / 3))
             for count in CONNECTION_COUNTS
         }
     for figures in cycles.values():
@@ -50,7 +50,7 @@ def _submits(count: int, secs: float, _system: System, queue: Queue) -> Figures:
     return submits(queue, count, secs)
 
 
-def _in_turns(
+def in_turns(
     systems: list[System], rounds: int, load: Callable[[System, Queue], Figures]
 ) -> dict[str, Figures]:
     """For each system, the medians of its rounds."""

@@ -21,8 +21,12 @@ CLAIM_COUNT = 10
 
 
 def start(stack: ExitStack, settings: Mapping[str, Any]) -> System:
-    cluster = stack.enter_context(Cluster(NODE_COUNT, settings))
-    pids = [broker.pid for broker in cluster.brokers.values()]
+    return system_of(stack.enter_context(Cluster(NODE_COUNT, settings)))
+
+
+def system_of(cluster: Cluster) -> System:
+    """The first of its `pids` is the leader's."""
+    pids = [broker.pid for broker in (cluster.brokers[cluster.leader], *cluster.followers)]
     leader = f"taskq://{cluster.brokers[cluster.leader].address}"
     return System(NAME, "compiled" if BUILD.is_compiled else "pure", leader, Batches.connect, pids)
 

@@ -25,7 +25,7 @@ def test_page_is_made_from_the_results() -> None:
         ("listing", '"kept": '),
         ("rest", '"idle_ratio": '),
         ("workers", '"rate": '),
-        ("where", '"machine: claim": '),
+        ("where", '"producers and workers": '),
     ],
 )
 def test_page_changes_with_the_results(name: str, figure: str) -> None:
