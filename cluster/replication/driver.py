@@ -9,7 +9,7 @@
 
 While only entries and their acknowledgements pass, rounds are short: they leave out timers, members
 and leadership, and a follower applies nothing. So its acknowledgement waits for no state machine.
-Anything else causes a whole round, and so does a timer a few milliseconds after a short one.
+Anything else causes a whole round, and so does a timer soon after a short one.
 
 While the disk syncs, the loop reads sockets. So more load makes batches larger, not latency longer.
 No answer goes out before the flush that it depends on (A2). With `durability: interval` clients do

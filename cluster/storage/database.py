@@ -32,6 +32,8 @@ WRITE_BUFFER_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default
 _TABLE_LINE = re.compile(rb"^ (\d+):\d+\[", re.MULTILINE)
 # For at least this many keys an iterator is cheaper than single reads.
 ITERATED_COUNT = 8
+# Keys that share so many bytes are often neighbours: heads of tasks of one quarter of a second.
+NEAR_SIZE = 7
 BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; the page cache does the rest
 
 
@@ -232,9 +234,16 @@ class Database:
             return [self.get(key) for key in wanted]
         found: dict[bytes, bytes | None] = {}
         with self._reading() as pairs:
+            near = None  # how the key begins at which the iterator stands
             for key in sorted(wanted):
-                pairs.seek(key)
-                there = pairs.valid() and pairs.key() == key
+                there = False
+                if key[:NEAR_SIZE] == near:  # a step is cheaper than a search in every level
+                    pairs.next()
+                    there = pairs.valid() and pairs.key() == key
+                if not there:
+                    pairs.seek(key)
+                    there = pairs.valid() and pairs.key() == key
+                near = key[:NEAR_SIZE] if there else None
                 found[key] = pairs.value() if there else None
         return [found[key] for key in wanted]
 

@@ -175,7 +175,7 @@ def states_in(batch: TaskResults, reply: BatchReply) -> list[Any]:
 
 
 def state_of(number: int) -> TaskState:
-    """`TaskState(number)` in a tenth of its time."""
+    """`TaskState(number)` without the slow call of an enum."""
     return _STATES.get(number) or TaskState(number)
 
 

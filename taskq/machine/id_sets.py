@@ -121,6 +121,8 @@ def remove(view: View, name: bytes, places: Places) -> None:
     """Removes ids from the set `name`."""
     prefix = keys.LISTED + name
     for place, ids in places.items():
+        if place != _NO_TIME and _take_first(view, prefix + place, ids):
+            continue
         left: Sequence[bytes] = _split(ids)
         if place != _NO_TIME:
             for place_of in _SHARED:
@@ -128,6 +130,18 @@ def remove(view: View, name: bytes, places: Places) -> None:
                 left = [one for at, some in parts for one in _take(view, prefix + at, some)]
         for task_id in left:
             view.delete(prefix + task_id)
+
+
+def _take_first(view: View, key: bytes, ids: bytes) -> bool:
+    """Takes ids out of a record if it begins with them, as when tasks end in their order."""
+    record = view.get(key)
+    if record is None or not record.startswith(ids):
+        return False
+    if len(record) > len(ids):
+        view.put(key, record[len(ids) :])
+    else:
+        view.delete(key)
+    return True
 
 
 def _take(view: View, key: bytes, ids: Sequence[bytes]) -> Sequence[bytes]:

@@ -79,6 +79,7 @@ class Wanted(NamedTuple):
 
 
 EVERYTHING = Wanted(None, None, None)
+_shared_kind = lru_cache(maxsize=64)(Kind)
 
 
 @lru_cache(maxsize=1_024)
@@ -354,4 +355,4 @@ def _sets_for(wanted: Wanted) -> list[bytes]:
 def kind_of(task_id: bytes, head: bytes) -> Kind:
     """What a task is listed by, from its head."""
     task = Task.decode(task_id, head)
-    return Kind(_INDEXED_AS[task.state], task.queue, task.name)
+    return _shared_kind(_INDEXED_AS[task.state], task.queue, task.name)

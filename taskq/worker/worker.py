@@ -29,6 +29,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from enum import Enum
 from typing import Any
 
+from taskq.client.worker_session import CLAIM_SIZE_DEFAULT
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ErrorCode, RequestRefused, StaleToken, TaskqError, Unavailable
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, LIMITS_HEADER, WORKER_NAME_SIZE_MAX
@@ -321,7 +322,8 @@ class Worker:
             self._is_hungry,
             self._changed,
             min(WAIT_SECS, self._inactivity_secs / 2),
-            self._link.claim_size,
+            # A link that was written for 0.1.0 does not tell it.
+            getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT),
         )
         await claims.claim_all()
 

@@ -1,7 +1,6 @@
 """A thread that calls functions one after the other, and returns nothing.
 
-A `ThreadPoolExecutor` makes a future for each call. Its locks cost a node about as much processor
-time as the synced write itself.
+A `ThreadPoolExecutor` makes a future with a lock for each call, which every submit would wait for.
 """
 
 from __future__ import annotations

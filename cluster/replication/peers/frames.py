@@ -123,7 +123,7 @@ class Opener:
 
 
 def _seal(key: hmac.HMAC, number: int, message: bytes) -> bytes:
-    sealed = key.copy()  # OpenSSL 3 takes several times as long to begin anew
+    sealed = key.copy()  # OpenSSL 3 looks its algorithms up for each new one
     sealed.update(_NUMBERED.pack(number, MESSAGE))
     sealed.update(message)
     return sealed.digest()[:SEAL_SIZE]

@@ -418,8 +418,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         is_due = self.behind
         started = self._clock() if is_due else 0.0  # that clock costs a system call
         waiting = self._SyncObj__commandsWaitingCommit
-        spent = False
         while is_due:
+            spent = False
             ready = min(self.commit_index, self.journal.flushed_index) - self.applied_index
             first = self.applied_index + 1
             for command, index, term in self.journal.entries(

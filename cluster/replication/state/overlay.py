@@ -102,7 +102,7 @@ class Overlay:
         return True
 
     def take_digest(self) -> int:
-        """The digest of everything put, created and deleted since the last call (A14)."""
+        """The digest of the writes since the last call, without uncompared ones (A14)."""
         said, self._said = self._said, []
         return crc32(b"".join(said))
 

@@ -74,9 +74,6 @@ class FakeCluster:
     async def register(self) -> None:
         await self._answer("register")
 
-    def claim_size(self) -> int:
-        return 10
-
     async def claim(
         self, queues: Sequence[str], max_tasks: int, wait_secs: float
     ) -> list[ClaimedTask]:
