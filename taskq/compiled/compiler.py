@@ -27,6 +27,8 @@ _MYPY_OPTIONS = (
 _ANY_NAME = "def __getattr__(name): ..."
 # Most time is spent in the interpreter's own functions, so higher levels only compile longer.
 _OPTIMISATION = "1"
+# Compilers that run at once; each takes some hundred MiB.
+_JOB_COUNT_MAX = 4
 # Calls within the library, and into the interpreter, take no detour.
 _C_OPTIONS = ("-fvisibility=hidden", "-fno-plt") if sys.platform == "linux" else ()
 
@@ -87,5 +89,14 @@ def _compile(target: str) -> None:
 
 
 def _side_by_side(compile_: Callable[..., list[str]], sources: list[str], **how: Any) -> list[str]:
-    with ThreadPoolExecutor(os.cpu_count()) as threads:
-        return list(threads.map(lambda source: compile_([source], **how)[0], sources))
+    """One file for each processor includes the sources: then the headers are read only once."""
+    count = min(os.cpu_count() or 1, _JOB_COUNT_MAX)
+    generated = sorted((one for one in sources if "__native_" in one), key=os.path.getsize)
+    files = [one for one in sources if one not in generated]
+    for number in range(min(count, len(generated))):
+        files.insert(0, f"part_{number}.c")
+        Path(files[0]).write_text(
+            "".join(f'#include "{one}"\n' for one in generated[number::count])
+        )
+    with ThreadPoolExecutor(count) as threads:
+        return list(threads.map(lambda file: compile_([file], **how)[0], files))
