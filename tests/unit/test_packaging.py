@@ -57,7 +57,8 @@ def test_hooks_run_what_make_check_runs() -> None:
 def test_ci_runs_the_commands_that_people_run() -> None:
     script = (ROOT / ".ci/run").read_text("utf-8")
     steps = re.findall(r"make --no-print-directory (\S+)", script)
-    assert steps[:2] == ["setup", "lint"]
+    assert steps[0] == "setup"
+    assert {"lint", "test-compiled"} <= set(steps)
     assert {"test", "sim", "test-sim", "test-long", "chaos", "test-containers"} <= {*steps}
 
 
