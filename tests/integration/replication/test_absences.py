@@ -23,6 +23,7 @@ async def test_nothing_is_wrong_while_members_come_and_go(
 ) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
+        await group.all_hold(1)  # a node that has applied nothing warns at its next start
         await group.stop("n3")
         await group.start("n3")
         await group.submit(2)
