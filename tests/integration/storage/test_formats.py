@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +24,7 @@ from taskq.machine.entry import decode_entry, encode_entry
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.view import MemoryView
 from taskq.results import Done
+from tests.formats.archives import unpack_archive
 from tests.formats.content import Content, content
 from tests.formats.that_day import node_of_that_day
 from tests.formats.wire import wire
@@ -48,8 +48,7 @@ def expected(version: Path) -> dict[str, Any]:
 
 def unpacked(version: Path, name: str, target: Path) -> Path:
     archive = version / ("one.tar.gz" if name == "one" else "members.tar.gz")
-    with tarfile.open(archive) as packed:
-        packed.extractall(target, filter="data")
+    unpack_archive(archive, target)
     return target / name
 
 

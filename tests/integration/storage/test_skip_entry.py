@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from cluster.storage.skips import SKIPS_NAME, read_skips, write_skips
 from taskq import Client
 from taskq.cli.main import cli
 from taskq.machine.entry import encode_entry
+from tests.formats.archives import unpack_archive
 from tests.formats.content import content
 from tests.formats.that_day import node_of_that_day
 from tests.formats.work import STATES, counts
@@ -34,8 +34,7 @@ POISON = b"\1 which is no entry"
 def poisoned(tmp_path: Path) -> tuple[LiveNode, int]:
     """A node whose log ends with an entry that no version can apply, and its index."""
     home = tmp_path / "home"
-    with tarfile.open(NEWEST / "one.tar.gz") as packed:
-        packed.extractall(home, filter="data")
+    unpack_archive(NEWEST / "one.tar.gz", home)
     (home / "one").rename(home / "data")
     node = node_of_that_day(home)
     with DataDirectory.open(home / "data", "one") as directory:
