@@ -17,19 +17,28 @@ _FORMS = (
 )
 
 
-def _fastest() -> tuple[Callable[[Any], bytes], Callable[[bytes | memoryview], Any]]:
+def _fastest() -> tuple[
+    Callable[[Any], bytes], Callable[[bytes | memoryview], Any], type[Exception]
+]:
     """msgspec comes with a node, and packs a task's head in a quarter of the time. All nodes must
     write the same bytes, so it is used only if it packs as msgpack does."""
-    usual = msgpack.Packer().pack, partial(msgpack.unpackb, strict_map_key=False)
+    usual = (
+        msgpack.Packer().pack,
+        partial(msgpack.unpackb, strict_map_key=False),
+        msgpack.UnpackException,
+    )
     try:
+        from msgspec import DecodeError
         from msgspec.msgpack import Decoder, Encoder
     except ImportError:
         return usual
     fast = Encoder().encode
-    return (fast, Decoder().decode) if fast(_FORMS) == msgpack.packb(_FORMS) else usual
+    return (fast, Decoder().decode, DecodeError) if fast(_FORMS) == msgpack.packb(_FORMS) else usual
 
 
 # For values of the forms above only, and never for bytes that a client sent.
 _CODEC: Final = _fastest()
 pack_array: Final = _CODEC[0]
 unpack_array: Final = _CODEC[1]
+# What `unpack_array` raises for bytes that are no such value.
+UNPACK_ERRORS: Final = (_CODEC[2], ValueError, TypeError, OverflowError, RecursionError)

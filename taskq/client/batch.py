@@ -23,6 +23,7 @@ from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Submitted, TaskState
+from taskq.shaped import shaped
 
 # Pause before a repeat if the refusal names none.
 RETRY_SECONDS = 0.05
@@ -51,12 +52,10 @@ def batch_answers(command: Any, reply: BatchReply) -> list[Any]:
     """
     shape: Any = MESSAGE_OF[type(command)].member
     _check_count(command, reply)
-    count, new = len(shape._fields), tuple.__new__  # a call of the shape takes twice as long
+    count = len(shape._fields)
     answers: list[list[Any]] = reply.answers
     return [
-        (new(shape, answer[1]) if len(answer[1]) == count else shape(*answer[1]))
-        if answer[0]
-        else as_exception(Refusal(*answer[1]))
+        shaped(shape, count, answer[1]) if answer[0] else as_exception(Refusal(*answer[1]))
         for answer in answers
     ]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from taskq.client.call import Call
 from taskq.commands import Ack, SubmitTask, SubmitTasks, TaskResult, TaskResults
@@ -18,6 +18,7 @@ from taskq.fields import compile_make
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import BatchReply
+from taskq.shaped import shaped
 
 # Fewer calls gain little, and a node's metrics then show the requests as the program made them.
 COUNT_MIN = 8
@@ -27,8 +28,6 @@ COUNT_MAX = 128
 SIZE_MAX = 4 * KIB
 # A batch has one deadline at the node. Those of its calls differ by at most this many seconds.
 DEADLINE_SPREAD = 0.05
-
-_new: Final[Any] = tuple.__new__  # the call of a `NamedTuple` takes twice as long
 
 _BATCH_OF: dict[type, type] = {
     SubmitTask: SubmitTasks,
@@ -111,7 +110,11 @@ def split(calls: list[Call], value: Any) -> list[Any]:
     if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
         if reply is BatchReply:
             return [
-                _new(BatchReply, ([one],)) if one[0] else Refusal(*one[1]) for one in value.answers
+                shaped(BatchReply, 1, ([one],)) if one[0] else Refusal(*one[1])
+                for one in value.answers
             ]
-        return [(reply if accepted else Refusal)(*fields) for accepted, fields in value.answers]
+        count = len(reply._fields)
+        return [
+            shaped(reply, count, one[1]) if one[0] else Refusal(*one[1]) for one in value.answers
+        ]
     raise ProtocolError(f"{row.name} was answered with {type(value).__name__}")

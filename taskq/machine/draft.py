@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq.commands import SubmitTask
+from taskq.fields import SHORT_COUNT
 from taskq.machine.task import CONTENT_SIZE_IN_HEAD, NEW, NO_DUE, NO_TTL, RECORD_SIZE, RUNNING, Task
 
 _DEFAULTS: Final[list[Any]] = list(SubmitTask(None, ""))
-# Fields that every submit of a client has: id, queue, name and payload.
-_SHORT_COUNT: Final = 4
+_SHORT_COUNT: Final[int] = SHORT_COUNT  # compiled code looks other modules' names up each time
 
 
 class Draft:

@@ -13,8 +13,9 @@ from typing import Any
 
 import taskq.commands  # noqa: F401  # enters the commands into the registry
 from taskq.levels import LEVEL_FIRST, LEVEL_LIMIT, LEVEL_MAX
-from taskq.packing import pack_array, unpack_array
+from taskq.packing import UNPACK_ERRORS, pack_array, unpack_array
 from taskq.registry import MESSAGE_OF, MESSAGES
+from taskq.shaped import shaped
 
 _HEADS = [bytes((level,)) for level in range(LEVEL_LIMIT + 1)]
 _SHAPES: dict[int, tuple[Any, int]] = {
@@ -47,7 +48,7 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
     try:
         elapsed, wall, coded = unpack_array(memoryview(entry)[1:])
         return elapsed, wall, [_command(code, fields) for code, fields in coded]
-    except Exception as error:  # each decoder has exceptions of its own
+    except (KeyError, *UNPACK_ERRORS) as error:
         text = f"it holds what no version makes at feature level {level} ({error!r:.200})"
         raise UnreadableEntry(text) from error
 
@@ -55,6 +56,4 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
 def _command(code: int, fields: list[Any]) -> Any:
     """The command of a code; trailing fields with a default may be missing in an older entry."""
     shape, count = _SHAPES[code]
-    if len(fields) == count:
-        return tuple.__new__(shape, fields)  # the call takes four times as long
-    return shape(*fields)
+    return shaped(shape, count, fields)

@@ -13,6 +13,7 @@ from typing import Any
 
 from taskq.explain import explain
 from taskq.fields import ListOf, Record, compile_check, compile_make, counts_of, kinds_of
+from taskq.shaped import shaped
 
 
 def revive(shape: type, body: Any) -> Any:
@@ -57,19 +58,17 @@ def _reviver(shape: type) -> Callable[[Any], Any]:
 @cache
 def _builder(shape: type) -> Callable[[list[Any]], Any]:
     """A function that makes an instance from a checked array."""
-    nested = _nested(shape)
+    nested, count = _nested(shape), len(kinds_of(shape))
 
     def build(body: list[Any]) -> Any:
         for position, build_record in nested:
             if position < len(body):
                 body[position] = list(map(build_record, body[position]))
-        return shape(*body)
+        return shaped(shape, count, body)
 
     if nested:
         return build
-    count = len(kinds_of(shape))
-    new: Any = tuple.__new__  # a call of the shape takes twice as long
-    return lambda body: new(shape, body) if len(body) == count else shape(*body)
+    return lambda body: shaped(shape, count, body)
 
 
 def _nested(shape: type) -> list[tuple[int, Callable[[list[Any]], Any]]]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from taskq.due_times import Timing
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.record import pack
-from taskq.machine.schedules.memory import TEMPLATE, Schedule
+from taskq.machine.schedules.memory import Schedule
 from taskq.messages.schedules import (
     SCHEDULE_COUNT_MAX,
     SCHEDULES_SIZE_MAX,
@@ -104,7 +104,7 @@ def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
     if timing != schedule.timing:
         schedule.timing = timing
         schedule.begin_anew(state.wall)
-    if schedule == known and state.view.get(TEMPLATE + command.name.encode()) == _template(command):
+    if schedule == known and state.schedules.template(command.name) == _template(command):
         return None
     return schedule
 

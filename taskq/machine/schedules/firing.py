@@ -30,6 +30,7 @@ from taskq.messages.schedules import (
     TriggerSchedule,
 )
 from taskq.results import BatchReply, Done
+from taskq.shaped import shaped
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
@@ -40,7 +41,7 @@ RETRY_MS = 2_000
 _PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
 # A template is payload, priority, times and retries, headers, `keep_result`, terms.
 _HEADERS_AT = -3
-_FIELD_COUNT = len(Firing._fields)  # a call of the shape takes twice as long as `tuple.__new__`
+_FIELD_COUNT = len(Firing._fields)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -48,7 +49,7 @@ def fire(state: State, command: Fire) -> Done:
     """Carries out the firings that still fit their schedules."""
     schedules = state.schedules
     for fields in command.firings:
-        firing = tuple.__new__(Firing, fields) if len(fields) == _FIELD_COUNT else Firing(*fields)
+        firing: Firing = shaped(Firing, _FIELD_COUNT, fields)
         schedule = schedules.by_name.get(firing.name)
         if schedule is not None and fits(schedule, firing):
             _step(state, schedule, firing)
