@@ -5,13 +5,13 @@ the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
-    "taskq": "limits packing terms",
+    "taskq": "limits packing shaped terms",
     "taskq.client": "batch call connection deadlines identifier joining outbox",
     "taskq.client.features": "terms",
     "taskq.machine": (
-        "advance age claim counters deadline_heap draft due ending entry finished id_sets keys"
-        " lease machine made_id outcome queue ready record removal settings state submit task"
-        " task_index ttl worker young"
+        "advance age claim counters deadline_heap draft due ending entry finished forgetting"
+        " id_sets keys lease machine made_id outcome queue ready record removal settings"
+        " state submit task task_index ttl worker young"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
     "taskq.machine.schedules": "firing memory planner",

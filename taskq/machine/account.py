@@ -18,6 +18,7 @@ from taskq.machine import keys
 from taskq.machine.counters import Counters
 from taskq.machine.features import FEATURES
 from taskq.machine.flow.records import LINE, key_of
+from taskq.machine.id_sets import split_ids
 from taskq.machine.level import load_level
 from taskq.machine.record import format_of, unpack
 from taskq.machine.task import (
@@ -94,7 +95,7 @@ class Account:
             for at in range(0, len(record), _ID_SIZE):
                 self._left[family] -= hash(record[at : at + _ID_SIZE])
         elif family == keys.FORGET_DUE:
-            self._left[keys.FORGOTTEN] += hash(key[9:])
+            self._left[keys.FORGOTTEN] += sum(map(hash, split_ids(key[9:] + record)))
         elif family == keys.FORGOTTEN:
             self._left[family] -= hash(key[1:])
         else:

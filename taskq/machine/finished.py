@@ -9,14 +9,16 @@ left: it is part of the state (`state.py` stores it), so that a restart does not
 from __future__ import annotations
 
 from collections import deque
+from typing import Final
 
 from taskq.machine import keys
 from taskq.machine.due import NEVER
+from taskq.machine.id_sets import split_ids
 from taskq.machine.view import View
 
 # Records read ahead; with a thousand ids each they have 16 KiB.
 REFILL_COUNT = 64
-_ID_SIZE = 16
+_ID_SIZE: Final = 16
 
 
 class Finished:
@@ -31,7 +33,7 @@ class Finished:
         self.count = count  # tasks that ever ended
         self._ended: list[bytes] = []  # in this entry
         self._next: deque[tuple[bytes, bytes]] = deque()
-        self._cut = False  # the first record has more ids in the view
+        self._cut = 0  # bytes of the first record that this entry has taken
         self._edge: bytes | None = low
 
     def add(self, task_id: bytes) -> None:
@@ -51,24 +53,35 @@ class Finished:
         taken: list[bytes] = []
         while len(taken) < limit and self.next() <= until:
             place, ids = self._next[0]
-            size = (limit - len(taken)) * _ID_SIZE
-            taken += [ids[at : at + _ID_SIZE] for at in range(0, len(ids[:size]), _ID_SIZE)]
-            self._cut = size < len(ids)
-            if self._cut:
-                self._next[0] = place, ids[size:]
-            else:
+            while len(taken) < limit and self._cut < len(ids):
+                taken.append(ids[self._cut : self._cut + _ID_SIZE])
+                self._cut += _ID_SIZE
+            if self._cut == len(ids):
+                self._cut = 0
                 self._next.popleft()
                 self._view.delete(keys.FINISHED + place)
                 self.low = place
         return taken
+
+    def upcoming(self, count: int) -> list[bytes]:
+        """The ids that `take` gives next, as far as they are read already; at most so many."""
+        found: list[bytes] = []
+        start = self._cut
+        for _, ids in self._next:
+            if len(found) == count:
+                break
+            found += split_ids(ids[start : start + (count - len(found)) * _ID_SIZE])
+            start = 0
+        return found
 
     def save(self, wall: int) -> None:
         """Writes what this entry has changed."""
         self._file(wall)
         if self._cut:
             place, ids = self._next[0]
+            ids, self._cut = ids[self._cut :], 0
+            self._next[0] = place, ids
             self._view.put(keys.FINISHED + place, ids)
-            self._cut = False
 
     def _file(self, wall: int) -> None:
         """Makes the record of what has ended since the last."""

@@ -96,11 +96,11 @@ def add(view: View, name: bytes, places: Places) -> None:
             left = _append(view, prefix + place, ids)
             for place_of in _SHARED[1:]:
                 if left:
-                    parts = _cut(sorted(_split(left)), place_of)
+                    parts = _cut(sorted(split_ids(left)), place_of)
                     left = b"".join(
                         [_append(view, prefix + at, b"".join(some)) for at, some in parts]
                     )
-        for task_id in _split(left):
+        for task_id in split_ids(left):
             view.create(prefix + task_id, b"")
 
 
@@ -123,7 +123,7 @@ def remove(view: View, name: bytes, places: Places) -> None:
     for place, ids in places.items():
         if place != _NO_TIME and _take_first(view, prefix + place, ids):
             continue
-        left: Sequence[bytes] = _split(ids)
+        left: Sequence[bytes] = split_ids(ids)
         if place != _NO_TIME:
             for place_of in _SHARED:
                 parts = _cut(sorted(left), place_of)
@@ -149,7 +149,7 @@ def _take(view: View, key: bytes, ids: Sequence[bytes]) -> Sequence[bytes]:
     record = view.get(key)
     if record is None:
         return ids
-    there, wanted = _split(record), frozenset(ids)
+    there, wanted = split_ids(record), frozenset(ids)
     kept = [task_id for task_id in there if task_id not in wanted]
     if len(kept) == len(there):
         return ids
@@ -163,7 +163,8 @@ def _take(view: View, key: bytes, ids: Sequence[bytes]) -> Sequence[bytes]:
     return [task_id for task_id in ids if task_id not in taken]
 
 
-def _split(record: bytes) -> tuple[bytes, ...]:
+def split_ids(record: bytes) -> tuple[bytes, ...]:
+    """The ids that stand one behind the other in a record."""
     return unpack_struct("16s" * (len(record) // ID_SIZE), record)
 
 
@@ -176,7 +177,7 @@ def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
     if after:
         # These records may begin before `after` and end behind it.
         for place in {place_of(after) for place_of in _SHARED}:
-            known += [one for one in _split(view.get(prefix + place) or b"") if one > after]
+            known += [one for one in split_ids(view.get(prefix + place) or b"") if one > after]
         heapify(known)
     position, turn = prefix + after, 0
     while True:
@@ -186,7 +187,7 @@ def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
             place = key[len(prefix) :]
             while known and known[0] < place:
                 yield heappop(known)
-            for task_id in _split(record) if record else (place,):
+            for task_id in split_ids(record) if record else (place,):
                 if task_id > after:
                     heappush(known, task_id)
         if len(found) < count:
@@ -212,7 +213,7 @@ def ids_before(view: View, name: bytes, before: bytes) -> Iterator[bytes]:
             if _quarter(place) != quarter:
                 yield from sorted(known, reverse=True)
                 known, quarter = [], _quarter(place)
-            ids = _split(record) if record else (place,)
+            ids = split_ids(record) if record else (place,)
             known += [one for one in ids if not before or one < before]
         if len(found) < count:
             break

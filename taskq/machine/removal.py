@@ -1,8 +1,4 @@
-"""Records leave: retention by age and by bytes, deletion, and the window in which an id is known.
-
-A removed task's id is remembered until `dedup_window_ms` of cluster time after its end, so that a
-repeated submit does not make a second task, whatever limits and operators say.
-"""
+"""Records leave: retention by age and by bytes, and deletion. Ids stay known (`forgetting.py`)."""
 
 from __future__ import annotations
 
@@ -10,15 +6,17 @@ from typing import TYPE_CHECKING
 
 from taskq.limits import ATTEMPT_HISTORY_MAX
 from taskq.machine import age, keys
-from taskq.machine.due import NEVER
+from taskq.machine.forgetting import RemovedIds, forget_due
 from taskq.machine.task import (
     CANCELLED,
     COMPLETED,
     CONTENT_SIZE_IN_HEAD,
     DEAD,
     ENDED_STATES,
+    HEADS_AT_ONCE,
+    RECORD_SIZE,
     Task,
-    load_task,
+    read_heads,
 )
 from taskq.results import Done
 
@@ -29,6 +27,12 @@ if TYPE_CHECKING:
 
 def remove_task(state: State, task: Task) -> None:
     """Deletes an ended or dead task; it must have left its retention index."""
+    removed = RemovedIds(state)
+    _delete(state, task, removed)
+    removed.save()
+
+
+def _delete(state: State, task: Task, removed: RemovedIds) -> None:
     view, counters = state.view, state.counters
     if state.index is not None:
         state.index.removed(task)
@@ -41,7 +45,7 @@ def remove_task(state: State, task: Task) -> None:
         # A completed run has no record, so that of the attempt before the last 20 is still there.
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
             view.delete(keys.attempt_key(task.id, number))
-    counters.states[task.state] -= 1
+    counters.states[task.state] = counters.states[task.state] - 1  # see `move`
     if task.state == DEAD:
         counters.dead_size -= task.size
         # To a state that no queue counts: not back to the new ones.
@@ -50,55 +54,58 @@ def remove_task(state: State, task: Task) -> None:
         assert task.state in ENDED_STATES
         counters.finished_size -= task.size_ended
     counters.removed += 1
-    known_until = min(task.ended_ms + state.settings.dedup_window_ms, NEVER - 1)
-    if known_until > state.elapsed:
-        view.create(keys.FORGOTTEN + task.id, b"")
-        state.indices[keys.FORGET_DUE].add(known_until, task.id)
+    removed.add(task.id, task.ended_ms)
 
 
 def retain(state: State, command: Retain) -> Done:
     """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
     the index is being built, takes as many older tasks into it."""
     limit = command.limit
-    _drop_finished(state, limit)
-    _drop_dead(state, limit)
-    for due in state.indices[keys.FORGET_DUE].take(state.elapsed, limit):
-        state.view.delete(keys.FORGOTTEN + due.rest)
+    removed = RemovedIds(state)
+    _drop_finished(state, limit, removed)
+    _drop_dead(state, limit, removed)
+    removed.save()
+    forget_due(state, limit)
     if state.index is not None:
         state.index.build(limit)
     return Done()
 
 
-def _drop_finished(state: State, limit: int) -> None:
-    settings, counters, now = state.settings, state.counters, age.now(state)
-    while limit > 0:
-        over = counters.finished_size > settings.retention_size_max
-        until = now if over else now - settings.retention_ms
-        # One by one where bytes decide: no more is dropped than has to be.
-        ids = state.finished.take(now, until, 1 if over else limit)
-        _remove(state, ids)
-        limit -= len(ids)
+def _drop_finished(state: State, limit: int, removed: RemovedIds) -> None:
+    settings, finished, now = state.settings, state.finished, age.now(state)
+    ahead: dict[bytes, Task] = {}
+    # One by one while bytes decide: no more is dropped than has to be.
+    while limit > 0 and (excess := state.counters.finished_size - settings.retention_size_max) > 0:
+        ids = finished.take(now, now, 1)
         if not ids:
             return
+        if ids[0] not in ahead:
+            count = min(limit, HEADS_AT_ONCE, 1 + excess // RECORD_SIZE)
+            ahead = read_heads(state, ids + finished.upcoming(count - 1))
+        _delete(state, ahead[ids[0]], removed)
+        limit -= 1
+    if limit > 0:
+        _remove(state, finished.take(now, now - settings.retention_ms, limit), removed)
 
 
-def _drop_dead(state: State, limit: int) -> None:
+def _drop_dead(state: State, limit: int, removed: RemovedIds) -> None:
     settings, counters, now = state.settings, state.counters, age.now(state)
     while limit > 0:
         over = counters.dead_size > settings.dead_size_max
         until = now if over else now - settings.dead_retention_ms
         due = state.indices[keys.DEAD].take(until, 1 if over else limit) if until >= 0 else []
-        _remove(state, [deadline.rest for deadline in due])
+        _remove(state, [deadline.rest for deadline in due], removed)
         limit -= len(due)
         if not due:
             return
 
 
-def _remove(state: State, ids: list[bytes]) -> None:
-    for task_id in ids:
-        task = load_task(state, task_id)
-        assert task is not None, "a retention index without a task"
-        remove_task(state, task)
+def _remove(state: State, ids: list[bytes], removed: RemovedIds) -> None:
+    for first in range(0, len(ids), HEADS_AT_ONCE):
+        some = ids[first : first + HEADS_AT_ONCE]
+        tasks = read_heads(state, some)
+        for task_id in some:
+            _delete(state, tasks[task_id], removed)
 
 
 def next_retention(state: State) -> tuple[int, bool]:

@@ -234,14 +234,15 @@ class TaskIndex:
             note = task.id + bytes((origin,))
             self._changed = [one for one in self._changed if one != note]
         if origin != NEW:
-            self._gone.setdefault(Kind(origin, task.queue, task.name), []).append(task.id)
+            self._gone.setdefault(_shared_kind(origin, task.queue, task.name), []).append(task.id)
 
     def _forget(self, task_id: bytes) -> int | None:
         """Nothing is noted of a task any more; its origin, if anything was."""
-        for generation in (self._now, self._last):
-            if generation.kinds.pop(task_id, None) is not None:
-                return generation.origins.pop(task_id, NEW)
-        return None
+        generation = self._now if task_id in self._now.kinds else self._last
+        if task_id not in generation.kinds:
+            return None
+        del generation.kinds[task_id]
+        return generation.origins.pop(task_id, NEW)
 
     def save(self) -> None:
         """Writes what this entry has changed."""

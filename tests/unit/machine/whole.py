@@ -220,7 +220,8 @@ def _check_attempts(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]
 
 def _check_forgotten(families: dict[bytes, dict[bytes, bytes]]) -> None:
     forgotten = {key[1:] for key in families[keys.FORGOTTEN]}
-    due = [key[9:] for key in families[keys.FORGET_DUE]]
+    ids = b"".join(key[9:] + others for key, others in families[keys.FORGET_DUE].items())
+    due = [ids[at : at + 16] for at in range(0, len(ids), 16)]
     assert sorted(forgotten) == sorted(due)
     assert not forgotten & {key[1:] for key in families[keys.TASK]}
 

@@ -1,0 +1,61 @@
+"""Ids without a task that stay known for the repeat window, so that a repeated submit makes none.
+
+Each has a record `z <id>`. A record `y <due> <id>` says when that goes. From feature level 2 on its
+value may hold further ids that go at the same time: a busy cluster removes a task for each new one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from taskq.machine import keys
+from taskq.machine.due import NEVER
+from taskq.machine.id_sets import split_ids
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+_TOGETHER_LEVEL: Final = 2
+# Ids of one record. Some thousand records may be in memory.
+TOGETHER_COUNT: Final = 32
+
+
+class RemovedIds:
+    """The ids that one command removes. `save` must follow the last `add`."""
+
+    __slots__ = ("_count_max", "_ids", "_state", "_until")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._count_max = TOGETHER_COUNT if state.runs(_TOGETHER_LEVEL) else 1
+        self._ids: list[bytes] = []
+        self._until = 0
+
+    def add(self, task_id: bytes, ended_ms: int) -> None:
+        """Keeps the id known, unless its task ended before the window."""
+        state = self._state
+        until = min(ended_ms + state.settings.dedup_window_ms, NEVER - 1)
+        if until <= state.elapsed:
+            return
+        if until != self._until:
+            self.save()
+            self._until = until
+        state.view.create(keys.FORGOTTEN + task_id, b"")
+        self._ids.append(task_id)
+        if len(self._ids) == self._count_max:
+            self.save()
+
+    def save(self) -> None:
+        """Writes when the ids since the last call are forgotten."""
+        if self._ids:
+            self._state.forgotten.add(self._until, self._ids[0], b"".join(self._ids[1:]))
+            self._ids = []
+
+
+def forget_due(state: State, limit: int) -> None:
+    """Forgets ids whose window has ended: at most `limit`, and the rest of the last record."""
+    ids: list[bytes] = []
+    while len(ids) < limit and (due := state.forgotten.take(state.elapsed, 1)):
+        ids += split_ids(due[0].rest + due[0].value)
+    for task_id in ids:
+        state.view.delete(keys.FORGOTTEN + task_id)
