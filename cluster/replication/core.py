@@ -159,7 +159,8 @@ class Core:
             on_failure=hooks.on_failure,
             on_leadership=hooks.on_leadership,
             on_leader=hooks.on_leader,
-            executor=environment.executor,
+            log_thread=environment.writer("log"),
+            state_thread=environment.executor("state"),
         )
 
     def _voters(self, node_id: str) -> Voters:

@@ -29,6 +29,7 @@ from typing import Any
 
 import structlog
 
+from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.log_writer import LogWriter
 from cluster.replication.raft.clock import ClusterClock
@@ -65,7 +66,7 @@ class Driver:
     the disk.
     `on_leadership(leads)`: this node may propose from now on, or not any more.
     `on_leader(node_id)`: the node that may propose has changed; empty if none is known.
-    `executor(name)`: makes an executor that runs one task at a time.
+    `log_thread`, `state_thread`: each runs one write at a time. `stop` ends them.
     """
 
     def __init__(
@@ -80,7 +81,8 @@ class Driver:
         on_failure: Callable[[BaseException], None],
         on_leadership: Callable[[bool], None],
         on_leader: Callable[[str], None],
-        executor: Callable[[str], Executor],
+        log_thread: Writer,
+        state_thread: Executor,
     ) -> None:
         self.consensus = consensus
         self.raft = consensus.raft
@@ -94,7 +96,7 @@ class Driver:
         self._log_writer = LogWriter(
             self._journal,
             store,
-            executor("log"),
+            log_thread,
             sync_interval_secs,
             on_flushed=self._flushed,
             on_failure=self.fail,
@@ -105,7 +107,7 @@ class Driver:
             applier,
             self._journal,
             checkpoints,
-            executor("state"),
+            state_thread,
             on_written=self.wake,
             on_failure=self.fail,
         )
@@ -151,7 +153,8 @@ class Driver:
             sink.deliver(tag, self._not_leading())
             return
         self._proposals.append((command, sink, tag))
-        self._schedule()
+        if not self._log_writer.busy:  # else the end of the write begins a round
+            self._schedule()
 
     def read(self, reader: Callable[[bool], None]) -> None:
         """Calls `reader(True)` when the state includes everything that was acknowledged before now
@@ -210,6 +213,9 @@ class Driver:
         """Refuses new proposals, flushes the earlier ones, writes the state and ends the executors.
         After a failed write it writes nothing."""
         self._stopping = True
+        if self.raft.behind:  # a follower applies entries only in whole rounds
+            self._is_steady = False
+            self._round()
         until = self._loop.time() + STOP_SECS
         try:
             while self.failure is None and (

@@ -33,8 +33,8 @@ class Network(Protocol):
     def obstacle(self, peer_id: str) -> Obstacle | None: ...
 
 
-def _thread(name: str) -> Executor | Writer:
-    return WriteThread(name) if name == "log" else ThreadPoolExecutor(1, name)
+def _thread(name: str) -> Executor:
+    return ThreadPoolExecutor(1, name)
 
 
 def _at_once(work: Callable[[], Any]) -> asyncio.Future[Any]:
@@ -55,8 +55,10 @@ class Environment:
     # Processor time of the calling thread.
     thread_secs: Callable[[], float] = time.thread_time
     random: random.Random = field(default_factory=random.Random)
-    # Takes a name, and makes an executor that runs one task at a time; for "log" a `Writer`.
-    executor: Callable[[str], Any] = _thread
+    # Takes a name, and makes an executor that runs one task at a time.
+    executor: Callable[[str], Executor] = _thread
+    # The same for work that needs no future.
+    writer: Callable[[str], Writer] = WriteThread
     # Has the arguments of `PeerNetwork`.
     network: Callable[..., Network] = PeerNetwork
     # Runs work that blocks for long: on the loop, or in a thread, so that the loop can go on.

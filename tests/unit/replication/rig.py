@@ -182,7 +182,8 @@ class Rig:
             on_failure=self.failures.append,
             on_leadership=self.leaderships.append,
             on_leader=self.leaders.append,
-            executor=executors.__getitem__,
+            log_thread=executors["log"],
+            state_thread=executors["state"],
         )
 
     def start(self) -> None:

@@ -72,3 +72,10 @@ def test_an_answer_does_not_overtake_one_that_waited_for_the_term(group):
     group.flow()
     rounds = [one.round for one in group.waiting("n1", "n2") if type(one) is HeartbeatReply]
     assert rounds == [1, 2]
+
+
+def test_a_follower_that_stops_applies_what_it_knows_to_be_committed(group, row):
+    node = group[row[1]]
+    assert node.raft.applied_index < node.raft.commit_index
+    node.stop()
+    assert node.applier.written_index == node.raft.commit_index
