@@ -26,7 +26,7 @@ import json
 import pstats
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -65,7 +65,7 @@ class Layers(Protocol):
         self, prefix: bytes, before: bytes | None
     ) -> Iterator[tuple[bytes, bytes]]: ...
     def write(
-        self, changes: dict[bytes, bytes | None], index: int, terms: Any, digest: int
+        self, changes: Mapping[bytes, bytes | None], index: int, terms: Any, digest: int
     ) -> None: ...
 
 
@@ -91,7 +91,7 @@ class Dictionary:
         return reversed(pairs)
 
     def write(
-        self, changes: dict[bytes, bytes | None], index: int, terms: Any, digest: int
+        self, changes: Mapping[bytes, bytes | None], index: int, terms: Any, digest: int
     ) -> None:
         for key, value in changes.items():
             if value is None:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 from zlib import crc32
 
+from cluster.replication.state.frozen_layer import FrozenLayer
 from cluster.replication.state.newest_id import NewestId
 from taskq.machine import keys
 
@@ -272,18 +273,18 @@ class Overlay:
             if value is not None:
                 found.append((key, value))
 
-    def begin_write(self) -> dict[bytes, Value]:
+    def begin_write(self) -> FrozenLayer:
         """Freezes what has changed and hands it out; a new layer takes what changes from now on."""
         self._write_out(keys.TASK)
         self._write_out(keys.READY)
         self._writing_size, self.size = self.size, 0
-        changes: dict[bytes, Value] = {}
+        parts: list[dict[bytes, Value]] = []
         for family in (*self._by_byte, *self._by_queue.values()):
             if family.made or family.changed or family.writing:
                 family.freeze()
-                changes.update(family.writing)
+                parts.append(family.writing)
         self._is_busy = len(self._family_of(keys.TASK).writing) >= BUSY_COUNT
-        return changes
+        return FrozenLayer(*parts)
 
     def learn_newest_ids(self) -> None:
         """For the thread that writes, after its write and before `end_write`: the search may pass
@@ -295,7 +296,7 @@ class Overlay:
     def end_write(self) -> None:
         """The store holds what `begin_write` handed out."""
         for family in (*self._by_byte, *self._by_queue.values()):
-            family.writing.clear()
+            family.writing = {}
         self._by_queue = {
             key: one for key, one in self._by_queue.items() if one.made or one.changed
         }
