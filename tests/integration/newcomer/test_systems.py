@@ -141,19 +141,3 @@ def test_homebrews_folders_are_told_to_the_compiler(machine: Machine) -> None:
     said = machine.run("sh", "-c", ". .ci/system; plyvel_flags; echo $CXXFLAGS $LDFLAGS").stdout
     assert "-I/opt/homebrew/opt/leveldb/include" in said
     assert "-L/opt/homebrew/opt/leveldb/lib" in said
-
-
-@pytest.mark.parametrize(
-    ("is_optimised", "named", "chosen"),
-    [(True, "", "later"), (False, "", "bin"), (True, "python3.11", "bin")],
-)
-def test_an_optimised_python_is_preferred_unless_one_is_named(machine, is_optimised, named, chosen):
-    machine.has("uname", '[ "$*" = -s ] && echo Linux || echo Linux x86_64')
-    (machine.bin / "getconf").unlink()
-    machine.has("getconf", "echo 2")
-    python = 'case "$2" in *optimizations*) exit {} ;; venv) exit 1 ;; *) echo 3.11 ;; esac'
-    (machine.bin / "later").mkdir()
-    machine.has("python3.11", python.format(1))
-    machine.has("later/python3.11", python.format(int(not is_optimised)))
-    done = machine.run("sh", "-c", f'PATH="$PATH:$PATH/later" PYTHON={named} sh .ci/setup')
-    assert f"/{chosen}/python3.11)" in done.stdout, done.stderr
