@@ -21,8 +21,8 @@ from cluster.storage.state_export import StateExport
 from cluster.storage.state_records import DATA, after_prefix, decode_state_head, encode_state_head
 
 # Draining a backlog changes keys everywhere in the map. With buffers of 4 MiB, merging its tables
-# took three times as much processor time. Larger ones cost memory, and time at each start.
-WRITE_BUFFER_SIZE = 10 * 1024 * 1024
+# took three times as much processor time.
+WRITE_BUFFER_SIZE = 16 * 1024 * 1024
 BLOOM_FILTER_BITS = 10  # most lookups are for absent ids; with 10 bits 1 % of them read a block
 
 
