@@ -12,8 +12,8 @@ from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import StorageError
 from taskq.commands import GetStats, ListTasks
 
-# A node writes its state to disk after three seconds at the latest.
-STILL_SECS = 3.5
+# A node writes its state within a second, or three after heavy load: then `on_disk` repeats.
+STILL_SECS = 2.5
 PAGE_COUNT = 500
 # A worker's end or a mark of the time comes between now and then.
 ATTEMPTS_MAX = 5
