@@ -6,7 +6,8 @@ Ids are those that the client library makes, which grow with time. Memory is `Rs
 that has most; while filling, it is looked at every half second. The rate of claims is that of
 claims of 100 with their completions, without submits: the median of several turns, in which as many
 tasks come from the backlog as from a queue that holds no others, each turn after a rest. Restart:
-from the start of the processes to the first task claimed from the backlog.
+from the start of the processes to the first task claimed from the backlog. It depends on what
+the write-ahead files hold, so it is the median of several kills, with some work before each.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -25,6 +28,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
 from bench.broker import Cluster
+from bench.earlier import ROOT, cluster_of, export
 from bench.record import circumstances, save
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
@@ -156,15 +160,42 @@ class Load:
 @click.option("--nodes", default=3, show_default=True, help="Nodes of the cluster.")
 @click.option("--due-within", default=0, help="They are scheduled, and all due within so many s.")
 @click.option("--memory-max", default=0, help="Hard limit of each node in MiB (root only).")
+@click.option("--kills", default=7, show_default=True, type=click.IntRange(1), help="Restarts.")
+@click.option("--against", metavar="COMMIT", help="Measure nodes of this commit, too.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/backlog.jsonl.")
 def main(
-    tasks: int, size: int, queues: int, nodes: int, due_within: int, memory_max: int, keep: bool
+    tasks: int,
+    size: int,
+    queues: int,
+    nodes: int,
+    due_within: int,
+    memory_max: int,
+    kills: int,
+    against: str | None,
+    keep: bool,
 ) -> None:
     """Fill queues with a long backlog; measure memory, claims and restart."""
     console = Console(stderr=True)
     names = [f"backlog-{number}" for number in range(queues)]
-    with Cluster(nodes, SETTINGS, memory_max) as cluster:
-        row = asyncio.run(_measure(cluster, names, tasks, size, due_within, console))
+    with ExitStack() as stack:
+        trees = [ROOT]
+        if against:
+            home = stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-before-"))
+            trees.append(export(against, Path(home, "sources")))
+        rows: dict[Cluster, dict[str, Any]] = {}
+        for tree in trees:
+            cluster = stack.enter_context(cluster_of(tree, nodes, SETTINGS, memory_max))
+            rows[cluster] = asyncio.run(_measure(cluster, names, tasks, size, due_within, console))
+            cluster.kill()
+        with _bar(console, "restarting", kills * len(rows)) as step:
+            for turn in range(1, kills + 1):
+                count = turn * min(TURN_COUNT, tasks // (4 * kills))
+                for cluster, row in rows.items():
+                    asyncio.run(_restart(cluster, names, size, count, row))
+                    step(1)
+    row, *earlier = rows.values()
+    if earlier:
+        row["before"] = {"commit": against, **earlier[0]}
     row = {
         **circumstances(),
         "tasks": tasks,
@@ -213,16 +244,25 @@ async def _measure(
             row["memory_at_rest"] = watch.most()
             row |= await _claims(load, names, min(TURN_COUNT, tasks // (2 * TURNS)), console)
             row["memory_claiming"] = watch.most()
-        cluster.kill()
-        started = time.perf_counter()
-        cluster.restart()
-        async with AsyncClient(cluster.url, timeout=TIMEOUT_SECS) as client:
-            await Load(client, names, size).drain(names, 1)
-            row["restart_secs"] = round(time.perf_counter() - started, 2)
-            watch.most()
-            await Load(client, names, size).drain(names, min(TURN_COUNT, tasks // 4))
-            row["memory_restarted"] = watch.most()
     return row
+
+
+async def _restart(
+    cluster: Cluster, names: list[str], size: int, count: int, row: dict[str, Any]
+) -> None:
+    """Starts killed nodes, has them take and end `count` tasks, and kills them. Adds the figures to
+    `row`."""
+    started = time.perf_counter()
+    cluster.restart()
+    async with Watch(cluster) as watch, AsyncClient(cluster.url, timeout=TIMEOUT_SECS) as client:
+        load = Load(client, names, size)
+        await load.drain(names, 1)
+        row.setdefault("restarts", []).append(round(time.perf_counter() - started, 2))
+        await load.fill(names, count, lambda _: None)
+        await load.drain(names, count)
+        row["memory_restarted"] = max(watch.most(), row.get("memory_restarted", 0))
+    row["restart_secs"] = median(row["restarts"])
+    cluster.kill()
 
 
 async def _falling_due(

@@ -25,7 +25,7 @@ RESTART_SECS = 120.0
 
 
 class Broker:
-    """One running `python -m cluster.node`. `settings`: `{"group.key": value}` that differ from the
+    """One running `python -m cluster`. `settings`: `{"group.key": value}` that differ from the
     defaults; `memory`: the group that it runs in. `address` is where clients connect, `rest` the
     same for REST, `folder` its data."""
 
@@ -46,10 +46,11 @@ class Broker:
             "persistence.data_dir": self.folder,
             **settings,
         }
-        self._command = [sys.executable, "-m", "cluster.node", "--ready-file", str(self._ready)]
+        self._command = [sys.executable, "-m", "cluster", "--ready-file", str(self._ready)]
         for key, value in given.items():
             if value is not None:  # None: for versions that lack the setting
                 self._command += ["--set", f"{key}={value}"]
+        self._sources = Path.cwd()  # `python -m` looks there first, also at a restart
         self._memory = memory
         if memory is not None:
             self._command = memory.command(self._command)
@@ -58,7 +59,7 @@ class Broker:
     def start(self) -> None:
         """The process; again after its end."""
         self._ready.unlink(missing_ok=True)
-        self._process = subprocess.Popen(self._command)
+        self._process = subprocess.Popen(self._command, cwd=self._sources)
 
     def wait(self, secs: float = START_SECS) -> None:
         """Until it serves. Raises RuntimeError."""
@@ -125,7 +126,7 @@ class Cluster:
                 "raft.peers": peers,
             }
             given = {**(group if count > 1 else {}), **settings}
-            memory = MemoryGroup(f"{os.getpid()}-{name}", memory_mib) if memory_mib else None
+            memory = MemoryGroup(f"{self._home.name}-{name}", memory_mib) if memory_mib else None
             self.brokers[name] = Broker(self._home / name, given, memory)
         try:
             self._wait()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import compileall
 import subprocess
+from collections.abc import Mapping
 from contextlib import chdir
 from pathlib import Path
+from typing import Any
 
 from bench.broker import Cluster
 
@@ -22,10 +24,13 @@ def export(commit: str, folder: Path) -> Path:
     return folder
 
 
-def cluster_of(tree: Path) -> Cluster:
-    """Three nodes that run the sources in this folder."""
+def cluster_of(
+    tree: Path, count: int = 3, settings: Mapping[str, Any] | None = None, memory_mib: int = 0
+) -> Cluster:
+    """A `Cluster` whose nodes run the sources in this folder."""
+    given = dict(settings or {})
     # Earlier versions have no gateway, and refuse the settings that switch it off.
-    has_gateway = (tree / "cluster/gateway").exists()
-    settings = {} if has_gateway else {"api.enable_rest": None, "api.enable_grpc": None}
-    with chdir(tree):  # nodes start by `python -m`, which looks into the working folder first
-        return Cluster(3, settings)
+    if not (tree / "cluster/gateway").exists():
+        given |= {"api.enable_rest": None, "api.enable_grpc": None}
+    with chdir(tree):
+        return Cluster(count, given, memory_mib)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from bench.markdown import Row, goal, head, line
 from bench.peers.tables import tables
@@ -97,7 +97,7 @@ def _backlogs(rows: Iterable[Row]) -> list[str]:
         "",
         *head("tasks", "queues", "memory", "goal", "claims", "goal", "start", "goal", "commit"),
     ]
-    for row in rows:
+    for row in _with_earlier(rows):
         memory = max(row.get(f"memory_{name}", 0) for name in ("filling", "at_rest", "claiming"))
         most = MEMORY_GOALS.get((row["tasks"], row["size"]))
         ratio, secs = row["claims_ratio"], row["restart_secs"]
@@ -115,6 +115,14 @@ def _backlogs(rows: Iterable[Row]) -> list[str]:
             )
         )
     return lines
+
+
+def _with_earlier(rows: Iterable[Row]) -> Iterator[Row]:
+    """Each row, and that of an earlier commit in the same run."""
+    for row in rows:
+        yield row
+        if before := row.get("before"):
+            yield {**row, **before, "commit": f"{before['commit']}, same run"}
 
 
 def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:

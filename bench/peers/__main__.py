@@ -28,7 +28,7 @@ def main(rounds: int, secs: float, is_further: bool, waiting: int, idle: int, ke
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
     row = circumstances()
     if is_further:
-        row |= {"part": "further", **further.measure(rounds * secs, waiting, idle)}
+        row |= {"part": "further", **further.measure(rounds, secs, waiting, idle)}
     elif os.path.exists(rabbitmq.PROGRAM) and os.path.exists(jetstream.PROGRAM):
         row |= {"part": "comparison", **comparison.measure(rounds, secs)}
     else:

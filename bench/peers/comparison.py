@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -54,13 +54,21 @@ def in_turns(
     systems: list[System], rounds: int, load: Callable[[System, Queue], Figures]
 ) -> dict[str, Figures]:
     """For each system, the medians of its rounds."""
-    runs: dict[str, list[Figures]] = {system.name: [] for system in systems}
+
+    def turn(system: System) -> Figures:
+        with passing_queue(system) as queue:
+            return load(system, queue)
+
+    return medians_of({system.name: partial(turn, system) for system in systems}, rounds)
+
+
+def medians_of(loads: Mapping[str, Callable[[], Figures]], rounds: int) -> dict[str, Figures]:
+    """Runs the loads in turns."""
+    runs: dict[str, list[Figures]] = {name: [] for name in loads}
     for _ in range(rounds):
-        for system in systems:
-            with passing_queue(system) as queue:
-                figures = load(system, queue)
-            runs[system.name].append(figures)
-            print(f"{system.name}: {figures['rate']:,.0f}/s", file=sys.stderr)
+        for name, load in loads.items():
+            runs[name].append(load())
+            print(f"{name}: {runs[name][-1]['rate']:,.0f}/s", file=sys.stderr)
     return {
         name: {key: round(median(run[key] for run in some), 3) for key in some[0]}
         for name, some in runs.items()

@@ -1,39 +1,55 @@
-"""Loads for taskq alone: the start of a run, many idle workers, a long backlog."""
+"""Loads for taskq alone: the start of a run, and life cycles under other conditions, in turns."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from bench.direct import DirectConnection
 from bench.peers import ours
-from bench.peers.loads import Figures, life_cycles, new_queue, passing_queue
+from bench.peers.comparison import medians_of
+from bench.peers.loads import Figures, Queue, life_cycles, new_queue, passing_queue
 from bench.peers.start_delay import start_delay
 from bench.peers.system import Connection, System
 from cluster.process import allow_open_files
+from taskq import Client
 from taskq.commands import ClaimTask, RegisterWorker
-from taskq.limits import BATCH_COUNT_MAX, WAIT_MS_MAX
+from taskq.limits import BATCH_COUNT_MAX, MIB, WAIT_MS_MAX
 
 _SIZE = 100
+# A sixteenth of the default, which would take minutes to reach.
+_RETENTION_SIZE = 64 * MIB
 
 
-def measure(secs: float, waiting: int, idle: int) -> dict[str, Any]:
-    settings = {
-        "broker.queue_depth_threshold": waiting + 100_000,
-        "broker.max_connections": idle + 100,
-        "broker.connection_timeout_secs": WAIT_MS_MAX // 1000,
-    }
+def measure(rounds: int, secs: float, waiting: int, idle: int) -> dict[str, Any]:
     with ExitStack() as stack:
-        system = ours.start(stack, settings)
-        return {
-            "build": system.version,
-            "start_delay": start_delay(new_queue(system), secs),
-            "plain": _plain(system, secs),
-            "idle": {"count": idle, **_beside_idle_workers(system, idle, secs)},
-            "waiting": {"count": waiting, **_with_backlog(system, waiting, secs)},
+        system = ours.start(
+            stack,
+            {
+                "broker.max_connections": idle + 100,
+                "broker.connection_timeout_secs": WAIT_MS_MAX // 1000,
+            },
+        )
+        with passing_queue(system) as queue:
+            delay = start_delay(queue, rounds * secs)
+        large = ours.start(stack, {"broker.max_batch_claim": ours.LargeClaims.claim_count})
+        long = ours.start(stack, {"broker.queue_depth_threshold": waiting + 1_000_000})
+        backlog = _backlog(long, waiting)
+        full = ours.start(stack, {"persistence.retention_max_bytes": _RETENTION_SIZE})
+        _fill_retention(full, secs)
+        loads = {
+            "plain": partial(_plain, system, secs),
+            "large": partial(_plain, large._replace(connect=ours.LargeClaims.connect), secs),
+            "idle": partial(_beside_idle_workers, system, idle, secs),
+            "waiting": partial(life_cycles, long, backlog, _SIZE, secs),
+            "retention": partial(_plain, full, secs),
         }
+        figures = medians_of(loads, rounds)
+    figures["idle"]["count"], figures["waiting"]["count"] = idle, waiting
+    return {"build": system.version, "start_delay": delay, **figures}
 
 
 def _plain(system: System, secs: float) -> Figures:
@@ -53,8 +69,17 @@ def _beside_idle_workers(system: System, count: int, secs: float) -> Figures:
         return _plain(system, secs)
 
 
-def _with_backlog(system: System, count: int, secs: float) -> Figures:
-    """Workers take the oldest tasks from the disk, while producers keep the backlog as long."""
+def _fill_retention(system: System, secs: float) -> None:
+    """Until each task that ends makes the nodes remove an older one."""
+    while True:
+        _plain(system, secs)
+        with Client(system.address) as client:
+            if client.stats().totals["removed"]:
+                return
+
+
+def _backlog(system: System, count: int) -> Queue:
+    """A long queue. Workers take its oldest tasks from the disk, while producers add as many."""
     starts = iter(range(0, count, BATCH_COUNT_MAX))
 
     async def fill(connection: Connection) -> None:
@@ -63,4 +88,4 @@ def _with_backlog(system: System, count: int, secs: float) -> Figures:
 
     queue = new_queue(system)
     queue.use(lambda connection: asyncio.gather(fill(connection), fill(connection)))
-    return life_cycles(system, queue, _SIZE, secs)
+    return queue

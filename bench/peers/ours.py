@@ -16,8 +16,6 @@ from taskq.compiled import BUILD
 
 NAME = "taskq"
 SINGLE_CALLS = "taskq, a call for each task"
-# The default of `broker.max_batch_claim`.
-CLAIM_COUNT = 10
 
 
 def start(stack: ExitStack, settings: Mapping[str, Any]) -> System:
@@ -38,6 +36,8 @@ def with_single_calls(system: System) -> System:
 
 class Batches:
     """A `Connection` that uses `submit_many` and `complete_many`."""
+
+    claim_count = 10  # the default of `broker.max_batch_claim`
 
     def __init__(self, url: str, queue: str) -> None:
         self._url = url
@@ -71,12 +71,12 @@ class Batches:
 
         async def claim() -> None:
             while True:
-                tasks = await session.claim([self._queue], CLAIM_COUNT, wait=20)
+                tasks = await session.claim([self._queue], self.claim_count, wait=20)
                 await self._complete(session, tasks)
                 done(len(tasks))
 
         try:
-            await asyncio.gather(*(claim() for _ in range(HELD_COUNT // CLAIM_COUNT)))
+            await asyncio.gather(*(claim() for _ in range(HELD_COUNT // self.claim_count)))
         finally:
             await session.deregister()
 
@@ -96,6 +96,12 @@ class Batches:
 
     async def close(self) -> None:
         await self._client.close()
+
+
+class LargeClaims(Batches):
+    """For nodes that allow them."""
+
+    claim_count = 100
 
 
 class SingleCalls(Batches):

@@ -65,7 +65,10 @@ def _further(row: Row) -> Iterator[str]:
         yield line(text, f"{taken:.1f} ms", goal(f"{most} ms", taken <= most))
     for name, text in (
         ("plain", "short queue"),
+        ("large", "claims of 100 instead of 10"),
         ("idle", f"beside {row['idle']['count']:,} idle workers"),
         ("waiting", f"with {row['waiting']['count']:,} tasks waiting"),
+        ("retention", "retention is full: each task that ends removes another"),
     ):
-        yield line(text, f"{row[name]['rate']:,.0f} life cycles/s", "")
+        one = row[name]
+        yield line(text, f"{one['rate']:,.0f} life cycles/s, nodes {one['nodes_us']:.0f} us", "")
