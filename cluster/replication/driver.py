@@ -153,8 +153,7 @@ class Driver:
             sink.deliver(tag, self._not_leading())
             return
         self._proposals.append((command, sink, tag))
-        if not self._log_writer.busy:  # else the end of the write begins a round
-            self._schedule()
+        self._schedule()
 
     def read(self, reader: Callable[[bool], None]) -> None:
         """Calls `reader(True)` when the state includes everything that was acknowledged before now
