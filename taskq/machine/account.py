@@ -18,7 +18,6 @@ from taskq.machine import keys
 from taskq.machine.counters import Counters
 from taskq.machine.features import FEATURES
 from taskq.machine.flow.records import LINE, key_of
-from taskq.machine.id_sets import split_ids
 from taskq.machine.level import load_level
 from taskq.machine.record import format_of, unpack
 from taskq.machine.task import (
@@ -92,10 +91,9 @@ class Account:
         elif family == keys.ATTEMPT:
             self._left[family] -= hash(key[1 : 1 + _ID_SIZE]) * len(record)
         elif family == keys.FINISHED:
-            for at in range(0, len(record), _ID_SIZE):
-                self._left[family] -= hash(record[at : at + _ID_SIZE])
+            self._left[family] -= sum(map(hash, _ids_in(record)))
         elif family == keys.FORGET_DUE:
-            self._left[keys.FORGOTTEN] += sum(map(hash, split_ids(key[9:] + record)))
+            self._left[keys.FORGOTTEN] += sum(map(hash, _ids_in(key[9:] + record)))
         elif family == keys.FORGOTTEN:
             self._left[family] -= hash(key[1:])
         else:
@@ -105,7 +103,7 @@ class Account:
         if family == keys.CLAIM:
             ids: bytes = unpack(record)[4]
             self._claimants.add(key[1 : 1 + _ID_SIZE])
-            self._leased.update(ids[at : at + _ID_SIZE] for at in range(0, len(ids), _ID_SIZE))
+            self._leased.update(_ids_in(ids))
         elif family == keys.WORKER:
             self.workers += 1
             self._claimants.discard(key[1:])
@@ -196,6 +194,11 @@ class Account:
                 yield f"the {_OWNED[family]} are not those of its tasks"
         for _, tally in self._tallies:
             yield from tally.mistakes()
+
+
+def _ids_in(record: bytes) -> list[bytes]:
+    """Unlike `id_sets.split_ids` it takes a record that is cut short: the sums then show that."""
+    return [record[at : at + _ID_SIZE] for at in range(0, len(record), _ID_SIZE)]
 
 
 def _named(states: list[int]) -> dict[str, int]:

@@ -78,3 +78,10 @@ def test_ids_share_records_from_level_2_on(ended):
     assert len(ended.view.scan(keys.FORGET_DUE, None, 999)) == {1: 200, 2: 8}[ended.level]
     ended.apply(2 * WINDOW_MS, c.Retain(1))
     assert len(IDS) - len(ended.known()) == {1: 1, 2: 32}[ended.level]
+
+
+def test_a_record_with_part_of_an_id_is_a_mistake_of_the_state():
+    account = Account()
+    account.take(keys.FORGET_DUE + keys.u64(1) + IDS[1], b"part")
+    account.take(keys.FORGOTTEN + IDS[1], b"")
+    assert list(account.mistakes()) == ["the ids of removed tasks are not those of its tasks"]
