@@ -52,6 +52,8 @@ log = structlog.get_logger(__name__)
 WAKE_SECS = 0.25
 # After a short round a whole one follows within this time. Seconds.
 SHORT_ROUNDS_SECS = 0.02
+# How far a follower falls behind to wait for its state. It has to catch up before it can lead.
+LAG_MS_MAX = 500
 # Bytes of entries that one page of a disk takes.
 SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
@@ -275,7 +277,9 @@ class Driver:
         consensus.release()
         consensus.outbox.flush()  # before the disk's thread wants the interpreter
         self._log_writer.begin()
-        self.raft.doTick(0)
+        is_waiting = self._waits_for_state()
+        if not is_waiting:
+            self.raft.doTick(0)
         consensus.applied()
         self._tell_clock()
         self._notice_leadership()
@@ -286,8 +290,18 @@ class Driver:
         self._roster_number = self.raft.roster.number
         self._is_steady = self._is_steady and bool(self.leader) and consensus.is_steady()
         self._arm(consensus.due())
-        if self.raft.behind:
+        if self.raft.behind and not is_waiting:
             self.wake()
+
+    def _waits_for_state(self) -> bool:
+        """Whether to apply nothing now: the overlay is full before its last layer is written. Small
+        tasks take less memory as entries. A node waits only while another one serves."""
+        if self._state_writer.write is None or not self.applier.wants_write:
+            return False
+        if self._stopping or self.leader in ("", self.raft.node_id):
+            return False
+        lag_ms = self.consensus.following.heard.elapsed_ms - self.applier.machine.elapsed_ms
+        return lag_ms < LAG_MS_MAX
 
     def _short_round(self) -> None:
         consensus = self.consensus

@@ -109,7 +109,10 @@ class Applier:
 
     @property
     def wants_write(self) -> bool:
-        """Whether the overlay is large enough to be written at once."""
+        """Whether the overlay is large enough to be written at once. Without claims half the size
+        is enough: no task would end in memory."""
+        if self.machine.state.counters.claimed == self._claimed:
+            return self._overlay.size >= OVERLAY_SIZE_MAX // 2
         return self._overlay.size >= OVERLAY_SIZE_MAX * self.patience
 
     @property

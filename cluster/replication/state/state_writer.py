@@ -23,7 +23,7 @@ log = structlog.get_logger(__name__)
 class StateWriter:
     """See the module.
 
-    `on_written()`: the state was written, and the log dropped entries.
+    `on_written()`: the state was written. The log may have dropped entries.
     `on_failure(error)`: a write failed, and nothing is written any more.
     """
 
@@ -87,7 +87,7 @@ class StateWriter:
         start = self._checkpoints.due(now, self._journal, written)
         if start is not None:
             self._journal.drop_below(start)
-            self._on_written()
+        self._on_written()
 
     async def finish(self) -> None:
         """The last writes of a clean stop, after the log was flushed. Entries that the log has not

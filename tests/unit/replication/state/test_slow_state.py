@@ -1,0 +1,68 @@
+"""A member whose state is written more slowly than entries arrive."""
+
+import pytest
+
+from cluster.replication.driver import LAG_MS_MAX, SHORT_ROUNDS_SECS
+from cluster.replication.state import applier
+
+SIZE_MAX = 20_000
+HEARTBEAT_SECS = 0.3  # without entries, a follower hears the time only from these
+
+
+@pytest.fixture
+def hang(group, monkeypatch):
+    """Lets the writes of a member's state hang; returns the function that ends one."""
+    monkeypatch.setattr(applier, "OVERLAY_SIZE_MAX", SIZE_MAX)
+    group.elect("n1")
+
+    def hang(node_id):
+        finish = group[node_id].state.finish
+        monkeypatch.setattr(group[node_id].state, "finish", lambda: False)
+        return finish
+
+    return hang
+
+
+def load(group, rounds):
+    for first in range(1, rounds * 8, 8):
+        group.submit("n1", range(first, first + 8))
+        group.tick(SHORT_ROUNDS_SECS)
+    assert len(group["n1"].accepted()) == rounds * 8
+
+
+def test_a_follower_leaves_entries_in_its_log_until_the_write_has_ended(group, hang):
+    finish, follower = hang("n2"), group["n2"]
+    group.crash("n3")
+    load(group, 20)
+    assert follower.raft.behind
+    assert follower.applier.unwritten_size < 2 * SIZE_MAX
+    while finish():
+        group.flow()
+    assert not follower.raft.behind
+
+
+def test_it_does_not_wait_for_a_disk_that_hangs(group, hang):
+    hang("n2")
+    load(group, 20)
+    assert group["n2"].raft.behind
+    group.tick(LAG_MS_MAX / 1000 + HEARTBEAT_SECS, steps=10)
+    assert group["n2"].raft.applied_index == group["n1"].raft.applied_index
+
+
+def test_it_takes_over_as_fast_as_ever(group, hang):
+    hang("n2")
+    hang("n3")
+    load(group, 20)
+    assert group["n2"].raft.behind
+    assert group["n3"].raft.behind
+    group.crash("n1")
+    group.tick(0.06, steps=6)
+    (leader,) = group.leaders()
+    group.submit(leader, [1000])
+    assert group[leader].accepted() == {1000}
+
+
+def test_a_leader_does_not_wait(group, hang):
+    hang("n1")
+    load(group, 20)
+    assert group["n1"].applier.unwritten_size > 2 * SIZE_MAX
