@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+from importlib import import_module
 
 from cluster.early_signals import answer_early_signals
 
@@ -13,6 +14,7 @@ def main() -> None:
     answer_early_signals()
     gc.disable()  # imports make many objects and little garbage
     try:
+        _import_structlog_without_rich()
         from cluster import node
     except ImportError as error:
         from taskq.cli.install import install_command
@@ -26,6 +28,18 @@ def main() -> None:
         node.main()
     finally:
         drop_unwritten()
+
+
+def _import_structlog_without_rich() -> None:
+    """structlog imports rich if it finds it, for tracebacks that a node never prints. That would
+    cost 4 MiB, and a tenth of the start."""
+    if "rich" in sys.modules:
+        return
+    sys.modules["rich"] = None  # type: ignore[assignment]  # an import then raises ImportError
+    try:
+        import_module("structlog")
+    finally:
+        del sys.modules["rich"]
 
 
 if __name__ == "__main__":

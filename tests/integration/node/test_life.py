@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -44,6 +46,13 @@ async def test_a_second_process_on_the_folder_is_refused(filled: Filled) -> None
         await assert_everything_is_there(first.url, filled)
         first.kill()
         await assert_served(filled)
+
+
+def test_a_node_does_not_load_what_only_terminals_need() -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "cluster", "--help"]
+    imported = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
+    assert "structlog.dev" in imported
+    assert not {"rich.console", "pygments"} & set(imported)
 
 
 async def test_a_taken_port_is_named_with_its_setting(filled: Filled) -> None:
