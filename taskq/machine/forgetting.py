@@ -34,7 +34,7 @@ class RemovedIds:
     def add(self, task_id: bytes, ended_ms: int) -> None:
         """Keeps the id known, unless its task ended before the window."""
         state = self._state
-        until = min(ended_ms + state.settings.dedup_window_ms, NEVER - 1)
+        until = _window_end(state, ended_ms)
         if until <= state.elapsed:
             return
         if until != self._until:
@@ -50,6 +50,16 @@ class RemovedIds:
         if self._ids:
             self._state.forgotten.add(self._until, self._ids[0], b"".join(self._ids[1:]))
             self._ids = []
+
+
+def keep_joined(state: State, task_id: bytes, joined_id: bytes) -> None:
+    """Keeps the id of a submit known that joined an earlier task by its unique key."""
+    state.view.create(keys.FORGOTTEN + task_id, joined_id)
+    state.forgotten.add(_window_end(state, state.elapsed), task_id)
+
+
+def _window_end(state: State, since_ms: int) -> int:
+    return min(since_ms + state.settings.dedup_window_ms, NEVER - 1)
 
 
 def forget_due(state: State, limit: int) -> None:

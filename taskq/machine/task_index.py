@@ -173,7 +173,7 @@ class TaskIndex:
     def _load_record(self, record: bytes) -> None:
         generation = self._now
         fresh, changed = unpack(record)
-        notes = [(fresh[at : at + ID_SIZE], NEW) for at in range(0, len(fresh), ID_SIZE)]
+        notes = [(task_id, NEW) for task_id in id_sets.split_ids(fresh)]
         for at in range(0, len(changed), _NOTE_SIZE):
             notes.append((changed[at : at + ID_SIZE], changed[at + ID_SIZE]))
         generation.records += 1

@@ -18,12 +18,12 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine import keys
 from taskq.machine.draft import Draft
-from taskq.machine.due import NEVER
 from taskq.machine.ending import end_waiting
 from taskq.machine.flow.line import LineName
 from taskq.machine.flow.traffic import line_name
 from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, save_hold, take_key
 from taskq.machine.flow.webhooks import keep_webhook_queue
+from taskq.machine.forgetting import keep_joined
 from taskq.machine.queue import Queue, ensure_queue
 from taskq.machine.record import pack_raw
 from taskq.machine.schedule import set_due, wait_until
@@ -216,9 +216,7 @@ def _meet(
         elif task.state == SCHEDULED and not task.token:  # once it was due, it keeps its turn
             set_due(state, task, BY_ELAPSED, due)
         save_task(state, task)
-    state.view.create(keys.FORGOTTEN + new.id, hold.newest)
-    known_until = min(state.elapsed + state.settings.dedup_window_ms, NEVER - 1)
-    state.indices[keys.FORGET_DUE].add(known_until, new.id)
+    keep_joined(state, new.id, hold.newest)
     return Enqueued(hold.newest, joined=True)
 
 
