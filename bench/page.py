@@ -88,7 +88,7 @@ def _loads(rows: Iterable[Row]) -> list[str]:
     return lines
 
 
-def _backlogs(rows: Iterable[Row]) -> list[str]:
+def _backlogs(rows: list[Row]) -> list[str]:
     lines = [
         "## Long backlogs",
         "",
@@ -101,16 +101,17 @@ def _backlogs(rows: Iterable[Row]) -> list[str]:
         memory = max(row.get(f"memory_{name}", 0) for name in ("filling", "at_rest", "claiming"))
         most = MEMORY_GOALS.get((row["tasks"], row["size"]))
         ratio, secs = row["claims_ratio"], row["restart_secs"]
+        has_goals = row in rows
         lines.append(
             line(
                 f"{row['tasks']:,} of {row['size']:,} B",
                 row["queues"],
                 f"{memory:.0f} MiB",
-                goal(f"{most} MiB", memory <= most) if most else "",
+                goal(f"{most} MiB", memory <= most) if most and has_goals else "",
                 f"{ratio:.2f} x",
-                goal(f"{CLAIMS_GOAL} x", ratio >= CLAIMS_GOAL),
+                goal(f"{CLAIMS_GOAL} x", ratio >= CLAIMS_GOAL) if has_goals else "",
                 f"{secs:.1f} s",
-                goal(f"{RESTART_GOAL_SECS} s", secs <= RESTART_GOAL_SECS),
+                goal(f"{RESTART_GOAL_SECS} s", secs <= RESTART_GOAL_SECS) if has_goals else "",
                 row["commit"],
             )
         )
