@@ -83,8 +83,9 @@ async def test_below_the_reserve_what_grows_is_refused_and_the_rest_drains(tmp_p
 class Submitter:
     """Submits one task after the other, through everything, and notes what was acknowledged."""
 
-    def __init__(self, client: AsyncClient, size: int) -> None:
+    def __init__(self, client: AsyncClient, size: int, repeats: int = 0) -> None:
         self._client = client
+        self._repeats = repeats
         self._size = size
         self.acknowledged: set[str] = set()
         self.stopping = False
@@ -92,8 +93,11 @@ class Submitter:
     async def run(self) -> None:
         while not self.stopping:
             try:
-                handle = await self._client.submit("q", os.urandom(self._size), timeout=2)
+                payload = os.urandom(self._size)
+                handle = await self._client.submit("q", payload, timeout=2)
                 self.acknowledged.add(str(handle.id))
+                for _ in range(self._repeats):
+                    await self._client.submit("q", payload, task_id=handle.id, timeout=2)
             except TaskqError:
                 pass  # refused or unknown: nothing was promised
             await asyncio.sleep(0.002)
@@ -140,15 +144,16 @@ async def test_writes_that_fail_lose_nothing_and_it_recovers_by_itself(
 
 async def test_a_limit_that_only_the_write_ahead_file_meets_is_lived_with(tmp_path: Path) -> None:
     """Each time a write fails the databases are opened again, which begins a new file. The limit
-    is above the size of a table (2 MiB), else LevelDB could never merge any."""
+    is above the size of a table (2 MiB), else LevelDB could never merge any. A batch of the state
+    must fit, too. So most submits are repeats, which only the log takes."""
     with LiveNode(tmp_path) as node:
         node.spawn()
         await node.serving()
         async with AsyncClient(node.url) as client:
-            submitter = Submitter(client, 20_000)
+            submitter = Submitter(client, 20_000, repeats=2)
             running = asyncio.create_task(submitter.run())
             limit_files(node.pid, 3 * MIB)
-            await until(_grown(submitter, 350), "7 MB through files of 3 MiB", 30)
+            await until(_grown(submitter, 120), "7 MB through files of 3 MiB", 30)
             submitter.stopping = True
             await running
             assert submitter.acknowledged <= await ids(client)
