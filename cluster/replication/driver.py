@@ -53,7 +53,8 @@ WAKE_SECS = 0.25
 # After a short round a whole one follows within this time. Seconds.
 SHORT_ROUNDS_SECS = 0.02
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
-LAG_MS_MAX = 500
+# At full load on shared cores, a follower is at times two seconds behind anyway.
+LAG_MS_MAX = 3_000
 # Bytes of entries that one page of a disk takes.
 SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
@@ -296,7 +297,7 @@ class Driver:
     def _waits_for_state(self) -> bool:
         """Whether to apply nothing now: the overlay is full before its last layer is written. Small
         tasks take less memory as entries. A node waits only while another one serves."""
-        if self._state_writer.write is None or not self.applier.wants_write:
+        if self._state_writer.write is None or not self.applier.is_full:
             return False
         if self._stopping or self.leader in ("", self.raft.node_id):
             return False

@@ -113,6 +113,11 @@ class Applier:
         is enough: no task would end in memory."""
         if self.machine.state.counters.claimed == self._claimed:
             return self._overlay.size >= OVERLAY_SIZE_MAX // 2
+        return self.is_full
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the overlay has reached its limit, without the layer that is being written."""
         return self._overlay.size >= OVERLAY_SIZE_MAX * self.patience
 
     @property
