@@ -210,17 +210,17 @@ async def test_a_silent_connection_is_given_up_for_another():
 async def test_close_ends_open_calls_and_can_be_repeated():
     async with ScriptedNode() as node:
         client = AsyncClient(node.url)
-        node.script = lambda command: Silent()
+        arrived = []
+        node.script = lambda command: arrived.append(command) or Silent()
         task = asyncio.create_task(client.submit("q"))
-        await asyncio.sleep(0.05)
+        await settled(lambda: arrived)
         await client.close()
         await client.close()
         with pytest.raises(OutcomeUnknown):
             await task
         with pytest.raises(ConnectionFailed, match="closed"):
             await client.submit("q")
-        await asyncio.sleep(0.02)
-        assert not node.peers
+        await settled(lambda: not node.peers)
 
 
 async def test_an_unclosed_client_only_warns():
