@@ -25,8 +25,10 @@ _MYPY_OPTIONS = (
 )
 # The stub of each package: it may have modules that mypy does not see.
 _ANY_NAME = "def __getattr__(name): ..."
-# Most time is spent in the interpreter's own functions, so higher levels only compile longer.
-_OPTIMISATION = "1"
+# The stub of `taskq/hints.py`.
+_HINTS = "from mypy_extensions import mypyc_attr as mypyc_attr"
+# Most time is spent in the interpreter's own functions, so level 3 only compiles longer.
+_OPTIMISATION = "2"
 # Compilers that run at once; each takes some hundred MiB.
 _JOB_COUNT_MAX = 4
 # Calls within the library, and into the interpreter, take no detour.
@@ -44,6 +46,7 @@ def compile_into(folder: Path) -> None:
             for package in Path(source).parents[:-1]:
                 Path(work, package, "__init__.pyi").write_text(_ANY_NAME)
             shutil.copyfile(Path(ROOT, source), Path(work, source))
+        Path(work, "taskq", "hints.pyi").write_text(_HINTS)
         with chdir(work):
             _compile("extension")
         # The manifest goes first and comes last, so that half an extension is never used.
@@ -74,6 +77,8 @@ def _compile(target: str) -> None:
         """setuptools compiles the files of one library one after the other."""
 
         def build_extensions(self) -> None:
+            if "gcc" in os.path.basename(self.compiler.linker_so[0]):
+                _optimise_at_linking(self.extensions)
             self.compiler.compile = partial(_side_by_side, self.compiler.compile)
             super().build_extensions()
 
@@ -88,9 +93,21 @@ def _compile(target: str) -> None:
     )
 
 
+def _optimise_at_linking(extensions: list[Any]) -> None:
+    """Then mypyc's small functions for lists and numbers are inlined, which saves a tenth of the
+    state machine's time. Other compilers than gcc would need a linker that may not be there."""
+    for extension in extensions:
+        extension.extra_compile_args = [*extension.extra_compile_args, "-flto"]
+        extension.extra_link_args = [*extension.extra_link_args, f"-flto={_job_count()}"]
+
+
+def _job_count() -> int:
+    return min(os.cpu_count() or 1, _JOB_COUNT_MAX)
+
+
 def _side_by_side(compile_: Callable[..., list[str]], sources: list[str], **how: Any) -> list[str]:
     """One file for each processor includes the sources: then the headers are read only once."""
-    count = min(os.cpu_count() or 1, _JOB_COUNT_MAX)
+    count = _job_count()
     generated = sorted((one for one in sources if "__native_" in one), key=os.path.getsize)
     files = [one for one in sources if one not in generated]
     for number in range(min(count, len(generated))):
