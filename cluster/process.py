@@ -18,15 +18,17 @@ from pathlib import Path
 from typing import Any
 
 from cluster.early_signals import has_terminal
+from taskq.limits import MIB
 
 OPEN_FILES_MAX = 65_536
-# Parameters of glibc's mallopt(3), from malloc.h, and their values. A node allocates many frames
-# and batches of some hundred KiB. By default glibc soon takes them from the heap, where they leave
-# holes that are never given back to the system: a third of a loaded node's memory.
+# Parameters of glibc's mallopt(3), from malloc.h, and their values. By default glibc soon takes
+# even batches of the state from the heap, where they leave holes that are never given back to the
+# system: a third of a loaded node's memory. Frames and entries of some hundred KiB do come from the
+# heap: with payloads of 1 KiB, fresh pages for each would cost almost a tenth of the rate.
 _MALLOPT = {
     -8: 2,  # M_ARENA_MAX: the loop, and the threads that write
-    -3: 256 * 1024,  # M_MMAP_THRESHOLD
-    -1: 1024 * 1024,  # M_TRIM_THRESHOLD
+    -3: 2 * MIB,  # M_MMAP_THRESHOLD
+    -1: 4 * MIB,  # M_TRIM_THRESHOLD
 }
 
 
