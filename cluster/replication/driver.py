@@ -279,7 +279,9 @@ class Driver:
         consensus.outbox.flush()  # before the disk's thread wants the interpreter
         self._log_writer.begin()
         is_waiting = self._waits_for_state()
-        if not is_waiting:
+        if is_waiting:
+            self._journal.forget_applied(self.raft.applied_index)
+        else:
             self.raft.doTick(0)
         consensus.applied()
         self._tell_clock()
@@ -295,8 +297,8 @@ class Driver:
             self.wake()
 
     def _waits_for_state(self) -> bool:
-        """Whether to apply nothing now: the overlay is full before its last layer is written. Small
-        tasks take less memory as entries. A node waits only while another one serves."""
+        """Whether to apply nothing now: the overlay is full before its last layer is written. The
+        entries stay in the log meanwhile. A node waits only while another one serves."""
         if self._state_writer.write is None or not self.applier.is_full:
             return False
         if self._stopping or self.leader in ("", self.raft.node_id):

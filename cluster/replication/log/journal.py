@@ -1,8 +1,8 @@
 """The log as PySyncObj sees it: a list of (command, index, term) over the log on disk.
 
 Changes gather in a pending batch, in order. The driver takes the batch, has it synced, and then
-calls `flushed`. The newest entries stay in memory (at most about 4 MiB of flushed ones). Older
-entries are read from disk when they are needed.
+calls `flushed`. The newest entries stay in memory: about 4 MiB of flushed ones, and up to 8 MiB
+while they wait to be applied. Older entries are read from disk when they are needed.
 """
 
 from __future__ import annotations
@@ -305,14 +305,19 @@ class LogJournal:
         self.flushed_index = max(self.flushed_index, self.synced_index)
 
     def forget_applied(self, applied_index: int) -> None:
-        """Drops applied entries that are on disk from memory, if there are more than 4 MiB."""
-        if self._recent_size <= MEMORY_SIZE_MAX:
-            return
-        last = min(applied_index, self.synced_index)
+        """Drops applied entries that are on disk from memory, if there are more than 4 MiB. A node
+        that is far behind drops committed ones, too, and reads them again to apply them."""
+        if self._recent_size > MEMORY_SIZE_MAX:
+            self._forget_below(applied_index, MEMORY_SIZE_MAX // 2)
+        if self._recent_size > 2 * MEMORY_SIZE_MAX:
+            self._forget_below(self._commit, MEMORY_SIZE_MAX)
+
+    def _forget_below(self, index: int, kept_size: int) -> None:
+        last = min(index, self.synced_index)
         count = 0
         size = self._recent_size
         for entry in self._recent:
-            if size <= MEMORY_SIZE_MAX // 2 or entry[1] >= last:
+            if size <= kept_size or entry[1] >= last:
                 break
             size -= len(entry[0])
             count += 1

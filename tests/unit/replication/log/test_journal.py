@@ -340,6 +340,21 @@ def test_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(journal[:]) == 999
 
 
+def test_memory_is_bounded_while_nothing_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal_module, "MEMORY_SIZE_MAX", 10_000)
+    store: Any = MemoryLog(Disk())
+    journal = appended(store, [])
+    for index in range(1, 1000):
+        journal.add(index.to_bytes(100), index, 1)
+        batch, last = journal.take_pending()
+        store.write(batch)
+        journal.flushed(last)
+        journal.setRaftCommitIndex(index)
+        journal.forget_applied(0)
+        assert journal._recent_size <= 20_000
+    assert journal[:] == [(index.to_bytes(100), index, 1) for index in range(1, 1000)]
+
+
 def test_the_tail_begins_where_so_many_bytes_are_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_module, "MARK_SIZE", 1000)
     journal = appended(MemoryLog(Disk()), [100] * 200)
