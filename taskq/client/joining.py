@@ -22,7 +22,7 @@ from taskq.shaped import shaped
 
 # Fewer calls gain little, and a node's metrics then show the requests as the program made them.
 COUNT_MIN = 8
-# Half of what a log entry takes: the first answers leave while the node applies the next batch.
+# A part of what a log entry takes: the first answers leave while the node applies the next batch.
 COUNT_MAX = 128
 # Bytes of payload, result and texts of one call. Larger calls go alone.
 SIZE_MAX = 4 * KIB

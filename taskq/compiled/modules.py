@@ -9,9 +9,10 @@ _PACKAGES = {
     "taskq.client": "batch call connection deadlines identifier joining outbox",
     "taskq.client.features": "terms",
     "taskq.machine": (
-        "advance age claim counters deadline_heap draft due ending entry finished forgetting"
-        " id_sets keys lease machine made_id outcome queue ready record removal settings"
-        " state submit task task_index ttl worker young"
+        "advance age bundle bundles claim counters deadline_heap draft due ending entry finished"
+        " forgetting forgotten_ids id_records id_sets keys late_writes lease machine made_id"
+        " outcome queue ready record removal settings state state_counts submit task task_index"
+        " ttl worker young"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
     "taskq.machine.schedules": "firing memory planner",

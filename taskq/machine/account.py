@@ -15,6 +15,7 @@ from collections.abc import Iterator
 
 from taskq.levels import LEVEL_FIRST
 from taskq.machine import keys
+from taskq.machine.bundle import Bundle
 from taskq.machine.counters import Counters
 from taskq.machine.features import FEATURES
 from taskq.machine.flow.records import LINE, key_of
@@ -80,6 +81,8 @@ class Account:
         family = key[:1]
         if family == keys.TASK:
             self._take_task(Task.decode(key[1:], record))
+        elif family == keys.BUNDLE:
+            self._take_bundle(key[1:], Bundle(record))
         elif family in (keys.READY, keys.DUE_ELAPSED, keys.DUE_WALL):
             self._left[family] -= hash(key + record)
         elif family in (keys.WAITING, keys.TTL):
@@ -96,6 +99,8 @@ class Account:
             self._left[keys.FORGOTTEN] += sum(map(hash, _ids_in(key[9:] + record)))
         elif family == keys.FORGOTTEN:
             self._left[family] -= hash(key[1:])
+        elif family == keys.FORGOTTEN_TOGETHER:
+            self._left[keys.FORGOTTEN] -= sum(map(hash, _ids_in(record)))
         else:
             self._take_other(family, key, record)
 
@@ -123,6 +128,11 @@ class Account:
             for families, tally in self._tallies:
                 if family in families:
                     tally.take(key, record)
+
+    def _take_bundle(self, moment: bytes, bundle: Bundle) -> None:
+        for task in bundle.tasks():
+            assert task.id.startswith(moment), "a task in the bundle of another millisecond"
+            self._take_task(task)
 
     def _take_task(self, task: Task) -> None:
         """Counts it, and asks for the records that belong to it."""
@@ -197,7 +207,7 @@ class Account:
 
 
 def _ids_in(record: bytes) -> list[bytes]:
-    """Unlike `id_sets.split_ids` it takes a record that is cut short: the sums then show that."""
+    """Unlike `split_ids` it takes a record that is cut short: the sums then show that."""
     return [record[at : at + _ID_SIZE] for at in range(0, len(record), _ID_SIZE)]
 
 

@@ -33,9 +33,8 @@ class Activity(NamedTuple):
 
 def activity_of(queue: Queue) -> Activity:
     """What goes on in a queue."""
-    high, normal, low, scheduled, retrying, leased, _, new, completed, _ = queue.counts
-    waiting = high + normal + low + scheduled + retrying
-    return Activity(waiting, leased, -new, completed, queue.failed)
+    counts = queue.by_state
+    return Activity(counts.waiting, counts.leased, -counts.new, counts.completed, queue.failed)
 
 
 def oldest_sequence(state: State, queue: Queue) -> int | None:

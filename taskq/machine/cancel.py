@@ -76,5 +76,4 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
         task = load_task(state, task_id)
         assert task is not None, "an index without a task"
         end_waiting(state, task, CANCELLED, "purged")
-    counts = queue.counts
-    return Purged(len(ids), queue.ready + counts[3] + counts[4] > 0)
+    return Purged(len(ids), queue.by_state.waiting > 0)

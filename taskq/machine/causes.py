@@ -219,9 +219,9 @@ def _running(look: _Look, task: Task) -> Cause:
 def _of_queue(look: _Look, queue: Queue) -> Cause:
     """Why the next task of a queue waits, and since when it is there."""
     if not queue.ready:
-        if queue.counts[3] and queue.name in look.unknown_names:
+        if queue.by_state.scheduled and queue.name in look.unknown_names:
             return look.unknown_names[queue.name]
-        later = queue.counts[3] + queue.counts[4]
+        later = queue.by_state.scheduled + queue.by_state.retrying
         return Cause(WaitCode.SCHEDULED.value, queue.name) if later else NOTHING
     cause = look.of_queue(queue)
     prefix = queue.window.prefix

@@ -11,6 +11,7 @@ from typing import Final
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine import keys
 from taskq.machine.record import pack, unpack
+from taskq.machine.state_counts import StateCounts
 from taskq.machine.view import View
 
 _BOUNDS_MS: Final[list[int]] = list(DURATION_BUCKETS_MS)
@@ -26,11 +27,11 @@ class Counters:
     """See the module. Every total is an attribute of its name."""
 
     __slots__ = (
-        *("states", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
+        *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
         *("dead_size", "waiting_size_max", *TOTALS),
     )
 
-    states: list[int]
+    by_state: StateCounts
     durations: list[int]
     duration_sum_ms: int
     waiting_size: int
@@ -54,18 +55,25 @@ class Counters:
     claimed: int
 
     def __init__(self, record: bytes | None) -> None:
+        self.by_state = StateCounts()
         if record is None:
-            self.states = [0] * 9
             self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
             self.duration_sum_ms = self.waiting_size = self.finished_size = self.dead_size = 0
             totals: list[int] = []
         else:
             fields = unpack(record)
-            self.states, self.durations, self.duration_sum_ms = fields[:3]
+            states, self.durations, self.duration_sum_ms = fields[:3]
+            for state, count in enumerate(states):
+                self.by_state.add(state, count)
             self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:]
         self.waiting_size_max = self.waiting_size  # their heads are not read
         for position, name in enumerate(TOTALS):
             setattr(self, name, totals[position] if position < len(totals) else 0)
+
+    @property
+    def states(self) -> list[int]:
+        """How many tasks are in each state, at its number."""
+        return self.by_state.as_list()
 
     def save(self, view: View) -> None:
         """Writes the record."""

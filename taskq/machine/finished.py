@@ -9,16 +9,14 @@ left: it is part of the state (`state.py` stores it), so that a restart does not
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
 
 from taskq.machine import keys
 from taskq.machine.due import NEVER
-from taskq.machine.id_sets import split_ids
+from taskq.machine.id_records import ID_SIZE, split_ids
 from taskq.machine.view import View
 
 # Records read ahead; with a thousand ids each they have 16 KiB.
 REFILL_COUNT = 64
-_ID_SIZE: Final = 16
 
 
 class Finished:
@@ -54,8 +52,8 @@ class Finished:
         while len(taken) < limit and self.next() <= until:
             place, ids = self._next[0]
             while len(taken) < limit and self._cut < len(ids):
-                taken.append(ids[self._cut : self._cut + _ID_SIZE])
-                self._cut += _ID_SIZE
+                taken.append(ids[self._cut : self._cut + ID_SIZE])
+                self._cut += ID_SIZE
             if self._cut == len(ids):
                 self._cut = 0
                 self._next.popleft()
@@ -70,7 +68,7 @@ class Finished:
         for _, ids in self._next:
             if len(found) == count:
                 break
-            found += split_ids(ids[start : start + (count - len(found)) * _ID_SIZE])
+            found += split_ids(ids[start : start + (count - len(found)) * ID_SIZE])
             start = 0
         return found
 

@@ -1,16 +1,17 @@
 """Ids without a task that stay known for the repeat window, so that a repeated submit makes none.
 
-Each has a record `z <id>`. A record `y <due> <id>` says when that goes. From feature level 2 on its
-value may hold further ids that go at the same time: a busy cluster removes a task for each new one.
+`forgotten_ids.py` has the ids. A record `y <due> <id>` says when one goes. From feature level 2 on
+its value may hold further ids that go at the same time: a busy cluster removes a task for each new
+one.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from taskq.machine import keys
 from taskq.machine.due import NEVER
-from taskq.machine.id_sets import split_ids
+from taskq.machine.id_records import split_ids
+from taskq.machine.task import Task
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
@@ -23,29 +24,38 @@ TOGETHER_COUNT: Final = 32
 class RemovedIds:
     """The ids that one command removes. `save` must follow the last `add`."""
 
-    __slots__ = ("_count_max", "_ids", "_state", "_until")
+    __slots__ = ("_bundled", "_count_max", "_ids", "_state", "_until")
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._count_max = TOGETHER_COUNT if state.runs(_TOGETHER_LEVEL) else 1
         self._ids: list[bytes] = []
         self._until = 0
+        self._bundled: list[bytes] = []
 
-    def add(self, task_id: bytes, ended_ms: int) -> None:
+    def add(self, task: Task) -> None:
         """Keeps the id known, unless its task ended before the window."""
         state = self._state
-        until = _window_end(state, ended_ms)
+        until = _window_end(state, task.ended_ms)
         if until <= state.elapsed:
             return
         if until != self._until:
-            self.save()
+            self._save_due()
             self._until = until
-        state.view.create(keys.FORGOTTEN + task_id, b"")
-        self._ids.append(task_id)
+        if task.is_bundled:
+            self._bundled.append(task.id)
+        else:
+            state.forgotten_ids.add(task.id)
+        self._ids.append(task.id)
         if len(self._ids) == self._count_max:
-            self.save()
+            self._save_due()
 
     def save(self) -> None:
+        """Writes what is left."""
+        self._save_due()
+        self._state.forgotten_ids.add_together(self._bundled)
+
+    def _save_due(self) -> None:
         """Writes when the ids since the last call are forgotten."""
         if self._ids:
             self._state.forgotten.add(self._until, self._ids[0], b"".join(self._ids[1:]))
@@ -54,7 +64,7 @@ class RemovedIds:
 
 def keep_joined(state: State, task_id: bytes, joined_id: bytes) -> None:
     """Keeps the id of a submit known that joined an earlier task by its unique key."""
-    state.view.create(keys.FORGOTTEN + task_id, joined_id)
+    state.forgotten_ids.add(task_id, joined_id)
     state.forgotten.add(_window_end(state, state.elapsed), task_id)
 
 
@@ -67,5 +77,4 @@ def forget_due(state: State, limit: int) -> None:
     ids: list[bytes] = []
     while len(ids) < limit and (due := state.forgotten.take(state.elapsed, 1)):
         ids += split_ids(due[0].rest + due[0].value)
-    for task_id in ids:
-        state.view.delete(keys.FORGOTTEN + task_id)
+    state.forgotten_ids.remove(ids, may_share=state.runs(_TOGETHER_LEVEL))

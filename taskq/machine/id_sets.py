@@ -14,15 +14,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
-from struct import unpack as unpack_struct
 
 from taskq.machine import keys
+from taskq.machine.id_records import ID_SIZE, append, split_ids, take, take_first
 from taskq.machine.view import View
 
 SET_SIZE = 9  # bytes of a set's name
-ID_SIZE = 16
-# A record of 32 KiB: rewriting it takes some 20 us.
-RECORD_COUNT_MAX = 2_048
 # More ids than these that come together go to the records of their 16 ms at once: that of their
 # quarter of a second would be written anew again and again.
 _FEW = 256
@@ -93,79 +90,30 @@ def add(view: View, name: bytes, places: Places) -> None:
     for place, ids in places.items():
         left = ids
         if place != _NO_TIME:
-            left = _append(view, prefix + place, ids)
+            left = append(view, prefix + place, ids)
             for place_of in _SHARED[1:]:
                 if left:
                     parts = _cut(sorted(split_ids(left)), place_of)
                     left = b"".join(
-                        [_append(view, prefix + at, b"".join(some)) for at, some in parts]
+                        [append(view, prefix + at, b"".join(some)) for at, some in parts]
                     )
         for task_id in split_ids(left):
             view.create(prefix + task_id, b"")
-
-
-def _append(view: View, key: bytes, ids: bytes) -> bytes:
-    """Puts as many ids into a record as it takes; those that are left."""
-    record = view.get(key)
-    room = RECORD_COUNT_MAX * ID_SIZE
-    if record is None:
-        view.create(key, ids[:room])
-    else:
-        room -= len(record)
-        if room:
-            view.put(key, record + ids[:room])
-    return ids[room:]
 
 
 def remove(view: View, name: bytes, places: Places) -> None:
     """Removes ids from the set `name`."""
     prefix = keys.LISTED + name
     for place, ids in places.items():
-        if place != _NO_TIME and _take_first(view, prefix + place, ids):
+        if place != _NO_TIME and take_first(view, prefix + place, ids):
             continue
         left: Sequence[bytes] = split_ids(ids)
         if place != _NO_TIME:
             for place_of in _SHARED:
                 parts = _cut(sorted(left), place_of)
-                left = [one for at, some in parts for one in _take(view, prefix + at, some)]
+                left = [one for at, some in parts for one in take(view, prefix + at, some)]
         for task_id in left:
             view.delete(prefix + task_id)
-
-
-def _take_first(view: View, key: bytes, ids: bytes) -> bool:
-    """Takes ids out of a record if it begins with them, as when tasks end in their order."""
-    record = view.get(key)
-    if record is None or not record.startswith(ids):
-        return False
-    if len(record) > len(ids):
-        view.put(key, record[len(ids) :])
-    else:
-        view.delete(key)
-    return True
-
-
-def _take(view: View, key: bytes, ids: Sequence[bytes]) -> Sequence[bytes]:
-    """Takes ids out of a record; those that are not in it."""
-    record = view.get(key)
-    if record is None:
-        return ids
-    there, wanted = split_ids(record), frozenset(ids)
-    kept = [task_id for task_id in there if task_id not in wanted]
-    if len(kept) == len(there):
-        return ids
-    if kept:
-        view.put(key, b"".join(kept))
-    else:
-        view.delete(key)
-    if len(there) - len(kept) == len(ids):
-        return ()
-    taken = frozenset(there)
-    return [task_id for task_id in ids if task_id not in taken]
-
-
-def split_ids(record: bytes) -> tuple[bytes, ...]:
-    """The ids that stand one behind the other in a record."""
-    return unpack_struct("16s" * (len(record) // ID_SIZE), record)
 
 
 def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:

@@ -5,6 +5,7 @@ v                                  feature level, once it was raised, and the of
 h                                  when the log's wall time moved last, and by how much
 q <queue>                          queue: settings and counts
 t <id>                             task head                p <id>  payload      o <id>  result
+b <millisecond 6>                  heads of completed tasks, together (`bundle.py`)
 a <id> <attempt 4>                 one ended attempt        (p, o: only what is large)
 r <queue> 00 <rank 8> <seq 8>      ready -> id              smallest key is claimed first
 s <due 8> <seq 8>                  due in cluster time -> id
@@ -19,9 +20,10 @@ j <generation 8> <number 8>        ids of tasks that changed and are not in thei
 l                                  up to which id older tasks are in those sets
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
                                    or of a submit that joined a task -> that task's id
+Z <millisecond 6>                  ids of removed tasks that were in a bundle
 e                                  who votes: written and read by the replication alone
 
-Capital letters belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
+Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ LEVEL: Final = b"v"
 WALL_MOVED: Final = b"h"
 QUEUE: Final = b"q"
 TASK: Final = b"t"
+BUNDLE: Final = b"b"
 PAYLOAD: Final = b"p"
 RESULT: Final = b"o"
 ATTEMPT: Final = b"a"
@@ -49,6 +52,7 @@ CLAIM: Final = b"c"
 FINISHED: Final = b"f"
 DEAD: Final = b"d"
 FORGOTTEN: Final = b"z"
+FORGOTTEN_TOGETHER: Final = b"Z"
 FORGET_DUE: Final = b"y"
 MEMBERS: Final = b"e"
 LISTED: Final = b"i"

@@ -3,9 +3,12 @@
     claim --> lease --heartbeat, extend--> longer --complete, fail, release, expiry, death--> gone
 
 A lease ends only by an entry. The leases of one claim stand in one record, `c <worker> <number>`,
-written once per entry in which they changed. It stays while one of them is left, or while the claim
-may be repeated. All leases are in memory: by token, by task and by claim. Claims are in a heap by
-deadline, whose entries may be too early (a heartbeat does not touch it).
+which stays while one of them is left, or while the claim may be repeated. All leases are in memory:
+by token, by task and by claim. Claims are in a heap by deadline, whose entries may be too early (a
+heartbeat does not touch it).
+
+Most claims are over before the state is written next. So their records are held back, until the
+view needs them (`late_writes.py`).
 """
 
 from __future__ import annotations
@@ -17,10 +20,11 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LEASE_MS_DEFAULT
 from taskq.machine import keys
 from taskq.machine.deadline_heap import DeadlineHeap
+from taskq.machine.id_records import ID_SIZE
+from taskq.machine.late_writes import LateWrites
 from taskq.machine.record import pack, unpack
 from taskq.machine.task import LEASED, RUNNING, Task, load_task, read_head, shown
 from taskq.machine.ttl import hold_ttl
-from taskq.machine.view import View
 from taskq.results import Done, Extended
 
 if TYPE_CHECKING:
@@ -30,7 +34,8 @@ if TYPE_CHECKING:
 
 # Records of claims read at once; one of a thousand leases has 20 KiB.
 _SCAN_COUNT = 500
-_ID_SIZE = 16
+# If more claims than these have changed, their records are written: it takes a few milliseconds.
+HELD_BACK_COUNT_MAX = 2_048
 
 
 class Claim:
@@ -51,13 +56,18 @@ class Claim:
         self.plain = True
         self.stored = False
         self.first_token = 0  # no other claim has a token between this and its last one
-        self.is_changed = False  # in this entry
+        self.is_changed = False  # since its record was written
         self._earliest = 0  # no lease ends before
 
     @property
     def deadline(self) -> int:
         """When its first lease ends."""
         return self.first_due().deadline
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it needs no record: no lease is left, and it will not be repeated."""
+        return not self.leases and self.number < self.worker.claim_floor
 
     def first_due(self) -> Lease:
         """The lease that ends first; of several, the one with the lowest token."""
@@ -97,7 +107,7 @@ class Claim:
         own = {token: terms for token, *terms in others}
         usual = (lease_ms, started_ms + lease_ms, 0, False)
         for position, token in enumerate(tokens):
-            task_id = ids[position * _ID_SIZE : (position + 1) * _ID_SIZE]
+            task_id = ids[position * ID_SIZE : (position + 1) * ID_SIZE]
             claim.leases[token] = Lease(claim, token, task_id, *own.get(token, usual))
         return claim
 
@@ -161,10 +171,10 @@ def begin_run(task: Task, lease: Lease) -> None:
 class Leases:
     """All leases."""
 
-    __slots__ = ("_changed", "_deadlines", "_holding", "_view", "by_task", "by_token")
+    __slots__ = ("_changed", "_deadlines", "_holding", "_writes", "by_task", "by_token")
 
-    def __init__(self, view: View, workers: Workers) -> None:
-        self._view = view
+    def __init__(self, writes: LateWrites, workers: Workers) -> None:
+        self._writes, view = writes, writes.view
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
         self._changed: dict[Claim, None] = {}  # in the order of the changes
@@ -224,7 +234,9 @@ class Leases:
             self._touch(claim)
 
     def _touch(self, claim: Claim) -> None:
-        if not claim.is_changed:
+        if not claim.stored and claim.is_over and not self._writes.are_compared:
+            self._changed.pop(claim, None)
+        elif not claim.is_changed:
             claim.is_changed = True
             self._changed[claim] = None
 
@@ -232,25 +244,32 @@ class Leases:
         """Its worker is forgotten; no lease is left."""
         self._changed.pop(claim, None)
         if claim.stored:
-            self._view.delete(claim.key)
+            self._writes.delete(claim.key)
 
     def save(self) -> None:
+        """An entry ends."""
+        if not self._writes.may_wait or len(self._changed) > HELD_BACK_COUNT_MAX:
+            self.write_out()
+
+    def write_out(self) -> None:
         """Writes the records of claims that changed."""
         for claim in self._changed:
             claim.is_changed = False
-            if claim.leases or claim.number >= claim.worker.claim_floor:
-                write = self._view.put if claim.stored else self._view.create
-                write(claim.key, claim.encode())
-                claim.stored = True
+            if claim.is_over:
+                if claim.stored:
+                    self._writes.delete(claim.key)
             elif claim.stored:
-                self._view.delete(claim.key)
+                self._writes.put(claim.key, claim.encode())
+            else:
+                self._writes.create(claim.key, claim.encode())
+                claim.stored = True
         self._changed.clear()
 
     def task_of(self, lease: Lease) -> Task:
         """The task under a lease: the same object each time."""
         task = lease.task
         if task is None:
-            task = read_head(self._view, lease.task_id)
+            task = read_head(self._writes.view, lease.task_id)
             assert task is not None, "a lease without a task"
             task.state = LEASED
             begin_run(task, lease)

@@ -136,7 +136,11 @@ def _complete(
         else:
             state.view.create(keys.RESULT + task_id, pack_raw(result))
     task.outcome_state = COMPLETED
-    save_task(state, task)
+    index = state.index
+    if index is not None and index.complete:
+        state.bundles.completed[task.id] = task  # `task.id` has been hashed before
+    else:
+        save_task(state, task)
     return _COMPLETED
 
 

@@ -23,7 +23,7 @@ from taskq.limits import (
 )
 from taskq.machine import keys
 from taskq.machine.causes import causes_of, due_wall_ms
-from taskq.machine.id_sets import ID_SIZE
+from taskq.machine.id_records import ID_SIZE
 from taskq.machine.record import unpack, unpack_raw
 from taskq.machine.task import (
     COMPLETED,
@@ -187,7 +187,7 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
         queue = limit.only
     wanted = Wanted(command.state, queue, command.name)
     index = state.index
-    if index is None or not index.complete or wanted == EVERYTHING:
+    if index is None or not index.complete:
         return _look_through(state, command, wanted, limit)
     after = b"" if command.after is None else command.after
     if command.state == LEASED:
@@ -215,16 +215,21 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
 def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
     """Tasks whose ids lie between two."""
     first = int.from_bytes(command.first)
-    after = keys.TASK + (first - 1).to_bytes(ID_SIZE) if first else None
-    found = state.view.scan(keys.TASK, after, _FIND_SCAN_COUNT)
+    after = (first - 1).to_bytes(ID_SIZE) if first else b""
+    index = state.index
+    if index is not None and index.complete:
+        found = list(islice(index.find(EVERYTHING, after), _FIND_SCAN_COUNT))
+    else:
+        heads = state.view.scan(keys.TASK, keys.TASK + after, _FIND_SCAN_COUNT)
+        found = [key[1:] for key, _ in heads]
     ids: list[bytes] = []
-    for key, record in found:
-        task_id = key[1:]
+    for task_id in found:
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:
             return FoundTasks(ids, True)
-        if limit is None or limit.covers(Task.decode(task_id, record).queue):
+        task = load_task(state, task_id)
+        if task is not None and _covers(limit, task.queue):
             ids.append(task_id)
     return FoundTasks(ids, len(found) == _FIND_SCAN_COUNT)
 
@@ -248,7 +253,7 @@ def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> lis
 def _look_through(
     state: State, command: ListTasks, wanted: Wanted, limit: Limit | None
 ) -> TaskPage:
-    """Lists tasks by looking at all of them: where nearly all are wanted, or there is no index."""
+    """Lists tasks by looking at all of them, while there is no complete index."""
     after = None if command.after is None else keys.TASK + command.after
     scan = state.view.scan_back if command.newest else state.view.scan
     page = _Page(state, command.limit)
@@ -324,7 +329,7 @@ def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
-        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *queue.counts[:7]))
+        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *queue.counts))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)
 
@@ -373,7 +378,8 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
     if limit is not None:
         return _stats_of(state, limit)
     counters = state.counters
-    states = {s.name.lower(): counters.states[s.value] for s in TaskState}
+    counts = counters.states
+    states = {s.name.lower(): counts[s.value] for s in TaskState}
     sizes = (counters.waiting_size, counters.finished_size, counters.dead_size)
     known = (len(state.queues), len(state.workers), state.elapsed, state.wall)
     durations = (list(counters.durations), counters.duration_sum_ms)
@@ -382,7 +388,7 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
 
 def _stats_of(state: State, limit: Limit) -> Stats:
     covered = [queue for name, queue in state.queues.by_name.items() if limit.covers(name)]
-    queues = [queue.counts[:7] for queue in covered]
+    queues = [queue.counts for queue in covered]
     high, normal, low, scheduled, retrying, leased, dead = map(
         sum, zip([0] * 7, *queues, strict=True)
     )

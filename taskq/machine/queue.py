@@ -9,38 +9,22 @@ so nothing is left below it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import QUEUE_COUNT_MAX
+from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
 from taskq.machine.ready import ReadyWindow, Rooms
 from taskq.machine.record import pack, unpack
 from taskq.machine.spare_queues import SpareQueues
-from taskq.machine.task import (
-    COMPLETED,
-    DEAD,
-    LEASED,
-    MOVES,
-    NEW,
-    READY,
-    RETRYING,
-    SCHEDULED,
-    TIERS,
-)
+from taskq.machine.state_counts import StateCounts
+from taskq.machine.task import READY, Task
 from taskq.machine.view import View
 from taskq.results import Done
 
 if TYPE_CHECKING:
     from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, ResumeQueue
     from taskq.machine.state import State
-
-# State -> position in `Queue.counts`; READY is counted by tier in the first three. The first seven
-# are part of the state. Behind them is what happened since this node started, for `activity.py`:
-# tasks that were new, each of which counts down by one, and completed ones; then all others.
-_POSITION: Final = [9] * len(MOVES)
-_POSITION[SCHEDULED], _POSITION[RETRYING], _POSITION[LEASED], _POSITION[DEAD] = 3, 4, 5, 6
-_POSITION[NEW], _POSITION[COMPLETED] = 7, 8
 
 # The feature level from which on empty queues give way.
 GIVES_WAY_LEVEL = 2
@@ -49,13 +33,12 @@ _COUNTED = ("ready", "scheduled", "retrying", "leased", "dead")
 
 
 class Queue:
-    """One queue. `counts`: ready high, normal, low, scheduled, retrying, leased, dead, and others
-    (see `_POSITION`). `failed`: runs that failed since this node started. `is_listed`: whether
-    `SpareQueues` has it in its list."""
+    """One queue. `by_state`: its tasks; new and ended ones only since this node started, as
+    `failed`, the runs that failed. `is_listed`: whether `SpareQueues` has it in its list."""
 
     __slots__ = (
-        *("_changed", "_spare", "ageing_ms", "counts", "failed", "is_listed", "lease_ms", "low"),
-        *("is_changed", "name", "paused", "window"),
+        *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
+        *("is_changed", "name", "paused", "window", "_ready_high", "_ready_low"),
     )
 
     def __init__(
@@ -74,13 +57,16 @@ class Queue:
         self.ageing_ms = 0
         self.lease_ms = 0  # 0: the broker's
         self.paused = False
-        self.counts = [0] * 10
+        self.by_state = tasks = StateCounts()
+        self._ready_high = self._ready_low = 0  # ready tasks of these tiers
         self.failed = 0
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
             self.ageing_ms, self.lease_ms, self.paused, counts, self.low = unpack(record)
-            self.counts = [*counts, 0, 0, 0]
+            self._ready_high, _, self._ready_low = counts[:3]
+            tasks.ready = sum(counts[:3])
+            tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
             edge = keys.before(self.low)  # `low` itself is read
         self.window = ReadyWindow(view, rooms, name, edge)
         self._changed = changed
@@ -95,31 +81,42 @@ class Queue:
 
     def encode(self) -> bytes:
         """The queue's record."""
-        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts[:7], self.low)
+        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low)
+
+    @property
+    def counts(self) -> list[int]:
+        """As in the record: ready high, normal, low, scheduled, retrying, leased, dead."""
+        tasks, high, low = self.by_state, self._ready_high, self._ready_low
+        normal = tasks.ready - high - low
+        return [high, normal, low, tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead]
 
     @property
     def ready(self) -> int:
         """Ready tasks of all tiers."""
-        counts = self.counts
-        return counts[0] + counts[1] + counts[2]
+        return self.by_state.ready
 
     @property
     def is_spare(self) -> bool:
         """Whether it may give way to a new one; see `spare_queues.py`."""
-        return not (any(self.counts[:7]) or self.paused or self.ageing_ms or self.lease_ms)
+        tasks = self.by_state
+        if tasks.waiting or tasks.leased or tasks.dead:
+            return False
+        return not (self.paused or self.ageing_ms or self.lease_ms)
 
     @property
     def leased(self) -> int:
         """Running tasks."""
-        return self.counts[_POSITION[LEASED]]
+        return self.by_state.leased
 
     def moved(self, priority: int, origin: int, to: int) -> None:
         """Counts a task out of a state and into another."""
-        counts = self.counts
-        left = TIERS[priority] if origin == READY else _POSITION[origin]
-        entered = TIERS[priority] if to == READY else _POSITION[to]
-        counts[left] = counts[left] - 1
-        counts[entered] = counts[entered] + 1
+        self.by_state.add(origin, -1)
+        self.by_state.add(to, 1)
+        change = 1 if to == READY else -1 if origin == READY else 0
+        if priority >= TIER_HIGH_MIN:
+            self._ready_high += change
+        elif priority < TIER_NORMAL_MIN:
+            self._ready_low += change
         self.touch()
         if not self.is_listed and self.is_spare:
             self._spare.add(self)
@@ -134,7 +131,7 @@ class Queue:
 class Queues:
     """All queues by name."""
 
-    __slots__ = ("_changed", "_names", "_rooms", "_view", "by_name", "spare")
+    __slots__ = ("_changed", "_last", "_names", "_rooms", "_view", "by_name", "spare")
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -142,6 +139,7 @@ class Queues:
         self._changed: dict[str, Queue] = {}
         self._names: list[str] | None = None  # sorted; None: to be made anew
         self.by_name: dict[str, Queue] = {}
+        self._last: Queue | None = None  # that `find` returned: mostly it is asked for again
         self.spare = SpareQueues(self.by_name)
         for key, record in view.scan(keys.QUEUE, None, QUEUE_COUNT_MAX):
             self._add(key[1:].decode(), record)
@@ -158,7 +156,16 @@ class Queues:
 
     def find(self, name: str) -> Queue | None:
         """The queue, or None."""
-        return self.by_name.get(name)
+        queue = self._last
+        if queue is None or queue.name != name:
+            queue = self._last = self.by_name.get(name)
+        return queue
+
+    def of(self, task: Task) -> Queue:
+        """The queue of a task that has not ended."""
+        queue = self.find(task.queue)
+        assert queue is not None, "a task without its queue"
+        return queue
 
     def names(self) -> list[str]:
         """All names, sorted. Not to be changed."""
@@ -175,8 +182,9 @@ class Queues:
 
     def remove(self, queue: Queue) -> None:
         """An empty queue leaves."""
-        assert not any(queue.counts[:7]), "a queue that has tasks"
+        assert not any(queue.counts), "a queue that has tasks"
         del self.by_name[queue.name]
+        self._last = None
         self.spare.remove(queue)
         self._names = None
         self._changed.pop(queue.name, None)
@@ -194,7 +202,7 @@ class Queues:
 def ensure_queue(state: State, name: str) -> Queue | Refusal:
     """The queue, made if there is none. Refused: TOO_MANY_QUEUES."""
     queues = state.queues
-    queue = queues.by_name.get(name)
+    queue = queues.find(name)
     if queue is not None:
         return queue
     if len(queues.by_name) >= QUEUE_COUNT_MAX and state.runs(GIVES_WAY_LEVEL):
@@ -228,7 +236,7 @@ def delete_queue(state: State, command: DeleteQueue) -> Done | Refusal:
     queue = state.queues.find(command.queue)
     if queue is None:
         return refuse(ErrorCode.NOT_FOUND, f"there is no queue {command.queue}")
-    counted = (queue.ready, *queue.counts[3:7])
+    counted = (queue.ready, *queue.counts[3:])
     left = [f"{count} {what}" for count, what in zip(counted, _COUNTED, strict=True) if count]
     if left:
         text = f"queue {command.queue} is not empty: {', '.join(left)}"

@@ -12,7 +12,7 @@ pops checks the task. `Rooms` keeps the windows of all queues together within bo
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
 from taskq.limits import PRIORITY_MAX
@@ -78,11 +78,12 @@ class ReadyWindow:
     """The next ready tasks of one queue. Everything up to `_edge` is in `_next`; beyond is not.
     `_edge` None: all ready tasks of the queue are in `_next`. At most twice `room` are.
 
-    A list in order, because nearly all tasks come at its end and all leave at its start: those
-    before `_start` have left."""
+    `_next` has their places, and `_ids` their ids. These are lists in order, because nearly all
+    tasks come at the end and all leave at the start: those before `_start` have left."""
 
     __slots__ = (
         "_edge",
+        "_ids",
         "_is_claimed_from",
         "_next",
         "_rooms",
@@ -97,7 +98,8 @@ class ReadyWindow:
         self._rooms = rooms
         self.room = FIRST_COUNT
         self.prefix = keys.ready_prefix(queue)
-        self._next: list[Place] = []
+        self._next: list[bytes] = []
+        self._ids: list[bytes] = []
         self._start = 0
         self._edge = edge
         self._is_claimed_from = False
@@ -107,11 +109,13 @@ class ReadyWindow:
         if self._edge is not None and place > self._edge:
             return
         waiting = self._next
-        one = (place, task_id)
-        if not waiting or place > waiting[-1][0]:
-            waiting.append(one)
+        if not waiting or place > waiting[-1]:
+            waiting.append(place)
+            self._ids.append(task_id)
         else:
-            insort(waiting, one, self._start)
+            position = bisect_right(waiting, place, self._start)
+            waiting.insert(position, place)
+            self._ids.insert(position, task_id)
         if len(waiting) > 2 * self.room and self._edge is None and self._is_claimed_from:
             self._rooms.grow(self, WHOLE_REFILLS * REFILL_COUNT)
         if len(waiting) > 2 * self.room:
@@ -127,33 +131,36 @@ class ReadyWindow:
             self._refill(self._edge, ready_count)
             if not self._next:
                 return None
-        found = self._next[self._start]
+        found = self._next[self._start], self._ids[self._start]
         self._start += 1
         if self._start == len(self._next) or self._start >= min(self.room, _LEFT_COUNT_MAX):
-            del self._next[: self._start]
-            self._start = 0
+            self._drop_left()
         return found
 
     def upcoming(self, count: int) -> list[bytes]:
         """Ids of the tasks that `pop` gives next, as far as they are read already; at most so
         many."""
-        return [task_id for _, task_id in self._next[self._start : self._start + count]]
+        return self._ids[self._start : self._start + count]
 
     def shrink(self) -> None:
         """Lets go of what has left; then, if need be, of what is far away."""
-        del self._next[: self._start]
-        self._start = 0
+        self._drop_left()
         if len(self._next) > self.room:
-            del self._next[self.room :]
-            self._edge = self._next[-1][0]
+            del self._next[self.room :], self._ids[self.room :]
+            self._edge = self._next[-1]
+
+    def _drop_left(self) -> None:
+        del self._next[: self._start], self._ids[: self._start]
+        self._start = 0
 
     def _refill(self, edge: bytes, ready_count: int) -> None:
         whole = WHOLE_REFILLS * REFILL_COUNT
         self._rooms.grow(self, whole if 0 < ready_count < whole else REFILL_COUNT)
         found = self._view.scan(self.prefix, self.prefix + edge, self.room)
         size = len(self.prefix)
-        self._next = [(key[size:], task_id) for key, task_id in found]
-        self._edge = self._next[-1][0] if len(found) == self.room else None
+        self._next = [key[size:] for key, _ in found]
+        self._ids = [task_id for _, task_id in found]
+        self._edge = self._next[-1] if len(found) == self.room else None
 
 
 def make_ready(state: State, task: Task) -> None:
@@ -181,4 +188,4 @@ def leave_ready(state: State, task: Task) -> None:
     if task.line:
         step_out(state, task).rerank()
     else:
-        state.young.delete_place(task, state.queues.by_name[task.queue].window.prefix)
+        state.young.delete_place(task, state.queues.of(task).window.prefix)

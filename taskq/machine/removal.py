@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def remove_task(state: State, task: Task) -> None:
-    """Deletes an ended or dead task; it must have left its retention index."""
+    """Deletes a dead task; it must have left its retention index."""
     removed = RemovedIds(state)
     _delete(state, task, removed)
     removed.save()
@@ -36,7 +36,8 @@ def _delete(state: State, task: Task, removed: RemovedIds) -> None:
     view, counters = state.view, state.counters
     if state.index is not None:
         state.index.removed(task)
-    view.delete(keys.TASK + task.id)
+    if not task.is_bundled:
+        view.delete(keys.TASK + task.id)
     if task.state == DEAD and task.payload_size > CONTENT_SIZE_IN_HEAD:
         view.delete(keys.PAYLOAD + task.id)
     if task.result_size > CONTENT_SIZE_IN_HEAD:
@@ -45,7 +46,7 @@ def _delete(state: State, task: Task, removed: RemovedIds) -> None:
         # A completed run has no record, so that of the attempt before the last 20 is still there.
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
             view.delete(keys.attempt_key(task.id, number))
-    counters.states[task.state] = counters.states[task.state] - 1  # see `move`
+    counters.by_state.add(task.state, -1)
     if task.state == DEAD:
         counters.dead_size -= task.size
         # To a state that no queue counts: not back to the new ones.
@@ -54,13 +55,14 @@ def _delete(state: State, task: Task, removed: RemovedIds) -> None:
         assert task.state in ENDED_STATES
         counters.finished_size -= task.size_ended
     counters.removed += 1
-    removed.add(task.id, task.ended_ms)
+    removed.add(task)
 
 
 def retain(state: State, command: Retain) -> Done:
     """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
     the index is being built, takes as many older tasks into it."""
     limit = command.limit
+    state.bundles.save()  # tasks that this entry has completed may be due
     removed = RemovedIds(state)
     _drop_finished(state, limit, removed)
     _drop_dead(state, limit, removed)
@@ -79,10 +81,12 @@ def _drop_finished(state: State, limit: int, removed: RemovedIds) -> None:
         ids = finished.take(now, now, 1)
         if not ids:
             return
-        if ids[0] not in ahead:
+        task = ahead.get(ids[0]) or state.bundles.take(ids[0])
+        if task is None:
             count = min(limit, HEADS_AT_ONCE, 1 + excess // RECORD_SIZE)
-            ahead = read_heads(state, ids + finished.upcoming(count - 1))
-        _delete(state, ahead[ids[0]], removed)
+            ahead = _own_heads(state, ids + finished.upcoming(count - 1))
+            task = ahead[ids[0]]
+        _delete(state, task, removed)
         limit -= 1
     if limit > 0:
         _remove(state, finished.take(now, now - settings.retention_ms, limit), removed)
@@ -101,11 +105,18 @@ def _drop_dead(state: State, limit: int, removed: RemovedIds) -> None:
 
 
 def _remove(state: State, ids: list[bytes], removed: RemovedIds) -> None:
-    for first in range(0, len(ids), HEADS_AT_ONCE):
-        some = ids[first : first + HEADS_AT_ONCE]
-        tasks = read_heads(state, some)
-        for task_id in some:
-            _delete(state, tasks[task_id], removed)
+    ahead: dict[bytes, Task] = {}
+    for position, task_id in enumerate(ids):
+        task = ahead.get(task_id) or state.bundles.take(task_id)
+        if task is None:
+            ahead = _own_heads(state, ids[position : position + HEADS_AT_ONCE])
+            task = ahead[task_id]
+        _delete(state, task, removed)
+
+
+def _own_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
+    """Tasks in bundles are left out: the disk would be searched in vain for each."""
+    return read_heads(state, [task_id for task_id in ids if not state.bundles.has(task_id)])
 
 
 def next_retention(state: State) -> tuple[int, bool]:

@@ -9,10 +9,13 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from taskq.machine import age, keys
+from taskq.machine.bundles import Bundles
 from taskq.machine.counters import Counters
 from taskq.machine.due import DueIndex
 from taskq.machine.finished import Finished
 from taskq.machine.flow.memory import Flow
+from taskq.machine.forgotten_ids import ForgottenIds
+from taskq.machine.late_writes import LateWrites
 from taskq.machine.lease import Lease, Leases
 from taskq.machine.level import load_level
 from taskq.machine.maps.memory import Maps
@@ -24,7 +27,7 @@ from taskq.machine.task import Task
 from taskq.machine.task_index import SINCE_LEVEL, TaskIndex
 from taskq.machine.view import View
 from taskq.machine.worker import Workers
-from taskq.machine.young import HELD_BACK_LEVEL, YoungTasks
+from taskq.machine.young import YoungTasks
 
 # The due indices whose `low` is stored, in the order of the record; append only.
 _INDEXED = (
@@ -68,8 +71,8 @@ class State:
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "young", "index"),
-        *("flow", "schedules", "maps", "forgotten"),
-        *("readied", "ended", "cancels", "lost", "written"),
+        *("flow", "schedules", "maps", "bundles", "forgotten", "forgotten_ids"),
+        *("readied", "ended", "cancels", "lost", "written", "_late"),
     )
 
     def __init__(self, view: View) -> None:
@@ -90,12 +93,15 @@ class State:
         self.counters = Counters(view.get(keys.COUNTERS))
         self.queues = Queues(view)
         self.workers = Workers(view)
-        self.leases = Leases(view, self.workers)
+        self._late = LateWrites(view, self._write_out)
+        self.young = YoungTasks(self._late)
+        self.leases = Leases(self._late, self.workers)
         self.flow = Flow(view)
         self.schedules = Schedules(view)
         self.maps = Maps(view)
         self.forgotten = self.indices[keys.FORGET_DUE]  # each submit looks at it
-        self.young = YoungTasks(view)
+        self.forgotten_ids = ForgottenIds(view)
+        self.bundles = Bundles(view, self.young)
         self.index: TaskIndex | None = None
         self.follow_level()
         self.begin(self.elapsed, self.wall)
@@ -107,9 +113,17 @@ class State:
 
     def follow_level(self) -> None:
         """Begins what the feature level brings."""
-        self.young.are_compared = not self.runs(HELD_BACK_LEVEL)
+        self._late.follow_level(self.level)
         if self.index is None and self.runs(SINCE_LEVEL):
-            self.index = TaskIndex(self.view)
+            self.index = TaskIndex(self.view, self.bundles)
+
+    def _write_out(self, family: bytes) -> None:
+        if not self._late.may_wait:
+            return  # nothing is held back, also while the state is loaded
+        if family == keys.CLAIM:
+            self.leases.write_out()
+        else:
+            self.young.write_out(family)
 
     def begin(self, elapsed: int, wall: int) -> None:
         """An entry with these stamps is about to be applied. Cluster time never goes back; wall
@@ -143,6 +157,7 @@ class State:
         self.queues.save()
         self.workers.save()
         self.leases.save()
+        self.bundles.save()
         if self.index is not None:
             self.index.save()
 

@@ -105,9 +105,10 @@ def is_known(state: State, task_id: bytes) -> bool:
     """Whether the id belongs to a task, or to one that was removed lately."""
     if task_id in state.young.by_id or state.view.get(keys.TASK + task_id) is not None:
         return True
-    if state.forgotten.next() == NEVER:
-        return False  # none was removed: spares the look-up
-    return state.view.get(keys.FORGOTTEN + task_id) is not None
+    if state.bundles.has(task_id):
+        return True
+    # If none was removed, that spares the look-up.
+    return state.forgotten.next() != NEVER and state.forgotten_ids.has(task_id)
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:
@@ -132,8 +133,8 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
 
 def why_full(state: State, count: int, size: int) -> Refusal | None:
     """Why there is no room for `count` more tasks of `size` bytes together, or None."""
-    settings, states = state.settings, state.counters.states
-    if states[1] + states[2] + states[4] + count > settings.queue_depth_threshold:
+    settings = state.settings
+    if state.counters.by_state.waiting + count > settings.queue_depth_threshold:
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     if state.counters.waiting_size + size > settings.queue_bytes_threshold:

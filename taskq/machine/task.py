@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from taskq.hints import mypyc_attr
 from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine import keys
 from taskq.machine.record import unpack_raw
@@ -61,8 +62,8 @@ WAITING_STATES: Final = frozenset({SCHEDULED, READY, RETRYING})
 ENDED_STATES: Final = frozenset({COMPLETED, CANCELLED, EXPIRED})
 # The same as bits, which compiled code tests without a call.
 _MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
-_WAITING_BITS: Final = sum(1 << one for one in WAITING_STATES)
-_ENDED_BITS: Final = sum(1 << one for one in ENDED_STATES)
+_WAITING_BITS: Final[int] = sum(1 << one for one in WAITING_STATES)
+_ENDED_BITS: Final[int] = sum(1 << one for one in ENDED_STATES)
 
 # What a task costs beside its payload, result and texts: head, keys, indices. For limits in bytes.
 RECORD_SIZE: Final = 300
@@ -86,19 +87,22 @@ BY_ELAPSED: Final = 1
 BY_WALL: Final = 2
 
 NO_TTL: Final = -1
+# Headers are never changed, so tasks may share them.
+_NO_HEADERS: Final[dict[str, str]] = {}
 
 # The head of a task with terms or a line has one field more; others are as at feature level 1.
 _FIELD_COUNT: Final = 37
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
 
+@mypyc_attr(acyclic=True)
 class Task:
     """A task's head, decoded. `_ms` in cluster time unless the name says wall."""
 
     __slots__ = (
         *("id", "state", "queue", "name", "priority", "headers", "payload_size", "result_size"),
         *("content", "keep_result", "submitted_wall", "due_clock", "due_ms", "due_sequence"),
-        *("place", "terms", "line", "is_young", "is_held_back", "held_prefix"),
+        *("place", "terms", "line", "is_young", "is_held_back", "held_prefix", "is_bundled"),
         *("ttl_left", "ttl_deadline", "timeout_ms", "max_retries", "retries"),
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
@@ -145,8 +149,21 @@ class Task:
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
 
     def __init__(self, task_id: bytes) -> None:
+        """A task in no state yet. Compiled code need not test attributes that are all set here."""
         self.id = task_id
-        # These three are no part of the head; see `young.py`.
+        self.state, self.terms, self.line, self.headers = NEW, None, 0, _NO_HEADERS
+        self.queue = self.name = self.reason = ""
+        self.content = self.place = self.worker = b""
+        self.keep_result = self.cancel_requested = False
+        self.result_size, self.ttl_left, self.due_clock, self.outcome = -1, NO_TTL, NO_DUE, RUNNING
+        self.priority = self.payload_size = self.head_size = self.history_size = 0
+        self.timeout_ms = self.max_retries = self.backoff_ms = self.backoff_max_ms = 0
+        self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
+        self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
+        self.submitted_wall = self.started_wall = self.started_ms = 0
+        self.ended_wall = self.ended_ms = 0
+        # The rest is no part of the head; see `bundles.py` and `young.py`.
+        self.is_bundled = False
         self.is_young = False
         self.is_held_back = False  # the view does not have its head
         self.held_prefix: bytes | None = None  # of its place, if the view does not have that
@@ -216,17 +233,6 @@ class Task:
         return task
 
 
-# A head is an array of more than 15 elements: 3 bytes, then the format, then the state.
-_FORMAT_AT: Final = 3
-_STATE_AT: Final = 4
-
-
-def state_in(record: bytes) -> int:
-    """The state in a head record, without the rest. A leased task's head says READY."""
-    assert record[_FORMAT_AT] == keys.FORMAT, f"task record of format {record[_FORMAT_AT]}"
-    return record[_STATE_AT]
-
-
 # Priority -> 0 high, 1 normal, 2 low.
 TIERS: Final = tuple(
     0 if priority >= TIER_HIGH_MIN else 1 if priority >= TIER_NORMAL_MIN else 2
@@ -242,7 +248,8 @@ def shown(task_id: bytes) -> str:
 
 def load_task(state: State, task_id: bytes) -> Task | None:
     """The task as it is now, or None. Who changes it saves it, or its lease, before he returns."""
-    return find_task(state, task_id) or read_head(state.view, task_id)
+    task = find_task(state, task_id) or read_head(state.view, task_id)
+    return task or state.bundles.find(task_id)
 
 
 def find_task(state: State, task_id: bytes) -> Task | None:
@@ -251,15 +258,20 @@ def find_task(state: State, task_id: bytes) -> Task | None:
     if task is not None:
         return task
     lease = state.leases.by_task.get(task_id)
-    return None if lease is None else state.leases.task_of(lease)
+    return state.bundles.completed.get(task_id) if lease is None else state.leases.task_of(lease)
 
 
 def read_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
-    """The tasks of those heads that have to be read and are there; at most `HEADS_AT_ONCE` ids."""
-    unknown = [task_id for task_id in ids if find_task(state, task_id) is None]
-    records = state.view.get_many([keys.TASK + task_id for task_id in unknown])
+    """The tasks of those heads that have to be read and are there, without completed tasks in
+    bundles; at most `HEADS_AT_ONCE` ids."""
+    return read_own_heads(state.view, [one for one in ids if find_task(state, one) is None])
+
+
+def read_own_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
+    """As `read_head` for each id, without those that have no head record."""
+    records = view.get_many([keys.TASK + task_id for task_id in ids])
     return {
-        unknown[position]: Task.decode(unknown[position], record)
+        ids[position]: Task.decode(ids[position], record)
         for position, record in enumerate(records)
         if record is not None
     }
@@ -283,6 +295,7 @@ def payload_of(state: State, task: Task) -> bytes:
 def save_task(state: State, task: Task) -> None:
     """Writes the head of a task that exists already and is not leased."""
     assert task.state != LEASED, "a running task stands in its lease"
+    assert not task.is_bundled, "a completed task does not change"
     state.young.change_head(task)
 
 
@@ -292,15 +305,13 @@ def move(state: State, task: Task, to: int) -> Queue:
     origin = task.state
     assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
     counters = state.counters
-    states = counters.states
     size = task.payload_size + task.head_size + task.history_size
-    if origin != NEW:
-        states[origin] = states[origin] - 1  # mypyc leaves `-=` on a list to the interpreter
-        if _WAITING_BITS >> origin & 1:
-            counters.waiting_size -= size
-        elif origin == DEAD:
-            counters.dead_size -= size
-    states[to] = states[to] + 1
+    counters.by_state.add(origin, -1)
+    counters.by_state.add(to, 1)
+    if _WAITING_BITS >> origin & 1:
+        counters.waiting_size -= size
+    elif origin == DEAD:
+        counters.dead_size -= size
     if _WAITING_BITS >> to & 1:
         counters.add_waiting(size, size)
     elif to == DEAD:
@@ -316,6 +327,6 @@ def move(state: State, task: Task, to: int) -> Queue:
         else:
             index.moved(task, origin, to)
     task.state = to
-    queue = state.queues.by_name[task.queue]
+    queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)
     return queue

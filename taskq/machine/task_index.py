@@ -23,7 +23,9 @@ from itertools import filterfalse
 from typing import NamedTuple
 
 from taskq.machine import id_sets, keys
-from taskq.machine.id_sets import ID_SIZE, SET_SIZE, Places, by_place
+from taskq.machine.bundles import Bundles
+from taskq.machine.id_records import ID_SIZE, split_ids
+from taskq.machine.id_sets import SET_SIZE, Places, by_place
 from taskq.machine.record import pack, unpack
 from taskq.machine.task import (
     CANCELLED,
@@ -135,7 +137,7 @@ class TaskIndex:
         *("built_to", "complete"),
     )
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, bundles: Bundles) -> None:
         """Reads what is noted, or begins the index of a state that has none."""
         self._view = view
         self._now = Generation(1)
@@ -155,10 +157,10 @@ class TaskIndex:
         else:
             self.built_to = unpack(record)[0]
             self.complete = self.built_to == _ALL
-            self._load()
+            self._load(bundles)
             self._kinds = self._now.kinds
 
-    def _load(self) -> None:
+    def _load(self, bundles: Bundles) -> None:
         for key, record in self._view.scan(keys.NOTED, None, 2 * GENERATION_COUNT):
             number, _ = keys.from_place(key[1:])
             if number > self._now.number:
@@ -166,25 +168,25 @@ class TaskIndex:
             elif number < self._now.number:
                 assert not self._now.records, "generations are out of order"
                 self._now = Generation(number)
-            self._load_record(record)
+            self._load_record(record, bundles)
         if self._now.is_full:
             self._last, self._now = self._now, Generation(self._now.number + 1)
 
-    def _load_record(self, record: bytes) -> None:
+    def _load_record(self, record: bytes, bundles: Bundles) -> None:
         generation = self._now
         fresh, changed = unpack(record)
-        notes = [(task_id, NEW) for task_id in id_sets.split_ids(fresh)]
+        notes = [(task_id, NEW) for task_id in split_ids(fresh)]
         for at in range(0, len(changed), _NOTE_SIZE):
             notes.append((changed[at : at + ID_SIZE], changed[at + ID_SIZE]))
         generation.records += 1
         generation.noted += len(notes)
         for first in range(0, len(notes), HEADS_AT_ONCE):
             some = notes[first : first + HEADS_AT_ONCE]
-            heads = self._view.get_many([keys.TASK + task_id for task_id, _ in some])
-            for (task_id, origin), head in zip(some, heads, strict=True):
+            tasks = bundles.read([task_id for task_id, _ in some])
+            for task_id, origin in some:
                 self._forget(task_id)  # it was removed and submitted again
-                if head is not None:
-                    generation.kinds[task_id] = kind_of(task_id, head)
+                if task_id in tasks:
+                    generation.kinds[task_id] = kind_of(tasks[task_id])
                     if origin != NEW:
                         generation.origins[task_id] = origin
 
@@ -311,7 +313,8 @@ class TaskIndex:
             found = self._view.scan(keys.TASK, keys.TASK + self.built_to, count + 1)
             for key, head in found[:count]:
                 self.built_to = key[1:]
-                added.setdefault(kind_of(self.built_to, head), []).append(self.built_to)
+                task = Task.decode(self.built_to, head)
+                added.setdefault(kind_of(task), []).append(task.id)
                 size += len(head)
             limit -= count
             if len(found) <= count:
@@ -353,7 +356,6 @@ def _sets_for(wanted: Wanted) -> list[bytes]:
     return [_set_name(state, wanted.queue, wanted.name) for state in states]
 
 
-def kind_of(task_id: bytes, head: bytes) -> Kind:
-    """What a task is listed by, from its head."""
-    task = Task.decode(task_id, head)
+def kind_of(task: Task) -> Kind:
+    """What a task is listed by."""
     return _shared_kind(_INDEXED_AS[task.state], task.queue, task.name)

@@ -31,11 +31,14 @@ class View(Protocol):
     def create_uncompared(self, key: bytes, value: bytes) -> None:
         """As `create`, for a write that other nodes make at another entry, or never."""
 
+    def put_uncompared(self, key: bytes, value: bytes) -> None:
+        """As `put`, for such a write."""
+
     def delete_uncompared(self, key: bytes) -> None:
         """As `delete`, for such a write."""
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
-        """Offers to hold records back (`young.py`). A view that returns true calls
+        """Offers to hold records back (`late_writes.py`). A view that returns true calls
         `write_out(family)` before it scans a family of keys or stores it."""
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
@@ -76,6 +79,9 @@ class MemoryView:
 
     def create_uncompared(self, key: bytes, value: bytes) -> None:
         self.create(key, value)
+
+    def put_uncompared(self, key: bytes, value: bytes) -> None:
+        self.put(key, value)
 
     def delete_uncompared(self, key: bytes) -> None:
         self.delete(key)

@@ -4,11 +4,7 @@
                  \\______________________ its head changes: no longer young ______/
 
 Most tasks end before the state is written next. So their first head and their place in the queue
-are not made until the view needs them: for a scan, or for the disk. The state on disk is the same
-as if they had been written at once.
-
-Each node writes its state at other moments. So these two records stay out of the digest by which
-nodes compare their writes. Nodes of feature level 1 expect them there: nothing is held back then.
+are not made until the view needs them (`late_writes.py`).
 """
 
 from __future__ import annotations
@@ -16,10 +12,9 @@ from __future__ import annotations
 from typing import Final
 
 from taskq.machine import keys
+from taskq.machine.late_writes import LateWrites
 from taskq.machine.task import NO_TTL, Task
-from taskq.machine.view import View
 
-HELD_BACK_LEVEL: Final = 2
 # About a third of a second at full speed, and 6 MiB with small payloads. If as many more in a row
 # find no room, all are dropped: they wait in a backlog, and the next ones may be claimed soon.
 COUNT_MAX: Final = 8_192
@@ -30,11 +25,9 @@ HEAD_SIZE_MAX: Final = 2_048
 class YoungTasks:
     """See the module. All heads and all places of ready tasks are written through it."""
 
-    def __init__(self, view: View) -> None:
-        self._view = view
-        self._view_asks = view.on_need(self.write_out)
+    def __init__(self, writes: LateWrites) -> None:
+        self._writes, self._view = writes, writes.view
         self.by_id: dict[bytes, Task] = {}  # the newest last
-        self.are_compared = True  # whether first heads and places are part of the digest
         self.held_head_count = 0
         self._held_place_count = 0
         self._left_out = 0  # tasks in a row that found no room
@@ -52,7 +45,7 @@ class YoungTasks:
         self.by_id[task.id] = task
         task.is_young = True
         # A claim stops the clock of a TTL, and then the first head cannot be made any more.
-        if self._view_asks and not self.are_compared and task.ttl_left == NO_TTL:
+        if self._writes.may_wait and task.ttl_left == NO_TTL:
             task.is_held_back = True
             self.held_head_count += 1
 
@@ -66,20 +59,31 @@ class YoungTasks:
     def create_head(self, task: Task) -> None:
         """Writes the head of a new task, or holds it back."""
         if not task.is_held_back:
-            self._create(keys.TASK + task.id, task.encode())
+            self._writes.create(keys.TASK + task.id, task.encode())
 
     def change_head(self, task: Task) -> None:
         """Writes the head of a task that has changed."""
+        if self._let_go(task):
+            self._view.put(keys.TASK + task.id, task.encode())
+        else:
+            self._view.create(keys.TASK + task.id, task.encode())
+
+    def delete_head(self, task: Task) -> None:
+        """The head of a task goes into a bundle."""
+        if self._let_go(task):
+            self._writes.delete(keys.TASK + task.id)
+
+    def _let_go(self, task: Task) -> bool:
+        """A task is not young any more. Returns whether the view has a head of it."""
         if task.is_young:
             del self.by_id[task.id]
             task.is_young = False
             self._write_place(task)
-        if task.is_held_back:
-            task.is_held_back = False
-            self.held_head_count -= 1
-            self._view.create(keys.TASK + task.id, task.encode())
-        else:
-            self._view.put(keys.TASK + task.id, task.encode())
+        if not task.is_held_back:
+            return True
+        task.is_held_back = False
+        self.held_head_count -= 1
+        return False
 
     def create_place(self, task: Task, prefix: bytes) -> None:
         """Writes the place of a task that became ready, or holds it back."""
@@ -87,17 +91,15 @@ class YoungTasks:
             task.held_prefix = prefix
             self._held_place_count += 1
         else:
-            self._create(prefix + task.place, task.id)
+            self._writes.create(prefix + task.place, task.id)
 
     def delete_place(self, task: Task, prefix: bytes) -> None:
         """The task is no longer ready."""
         if task.held_prefix is not None:
             task.held_prefix = None
             self._held_place_count -= 1
-        elif self.are_compared:
-            self._view.delete(prefix + task.place)
         else:
-            self._view.delete_uncompared(prefix + task.place)
+            self._writes.delete(prefix + task.place)
 
     def write_out(self, family: bytes) -> None:
         """Writes the records of a family of keys that were held back."""
@@ -105,7 +107,7 @@ class YoungTasks:
             for task in self.by_id.values():
                 if task.is_held_back:
                     task.is_held_back = False
-                    self._create(keys.TASK + task.id, task.encode_as_submitted())
+                    self._writes.create(keys.TASK + task.id, task.encode_as_submitted())
             self.held_head_count = 0
         elif family == keys.READY and self._held_place_count:
             # Places may be scanned in every entry. Those that are held back are the newest.
@@ -117,10 +119,4 @@ class YoungTasks:
         prefix = task.held_prefix
         if prefix is not None:
             self.delete_place(task, prefix)
-            self._create(prefix + task.place, task.id)
-
-    def _create(self, key: bytes, value: bytes) -> None:
-        if self.are_compared:
-            self._view.create(key, value)
-        else:
-            self._view.create_uncompared(key, value)
+            self._writes.create(prefix + task.place, task.id)

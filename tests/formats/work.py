@@ -19,6 +19,7 @@ from taskq.commands import (
     RegisterWorker,
     SubmitTask,
     TaskResult,
+    TaskResults,
 )
 from taskq.errors import Refusal
 from taskq.results import TaskState, TaskView
@@ -47,6 +48,7 @@ def do(client: Client) -> None:
         submit(client, number, name, payload, backoff_ms=DAY_MS, backoff_max_ms=DAY_MS)
         token = claim(client, number)
         outcome(client, task_id(number), token, name)
+    together(client, 9, range(101, 104))
     submit(client, 10, "leased", LARGE, timeout_ms=DAY_MS)
     claim(client, 10)
     submit(client, 11, "scheduled", b"later", delay_ms=DAY_MS)
@@ -73,6 +75,14 @@ def claim(client: Client, number: int) -> int:
     lease = {"lease_ms": DAY_MS, "max_tasks": 1}
     (task,) = client.call(ClaimTask(WORKER, number, number, ["work"], **lease)).tasks
     return int(task.token)
+
+
+def together(client: Client, claim_number: int, numbers: range) -> None:
+    """Tasks that one entry completes: from feature level 2 on they share a record."""
+    for number in numbers:
+        submit(client, number, "together", b"")
+    claimed = client.call(ClaimTask(WORKER, claim_number, claim_number, ["work"], len(numbers)))
+    client.call(TaskResults([TaskResult(*task[:2], True, task.task_id) for task in claimed.tasks]))
 
 
 def outcome(client: Client, task: bytes, token: int, name: str) -> None:

@@ -18,6 +18,7 @@ from chaos.sim.flow.maps import MapUsers
 from chaos.sim.tasks import QUEUES, ageing_queues, new_task
 from chaos.sim.world import World
 from taskq import commands
+from taskq.machine.id_records import MOMENT_SIZE
 from taskq.messages import flow
 
 NAMES = ("mail", "sync")
@@ -100,6 +101,8 @@ class FlowActors(Crowd):
         task = flow.NewTask(*new_task(chance, WALL_START_SECS + self._world.now), terms)
         if "debounce_ms" in terms:
             task = task._replace(delay_ms=0, run_at_wall_ms=None)
+        # Ids of two milliseconds, so that tasks which are completed together share a bundle.
+        task = task._replace(id=chance.randrange(2).to_bytes(MOMENT_SIZE) + chance.randbytes(10))
         return task._replace(name=chance.choice(NAMES), max_retries=chance.choice((0, 0, 2)))
 
     async def _map_user(self, caller: Caller, chance: random.Random) -> None:
@@ -113,7 +116,12 @@ class FlowActors(Crowd):
             claimed = await caller.attempt(
                 commands.ClaimTask(worker_id, number, number, queues, max_tasks=3, wait_ms=500)
             )
-            for task in claimed.tasks if claimed else ():
+            tasks = claimed.tasks if claimed else []
+            if len(tasks) > 1 and chance.random() < 0.3:
+                outcomes = [commands.TaskResult(task.task_id, task.token, True) for task in tasks]
+                await caller.attempt(commands.TaskResults(outcomes))
+                continue
+            for task in tasks:
                 if self._stopping:
                     await caller.attempt(commands.Ack(task.task_id, task.token))
                 elif chance.random() < 0.93:  # or it is never heard of again

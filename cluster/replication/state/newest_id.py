@@ -27,10 +27,15 @@ class NewestId:
         self.end = family + bytes((_FIRST_BYTE_END,))  # greater than each key that counts here
         self.is_known = False
         self._bound = self.end  # no key of a UUIDv7 on disk is greater
+        self._noted = family  # nor is any that was given to `note`
 
     def rules_out(self, key: bytes) -> bool:
         """Whether the disk certainly lacks this key of the family."""
         return key > self._bound and _is_timed(key)
+
+    def is_new(self, key: bytes) -> bool:
+        """Whether neither the disk nor memory has this key of the family."""
+        return key > self._noted and self.rules_out(key)
 
     def learn(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         """`pairs`: those of the family on disk before `end`, the greatest first."""
@@ -41,11 +46,15 @@ class NewestId:
                 break
         self._bound, self.is_known = bound, True
 
-    def note(self, written: Iterable[bytes]) -> None:
-        """These keys are about to be written."""
-        for key in written:
-            if self.rules_out(key):
-                self._bound = key
+    def note(self, key: bytes) -> None:
+        """A key is written to memory."""
+        if key > self._noted and _is_timed(key):
+            self._noted = key
+
+    def freeze(self) -> None:
+        """The keys that were noted are about to be written to the disk."""
+        if self._noted > self._bound:
+            self._bound = self._noted
 
 
 def _is_timed(key: bytes) -> bool:

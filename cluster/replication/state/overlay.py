@@ -27,7 +27,7 @@ ENTRY_SIZE: Final = 256
 SMALL_SIZE: Final = 128
 # The value that the digest uses for a deleted key. No record has it.
 _GONE: Final = b"\0"
-# From so many tasks in one layer on it pays to search the disk for the newest id, once.
+# From so many ids read or written in one layer on, it pays to search the disk for the newest, once.
 BUSY_COUNT = 500
 
 
@@ -66,12 +66,16 @@ class _Family:
         self.writing: dict[bytes, Value] = {}
         self.newest: NewestId | None = None
 
+    def note(self, key: bytes) -> None:
+        if self.newest is not None:
+            self.newest.note(key)
+
     def freeze(self) -> None:
         assert not self.writing, "one write at a time"
         self.made.update(self.changed)
         self.writing, self.made, self.changed = self.made, {}, {}
         if self.newest is not None:
-            self.newest.note(self.writing)
+            self.newest.freeze()
 
 
 class Overlay:
@@ -87,7 +91,8 @@ class Overlay:
         self._newest = [NewestId(keys.TASK), NewestId(keys.FORGOTTEN)]
         for newest in self._newest:
             self._family_of(newest.family).newest = newest
-        self._is_busy = False  # whether the frozen layer has many tasks
+        self._id_read_count = 0  # ids that were looked up below the first layer since it began
+        self._is_busy = False  # whether the frozen layer had many
         self._write_out: Callable[[bytes], None] = lambda family: None
 
     def _family_of(self, key: bytes) -> _Family:
@@ -114,13 +119,18 @@ class Overlay:
 
     def get(self, key: bytes) -> bytes | None:
         family = self._family_of(key)
+        newest = family.newest
+        if newest is not None and newest.is_new(key):
+            return None
         made = family.made.get(key)
         if made is not None:
             return made
         if key in family.changed:
             return family.changed[key]
-        if family.newest is not None and family.newest.rules_out(key):
-            return None
+        if newest is not None:
+            if newest.rules_out(key):
+                return None
+            self._id_read_count += 1
         return family.writing[key] if key in family.writing else self._store.get(key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
@@ -137,6 +147,9 @@ class Overlay:
 
     def put(self, key: bytes, value: bytes) -> None:
         self._say(key, value)
+        self.put_uncompared(key, value)
+
+    def put_uncompared(self, key: bytes, value: bytes) -> None:
         family = self._family_of(key)
         old = family.made.get(key)
         if old is not None:
@@ -154,6 +167,7 @@ class Overlay:
         if key in family.changed:  # a tombstone, which the store still needs
             self._change(family, key, value)
         else:
+            family.note(key)
             family.made[key] = value
             self.size += ENTRY_SIZE + _extra_size(value)
 
@@ -175,6 +189,7 @@ class Overlay:
         self._said.append(value)
 
     def _change(self, family: _Family, key: bytes, value: Value) -> None:
+        family.note(key)
         count = len(family.changed)
         family.changed[key] = value
         self.size += (len(family.changed) - count) * ENTRY_SIZE + _extra_size(value or b"")
@@ -275,15 +290,16 @@ class Overlay:
 
     def begin_write(self) -> FrozenLayer:
         """Freezes what has changed and hands it out; a new layer takes what changes from now on."""
-        self._write_out(keys.TASK)
-        self._write_out(keys.READY)
+        for held_back in (keys.TASK, keys.READY, keys.CLAIM):
+            self._write_out(held_back)
         self._writing_size, self.size = self.size, 0
         parts: list[dict[bytes, Value]] = []
         for family in (*self._by_byte, *self._by_queue.values()):
             if family.made or family.changed or family.writing:
                 family.freeze()
                 parts.append(family.writing)
-        self._is_busy = len(self._family_of(keys.TASK).writing) >= BUSY_COUNT
+        task_count = self._id_read_count + len(self._family_of(keys.TASK).writing)
+        self._is_busy, self._id_read_count = task_count >= BUSY_COUNT, 0
         return FrozenLayer(*parts)
 
     def learn_newest_ids(self) -> None:

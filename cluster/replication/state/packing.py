@@ -15,7 +15,7 @@ from taskq.messages.schedules import BackfillSchedule, DeclareSchedules, Fire
 
 # About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
 # out while the next entry is applied. A single batch may be larger.
-ENTRY_WEIGHT = 256
+ENTRY_WEIGHT = 512
 # A claim counts as at most this many tasks: few claims find as many as they ask for.
 CLAIM_WEIGHT_MAX = 100
 

@@ -52,6 +52,7 @@ _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, En
 _LISTINGS = frozenset(
     {
         commands.ListTasks,
+        commands.FindTasks,
         commands.ListWorkers,
         commands.ListQueues,
         commands.ListDead,

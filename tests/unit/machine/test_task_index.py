@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from taskq import commands
-from taskq.machine import id_sets, task_index
+from taskq.machine import id_records, task_index
 from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
 from taskq.machine.view import MemoryView
@@ -128,7 +128,7 @@ def check_listings(life: Life) -> None:
 @pytest.fixture(params=[1, 3, 2_048])
 def _records(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Records that are full soon, and tasks that are moved to their sets soon."""
-    monkeypatch.setattr(id_sets, "RECORD_COUNT_MAX", request.param)
+    monkeypatch.setattr(id_records, "RECORD_COUNT_MAX", request.param)
     monkeypatch.setattr(task_index, "GENERATION_COUNT", 6)
     monkeypatch.setattr(task_index, "_BUILD_COUNT", 3)
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from taskq import commands as c
-from taskq.machine import keys, young
+from taskq.machine import keys, lease, young
 from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
 from taskq.machine.view import MemoryView
@@ -58,6 +58,7 @@ def draw(chance, number, held):
 @pytest.mark.parametrize("seed", range(4))
 def test_nodes_agree_whenever_they_write(seed, count_max, monkeypatch):
     monkeypatch.setattr(young, "COUNT_MAX", count_max)
+    monkeypatch.setattr(lease, "HELD_BACK_COUNT_MAX", count_max)
     chance, view, held_back = random.Random(seed), MemoryView(), HeldBack()
     machine, held, never = Machine(view), [(bytes(16), 1)], held_back.nodes[0]
     for step in range(1, 150):
@@ -81,6 +82,15 @@ def test_a_waiting_task_has_no_records_until_they_are_needed():
     assert node.overlay.get(key) is None
     assert node.machine.knows(submit(1).id)
     assert key in node.written()
+
+
+def test_a_claim_that_is_over_before_the_state_is_written_never_has_a_record():
+    claims = [c.ClaimTask(WORKER, number, number, ["q"]) for number in (1, 2)]
+    node = node_after(submit(1), submit(2), claims[0])
+    assert node.overlay.get(keys.claim_key(WORKER, 1)) is None
+    node.apply(encode_entry(2, 2, [c.Ack(submit(1).id, 1), claims[1]], 2))
+    written = [key for key in node.overlay.begin_write() if key.startswith(keys.CLAIM)]
+    assert written == [keys.claim_key(WORKER, 2)]
 
 
 def test_nothing_is_held_back_at_the_first_level():

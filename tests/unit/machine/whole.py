@@ -11,6 +11,7 @@ from typing import Any
 from taskq.limits import ATTEMPT_HISTORY_MAX
 from taskq.machine import keys
 from taskq.machine.account import Account
+from taskq.machine.bundle import Bundle
 from taskq.machine.features import FEATURES
 from taskq.machine.level import load_level
 from taskq.machine.record import unpack
@@ -33,7 +34,7 @@ from taskq.machine.view import MemoryView
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
-FAMILIES = b"gnmvhqtpoarswuxkcfdzyijl" + b"".join(one for of in FEATURES for one in of.families)
+FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijl" + b"".join(one for of in FEATURES for one in of.families)
 CLOCK_FAMILIES = (None, keys.DUE_ELAPSED, keys.DUE_WALL)
 SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED, keys.INDEXED_TO)
 
@@ -50,7 +51,7 @@ def check_whole(view: MemoryView) -> None:
     _check_finished(families, tasks)
     _check_leases(families, tasks)
     _check_attempts(families, tasks)
-    _check_forgotten(families)
+    _check_forgotten(families, tasks)
     _check_index(families, tasks)
     _check_queues(families, tasks)
     if families[keys.CLOCKS]:
@@ -70,6 +71,12 @@ def tasks_of(view: MemoryView) -> list[Task]:
             task = tasks[key[1:]] = Task.decode(key[1:], value)
             assert task.state != LEASED, "a head that says it is leased"
     for key, record in view.values.items():
+        if key[:1] == keys.BUNDLE:
+            bundled = Bundle(record).tasks()
+            assert bundled, "a bundle without tasks"
+            for task in bundled:
+                assert (task.id[:6], task.state) == (key[1:], COMPLETED)
+                assert tasks.setdefault(task.id, task) is task, "a task with two heads"
         if key[:1] == keys.CLAIM:
             for token, task_id, *_, cancel_requested in leases_of(record):
                 _run(tasks[task_id], token, key[1:17], record, cancel_requested)
@@ -218,12 +225,23 @@ def _check_attempts(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]
         assert task.history_size == sizes[task.id]
 
 
-def _check_forgotten(families: dict[bytes, dict[bytes, bytes]]) -> None:
-    forgotten = {key[1:] for key in families[keys.FORGOTTEN]}
+def forgotten_in(values: dict[bytes, bytes]) -> list[bytes]:
+    """The ids that are known without a task, in order."""
+    found = [key[1:] for key in values if key[:1] == keys.FORGOTTEN]
+    for key, record in values.items():
+        if key[:1] == keys.FORGOTTEN_TOGETHER:
+            ids = [record[at : at + 16] for at in range(0, len(record), 16)]
+            assert {one[:6] for one in ids} == {key[1:]}
+            found += ids
+    return sorted(found)
+
+
+def _check_forgotten(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
+    forgotten = forgotten_in(families[keys.FORGOTTEN] | families[keys.FORGOTTEN_TOGETHER])
     ids = b"".join(key[9:] + others for key, others in families[keys.FORGET_DUE].items())
     due = [ids[at : at + 16] for at in range(0, len(ids), 16)]
-    assert sorted(forgotten) == sorted(due)
-    assert not forgotten & {key[1:] for key in families[keys.TASK]}
+    assert forgotten == sorted(due)
+    assert not set(forgotten) & {task.id for task in tasks}
 
 
 def _check_index(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
