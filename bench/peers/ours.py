@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
@@ -68,28 +68,34 @@ class Batches:
 
     async def work(self, done: Callable[[int], None]) -> None:
         session = self._client.worker(concurrency=HELD_COUNT)
-
-        async def claim() -> None:
-            while True:
-                tasks = await session.claim([self._queue], self.claim_count, wait=20)
-                await self._complete(session, tasks)
-                done(len(tasks))
-
+        count = HELD_COUNT // self.claim_count
         try:
-            await asyncio.gather(*(claim() for _ in range(HELD_COUNT // self.claim_count)))
+            await asyncio.gather(*(self._work_in_turn(session, done) for _ in range(count)))
         finally:
             await session.deregister()
 
-    async def _complete(self, session: AsyncWorkerSession, tasks: list[ClaimedTask]) -> None:
-        """One request for the tasks of all claims that were answered together, as `Worker` does."""
-        if not self._outcomes:
-            self._report = asyncio.create_task(self._send_outcomes(session))
-        self._outcomes += map(completed, tasks)
-        await self._report
+    async def _work_in_turn(self, session: AsyncWorkerSession, done: Callable[[int], None]) -> None:
+        """Like `Worker`, and like the workers of the peers, it claims again when its outcomes are
+        sent. They are before that claim in the log, so it never holds more than one claim."""
+        tasks = await self._claim(session)
+        while True:
+            # One request for the tasks of all claims that were answered together.
+            if not self._outcomes:
+                self._report = asyncio.create_task(self._send_outcomes(session, done))
+            self._outcomes += map(completed, tasks)
+            report = self._report
+            tasks = await self._claim(session)
+            await report
 
-    async def _send_outcomes(self, session: AsyncWorkerSession) -> None:
+    def _claim(self, session: AsyncWorkerSession) -> Awaitable[list[ClaimedTask]]:
+        return session.claim([self._queue], self.claim_count, wait=20)
+
+    async def _send_outcomes(
+        self, session: AsyncWorkerSession, done: Callable[[int], None]
+    ) -> None:
         outcomes, self._outcomes = self._outcomes, []
         _check(await session.complete_many(outcomes))
+        done(len(outcomes))
 
     async def discard(self) -> None:
         await self._client.purge_queue(self._queue)
@@ -110,8 +116,12 @@ class SingleCalls(Batches):
     async def _submit_many(self, payload: bytes, count: int) -> None:
         await asyncio.gather(*(self._client.submit(self._queue, payload) for _ in range(count)))
 
-    async def _complete(self, session: AsyncWorkerSession, tasks: list[ClaimedTask]) -> None:
-        await asyncio.gather(*map(session.complete, tasks))
+    async def _work_in_turn(self, session: AsyncWorkerSession, done: Callable[[int], None]) -> None:
+        """It claims again when its outcomes are synced."""
+        while True:
+            tasks = await self._claim(session)
+            await asyncio.gather(*map(session.complete, tasks))
+            done(len(tasks))
 
 
 def _check(answers: list[Any]) -> None:
