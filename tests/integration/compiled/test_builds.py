@@ -107,7 +107,7 @@ def test_both_builds_write_the_same_bytes(compiled: Path) -> None:
 
 
 def test_a_life_cycle_has_not_become_dearer(compiled: Path) -> None:
-    """The bounds are about a fifth above the counts of `python -m bench.lines`."""
+    """The bounds are at most a fifth above the counts of `python -m bench.lines`."""
     pure = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="pure"))
     fast = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="compiled"))
     assert pure["batches"] < 620
