@@ -19,6 +19,7 @@ from taskq.machine.bundle import Bundle
 from taskq.machine.counters import Counters
 from taskq.machine.features import FEATURES
 from taskq.machine.flow.records import LINE, key_of
+from taskq.machine.id_records import ID_SIZE
 from taskq.machine.level import load_level
 from taskq.machine.record import format_of, unpack
 from taskq.machine.task import (
@@ -36,7 +37,6 @@ from taskq.machine.task import (
 )
 from taskq.results import TaskState
 
-_ID_SIZE = 16
 # Families whose records belong to tasks, and what to call them.
 _OWNED = {
     keys.PAYLOAD: "payloads",
@@ -92,7 +92,7 @@ class Account:
         elif family in (keys.PAYLOAD, keys.RESULT):
             self._left[family] -= hash(key) * (len(record) - 1)
         elif family == keys.ATTEMPT:
-            self._left[family] -= hash(key[1 : 1 + _ID_SIZE]) * len(record)
+            self._left[family] -= hash(key[1 : 1 + ID_SIZE]) * len(record)
         elif family == keys.FINISHED:
             self._left[family] -= sum(map(hash, _ids_in(record)))
         elif family == keys.FORGET_DUE:
@@ -107,7 +107,7 @@ class Account:
     def _take_other(self, family: bytes, key: bytes, record: bytes) -> None:
         if family == keys.CLAIM:
             ids: bytes = unpack(record)[4]
-            self._claimants.add(key[1 : 1 + _ID_SIZE])
+            self._claimants.add(key[1 : 1 + ID_SIZE])
             self._leased.update(_ids_in(ids))
         elif family == keys.WORKER:
             self.workers += 1
@@ -208,7 +208,7 @@ class Account:
 
 def _ids_in(record: bytes) -> list[bytes]:
     """Unlike `split_ids` it takes a record that is cut short: the sums then show that."""
-    return [record[at : at + _ID_SIZE] for at in range(0, len(record), _ID_SIZE)]
+    return [record[at : at + ID_SIZE] for at in range(0, len(record), ID_SIZE)]
 
 
 def _named(states: list[int]) -> dict[str, int]:

@@ -65,11 +65,6 @@ class Bundle:
             self._ids, self._counts, self._groups = unpack(record)
             self.size = len(record)
 
-    @property
-    def ids(self) -> tuple[bytes, ...]:
-        """In the order in which the tasks ended."""
-        return split_ids(self._ids[self._start :])
-
     def encode(self) -> bytes | None:
         """The record; None if no task is left."""
         self._ids, self._start = self._ids[self._start :], 0
@@ -93,7 +88,7 @@ class Bundle:
 
     def tasks(self) -> list[Task]:
         """All tasks, in the order in which they ended."""
-        ids = self.ids
+        ids = split_ids(self._ids[self._start :])
         assert len(ids) == sum(self._counts), "a bundle with more or fewer ids than rows"
         found: list[Task] = []
         for number, count in enumerate(self._counts):

@@ -47,7 +47,7 @@ class ForgottenIds:
     def remove(self, ids: list[bytes], *, may_share: bool) -> None:
         """Removes ids. `may_share`: whether any of them can be in a shared record."""
         self._moment = b""
-        if not may_share:
+        if not may_share:  # at feature level 1 the order of the deletions is part of the digest
             self._remove_own(ids)
             return
         for moment, some in by_moment(ids).items():
