@@ -21,6 +21,8 @@ FEATURES = {
     1: "the first version",
     2: "the log's wall time can be put back after all clocks were wrong; empty queues give way; "
     "listings cost what they find; schedules, unique tasks, limits, lanes, webhooks and maps",
+    3: "a submit joins only a task that will do its work; fair shares for lanes that come and go; "
+    "reservations for tasks that need several limits; the schedules of the last deploy count",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
