@@ -115,6 +115,8 @@ RULE_COUNT_MAX: Final = 10_000
 LINE_COUNT_MAX: Final = 100_000
 # A start and an end of a run look at all lines of its lane.
 LINES_PER_LANE_MAX: Final = 200
+# Waits of runs for other tasks that are noted. They are in memory, too.
+WAIT_COUNT_MAX: Final = 100_000
 # The machine puts a task into this queue for each task with the term `notify` that ends.
 WEBHOOK_QUEUE: Final = "taskq.webhooks"
 

@@ -242,6 +242,9 @@ class WaitCode(StrEnum):
     RATE_USED = "rate_used"  # as many have started in that limit's period as may
     LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
     KEY_HELD = "key_held"  # an earlier task with its unique key has not ended
+    RESERVED = (
+        "reserved"  # the last room in its lane or limit is kept for a task that was overtaken
+    )
 
 
 class Cause(NamedTuple):
@@ -273,6 +276,7 @@ class Cause(NamedTuple):
     allowed: Count = 0
     period_ms: DurationMs = 0
     note: Words = ""
+    deadlock: Flag = False
 
 
 class Explained(NamedTuple):

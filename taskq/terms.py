@@ -7,7 +7,7 @@ command. Numbers are decimal digits; limits are names with commas between them.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -22,6 +22,13 @@ from taskq.limits import (
 )
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
+# From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
+SUBMITTER = "submitted_by"
+# What terms cost beside their texts. For limits in bytes.
+_TERMS_SIZE = 64
+
+# Ranges of tokens, each with its first and its last.
+Tokens = list[tuple[int, int]]
 
 
 class Terms(NamedTuple):
@@ -90,6 +97,30 @@ def _terms_of(written: tuple[tuple[str, str], ...]) -> Terms:
     if 0 < terms.debounce_max_ms < terms.debounce_ms:
         raise ValueError("debounce_max_ms: at least debounce_ms")
     return terms
+
+
+def terms_size(terms: Terms) -> int:
+    """The bytes that a task is counted with for its terms."""
+    texts: str = terms.lane + terms.limits + terms.unique + terms.notify
+    return len(texts.encode()) + _TERMS_SIZE if texts else 0
+
+
+def write_tokens(tokens: Iterable[int]) -> str:
+    """Such as "7,9-12". If that would be too long, one range covers all of them."""
+    ranges: Tokens = []
+    for token in sorted(tokens):
+        first = ranges.pop()[0] if ranges and ranges[-1][1] + 1 >= token else token
+        ranges.append((first, token))
+    text = ",".join([str(low) if low == high else f"{low}-{high}" for low, high in ranges])
+    return text if len(text) <= TERM_SIZE_MAX else f"{ranges[0][0]}-{ranges[-1][1]}"
+
+
+def read_tokens(text: str) -> Tokens:
+    """The ranges of such a text. Raises ValueError."""
+    ranges = [part.split("-", 1) for part in text.split(",")] if text else []
+    if not all(_is_number(end) for ends in ranges for end in ends):
+        raise ValueError(f"{SUBMITTER}: must be tokens or ranges of them, such as 7,9-12")
+    return [(int(ends[0]), int(ends[-1])) for ends in ranges]
 
 
 def limit_names(limits: str) -> list[str]:

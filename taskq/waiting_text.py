@@ -13,11 +13,17 @@ from taskq.results import Cause, WaitCode
 _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
+_DEADLOCK = " This is a deadlock: the runs that hold it up wait for other tasks in a circle."
 _UNHEARD = " Some workers have not said yet which queues they serve."
 
 
 def waiting_text(cause: Cause, now_wall_ms: int) -> str:
     """One or two sentences; empty for a task that has ended."""
+    text = _sentence(cause, now_wall_ms)
+    return text + _DEADLOCK if cause.deadlock else text
+
+
+def _sentence(cause: Cause, now_wall_ms: int) -> str:
     until = _moment(cause.until_wall_ms, now_wall_ms)
     match cause.code:
         case WaitCode.NONE:
@@ -68,6 +74,11 @@ def _held_text(cause: Cause, until: str) -> str:
             return f"Its limit {by} is closed{note}, and opens {until}."
         case WaitCode.KEY_HELD:
             return f"It waits for the end of task {by}, which has the same unique key."
+        case WaitCode.RESERVED:
+            return (
+                f"The last room in its {by} is reserved for a task that was overtaken before;"
+                f" that ends {until} at the latest."
+            )
     return f"It waits: {cause.code}."
 
 

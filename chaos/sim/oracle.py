@@ -44,7 +44,7 @@ def spelled(result: Applied | None) -> str:
     if result is None:
         return "no-op"
     answers = [_plain(answer) for answer in result.results]
-    return repr((answers, sorted(result.readied), *result[2:]))
+    return repr((answers, sorted(result.readied), *result._replace(opened={})[2:]))
 
 
 def _plain(answer: Any) -> Any:

@@ -127,6 +127,7 @@ INSIDE = {
     "TaskContext.wait_begins",
     "TaskContext.wait_ends",
     "TaskContext.stuck_error",
+    "TaskContext.deadlock_error",
 }
 # A signature that is longer stands on several lines.
 SIGNATURE_WIDTH = 88

@@ -19,12 +19,14 @@ from uuid import UUID
 from taskq.client.batch import batch_answers, submit_all
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.channel import Channel
-from taskq.client.current_run import WaitingRun, current_run
+from taskq.client.current_run import current_run
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
 from taskq.client.features.limits import AsyncLimits
 from taskq.client.features.maps import AsyncMaps
+from taskq.client.features.run_wait import RunWait
 from taskq.client.features.schedules import AsyncSchedules
+from taskq.client.features.submitter import Submitter
 from taskq.client.features.term_arguments import TermArguments
 from taskq.client.features.terms import with_terms
 from taskq.client.handle import AsyncTaskHandle
@@ -112,6 +114,7 @@ class AsyncClient:
     ) -> None:
         tls = given_tls(ssl_context, ca_file, cert_file, key_file)
         self.channel = Channel(url, seconds_of(timeout, "timeout"), name, tls)
+        self._submitter = Submitter()
 
     def __repr__(self) -> str:
         return f"<AsyncClient {self.channel}>"
@@ -253,13 +256,19 @@ class AsyncClient:
         assert command.id is not None
         with sending([command], self.channel.name) as sent:
             if type(command) is NewTask:
-                reply = await self.send(
+                reply = await self._send_submits(
                     Enqueue(sent.commands, True), timeout, retry_full=retry_full
                 )
                 ((_, answer),) = reply.answers  # an atomic one is refused as a whole
                 return AsyncTaskHandle(self, *answer)
             await self.send(sent.commands[0], timeout, retry_full=retry_full)
         return AsyncTaskHandle(self, command.id)
+
+    def _send_submits(
+        self, command: Any, timeout: Duration | None, **how: Any
+    ) -> asyncio.Future[Any]:
+        seconds = self.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        return self._submitter.send(self.send, command, seconds, **how)
 
     async def submit_atomic(
         self,
@@ -277,7 +286,9 @@ class AsyncClient:
             return []
         with sending(commands, self.channel.name) as sent:
             batch = Enqueue(sent.commands, atomic=True)
-            answers = batch_answers(batch, await self.send(batch, timeout, retry_full=retry_full))
+            answers = batch_answers(
+                batch, await self._send_submits(batch, timeout, retry_full=retry_full)
+            )
         return [AsyncTaskHandle(self, *answer) for answer in answers]
 
     async def submit_many(
@@ -297,7 +308,9 @@ class AsyncClient:
         commands = [as_command(task) for task in tasks]
         with sending(commands, self.channel.name) as sent:
             answers = sent(
-                await submit_all(sent.commands, self.send, seconds, retry_full=bool(retry_full))
+                await submit_all(
+                    sent.commands, self._send_submits, seconds, retry_full=bool(retry_full)
+                )
             )
         return [
             AsyncTaskHandle(self, *answer) if isinstance(answer, tuple) else answer
@@ -360,20 +373,18 @@ class AsyncClient:
 
         Without `timeout` it waits as long as the task takes. `timeout=0` asks once; that request
         has the deadline of any other call. Raises TaskFailed with the error text of the worker,
-        TaskCancelled, TaskExpired, TimeoutError, or NotFound.
+        TaskCancelled, TaskExpired, TimeoutError, or NotFound. Inside a task it raises NoRetry if
+        the wait can never end.
         """
         task = task_id_bytes(task_id)
         run = current_run.get(None)
         if run is None or timeout == 0:
             return await self._result(task, timeout, None)
-        run.wait_begins()
-        try:
-            return await self._result(task, timeout, run)
-        finally:
-            run.wait_ends()
+        with RunWait(self, run, task) as wait:
+            return await self._result(task, timeout, wait)
 
     async def _result(
-        self, task: bytes, timeout: Duration | None, run: WaitingRun | None
+        self, task: bytes, timeout: Duration | None, run: RunWait | None
     ) -> bytes | None:
         loop = asyncio.get_running_loop()
         if timeout is not None:
@@ -392,15 +403,13 @@ class AsyncClient:
                     raise _still_running(task, timeout) from None
                 raise
             if view.state in FINAL_STATES:
+                if run is not None:
+                    run.has_ended = True
                 return outcome_of(view)
             if loop.time() >= deadline:
                 raise _still_running(task, timeout)
-            if run is not None and run.is_stuck and view.state == TaskState.READY:
-                workers = await self.workers()
-                if all(worker.leased >= worker.concurrency for worker in workers):
-                    if error := run.stuck_error(task, alone=len(workers) < 2):
-                        raise error
-                    run = None  # it was told
+            if run is not None:
+                await run.look(view.state, min(deadline - loop.time(), self.channel.timeout))
 
     async def cancel(
         self, task_id: TaskIdLike, *, force: bool = False, timeout: Duration | None = None

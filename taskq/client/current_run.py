@@ -1,17 +1,31 @@
-"""A task's run that waits for another task takes a slot which that task may need.
+"""What a client has to know if it is used inside the run of a task.
 
-The worker puts the run it has begun into `current_run`; `AsyncClient.result` tells that run when it
-waits. A context variable, as the wait itself goes on in the client's own thread.
+The worker puts the run it has begun into `current_run`. It is a context variable, because the
+requests themselves go on in the client's own thread.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Protocol
+from uuid import UUID
 
 
 class WaitingRun(Protocol):
-    """A run, as far as a waiting client has to know it."""
+    """A run that may submit other tasks, and wait for them."""
+
+    @property
+    def id(self) -> UUID:
+        """The id of its task."""
+
+    @property
+    def token(self) -> int:
+        """The token of its lease."""
+
+    @property
+    def batch(self) -> Sequence[WaitingRun]:
+        """The runs of its batch, with itself; empty if it is no batch."""
 
     @property
     def is_stuck(self) -> bool:
@@ -26,6 +40,14 @@ class WaitingRun(Protocol):
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise in the run whose wait for a task has no end. None, after a warning, if
         there are other workers (not `alone`), which may have a slot free later."""
+
+    def deadlock_error(self, task_id: bytes, why: str) -> Exception:
+        """What to raise in the run that waits for a task in a deadlock. `why` that task waits."""
+
+
+def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
+    """The run, or all runs of its batch."""
+    return run.batch or (run,)
 
 
 current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")

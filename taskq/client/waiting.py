@@ -18,14 +18,15 @@ class WaitReason:
 
     `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
     running, disk_full, no_leader, blocked, lane_full, limit_full, rate_used, limit_closed,
-    key_held; a later version may add some. `held_by` names the block, lane, limit or task of the
-    last six. `text` says the same as a sentence, `words` in a few words.
+    key_held, reserved; a later version may add some. `held_by` names the block, lane, limit or task
+    of the last seven. `text` says the same as a sentence, `words` in a few words.
     What does not belong to the code is None, 0 or empty.
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
     queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
-    `note` is that of a block, or of a closed limit.
+    `note` is that of a block, or of a closed limit. `deadlock`: a run waits for this task, which
+    cannot end as long as the runs that hold it up go on waiting.
     """
 
     code: str
@@ -49,6 +50,7 @@ class WaitReason:
     allowed: int = 0
     period_ms: int = 0
     note: str = ""
+    deadlock: bool = False
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
@@ -77,6 +79,7 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
         allowed=cause.allowed,
         period_ms=cause.period_ms,
         note=cause.note,
+        deadlock=cause.deadlock,
     )
 
 

@@ -14,7 +14,10 @@ _PACKAGES = {
         " outcome queue ready record removal settings state state_counts submit task task_index"
         " ttl worker young"
     ),
-    "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
+    "taskq.machine.flow": (
+        "blocks conflicts enqueue gates limit line memory ranking records reservations shares"
+        " traffic waits"
+    ),
     "taskq.machine.schedules": "firing memory planner",
     "taskq.protocol": "codec connection frame revive spread",
     "cluster.replication": "driver",

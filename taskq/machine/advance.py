@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine import keys
 from taskq.machine.dead_letter import bury
-from taskq.machine.ending import cancel_now, end_waiting, record_attempt, return_to_place
+from taskq.machine.ending import (
+    TTL_ENDED,
+    cancel_if_replaced,
+    cancel_now,
+    end_waiting,
+    record_attempt,
+    return_to_place,
+)
 from taskq.machine.features import FEATURES
 from taskq.machine.lease import Lease
 from taskq.machine.outcome import end_lease
@@ -110,7 +117,7 @@ def _lose(state: State, lease: Lease, why: str) -> None:
         cancel_now(state, task, "cancelled while running")
     elif task.expiries > state.settings.max_lease_expiries:
         bury(state, task, f"{task.expiries} leases ended without an outcome, the last: {why}")
-    else:
+    elif not cancel_if_replaced(state, task):
         return_to_place(state, task)
     save_task(state, task)
 
@@ -120,7 +127,7 @@ def _expire_waiting(state: State, limit: int) -> None:
         task = load_task(state, due.rest)
         assert task is not None, "a TTL without a task"
         task.ttl_deadline = 0
-        end_waiting(state, task, EXPIRED, "TTL ended before a worker took it")
+        end_waiting(state, task, EXPIRED, TTL_ENDED)
 
 
 def deregister_worker(state: State, command: DeregisterWorker) -> Deregistered:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from taskq.machine import keys
 from taskq.machine.ending import last_line
+from taskq.machine.flow.deadlocks import Deadlocks
 from taskq.machine.flow.questions import fronts_of, successor_cause, what_holds
 from taskq.machine.flow.traffic import startable_count
 from taskq.machine.queue import Queue
@@ -84,7 +85,12 @@ def causes_of(
     look = _Look(state, limit)
     ready = [task for task in tasks if task is not None and task.state == READY]
     look.count_ahead(ready, ahead_max)
-    return [NOTHING if task is None else _of_task(look, task) for task in tasks]
+    deadlocks = Deadlocks(state)
+    causes = [NOTHING if task is None else _of_task(look, task) for task in tasks]
+    return [
+        cause._replace(deadlock=True) if task is not None and deadlocks.holds(task) else cause
+        for task, cause in zip(tasks, causes, strict=True)
+    ]
 
 
 class _Look:

@@ -17,14 +17,14 @@ from taskq.limits import (
     LIMITS_HEADER,
 )
 from taskq.machine import keys
-from taskq.machine.ending import end_waiting
+from taskq.machine.ending import expire_if_over
+from taskq.machine.flow.reservations import reserve_for
 from taskq.machine.flow.rules import open_limits
 from taskq.machine.flow.traffic import count_run, is_blocked, line_up, next_line, step_out
 from taskq.machine.lease import Claim, Lease, begin_run, lease_ms_for
 from taskq.machine.queue import Queue
 from taskq.machine.ready import leave_ready
 from taskq.machine.task import (
-    EXPIRED,
     HEADS_AT_ONCE,
     LEASED,
     READY,
@@ -36,7 +36,7 @@ from taskq.machine.task import (
     read_heads,
     save_task,
 )
-from taskq.machine.ttl import has_run_out, stop_ttl
+from taskq.machine.ttl import stop_ttl
 from taskq.results import Claimed, ClaimedTask
 from taskq.terms import Terms
 
@@ -135,8 +135,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                 task = _in_turn(state, queue, task, ahead)
             if task is None:
                 break
-            if has_run_out(state, task):
-                end_waiting(state, task, EXPIRED, "TTL ended before a worker took it")
+            if task.ttl_deadline and expire_if_over(state, task):
                 expired_max -= 1
                 continue
             # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
@@ -177,6 +176,8 @@ def _in_turn(
     state: State, queue: Queue, plain: Task | None, ahead: dict[bytes, Task]
 ) -> Task | None:
     """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
+    if queue.name in state.flow.asking:
+        reserve_for(state, queue.name)
     line = next_line(state, state.flow.bands[queue.name], plain)
     if line is None:
         return plain

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
 from taskq.machine import age, keys
 from taskq.machine.flow.traffic import quit_line
-from taskq.machine.flow.unique import free_key
+from taskq.machine.flow.unique import free_key, replacement_of
 from taskq.machine.flow.webhooks import note_end
 from taskq.machine.ready import leave_ready, make_ready
 from taskq.machine.record import pack
@@ -25,14 +25,16 @@ from taskq.machine.task import (
     Task,
     move,
     save_task,
+    shown,
 )
-from taskq.machine.ttl import start_ttl, stop_ttl
+from taskq.machine.ttl import has_run_out, start_ttl, stop_ttl
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
 
 # Of an error text, what the head keeps; the whole stands with the attempt.
 REASON_SIZE_MAX = 500
+TTL_ENDED = "TTL ended before a worker took it"
 
 
 def finish(state: State, task: Task, to: int, reason: str) -> None:
@@ -82,6 +84,23 @@ def end_waiting(state: State, task: Task, to: int, reason: str) -> None:
     else:
         cancel_now(state, task, reason)
     save_task(state, task)
+
+
+def expire_if_over(state: State, task: Task) -> bool:
+    """Ends a waiting task if its TTL has run out. Returns whether it did."""
+    if not has_run_out(state, task):
+        return False
+    end_waiting(state, task, EXPIRED, TTL_ENDED)
+    return True
+
+
+def cancel_if_replaced(state: State, task: Task) -> bool:
+    """A task would be tried again after a run. Cancels it instead if a later submit of its unique
+    key has replaced it meanwhile, and returns whether it did. The caller saves it."""
+    successor: bytes = b"" if task.terms is None else replacement_of(state, task)
+    if successor:
+        cancel_now(state, task, f"replaced by {shown(successor)}")
+    return bool(successor)
 
 
 def return_to_place(state: State, task: Task) -> None:

@@ -7,7 +7,7 @@ out of `apply` is a bug, and the node stops.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from taskq import commands
@@ -23,6 +23,7 @@ from taskq.machine.dead_letter import delete_dead, redrive_dead
 from taskq.machine.entry import decode_entry
 from taskq.machine.failures import list_failures
 from taskq.machine.features import FEATURES
+from taskq.machine.flow.limit import PLENTY
 from taskq.machine.flow.traffic import startable_count
 from taskq.machine.lease import extend_lease, skip_tokens
 from taskq.machine.level import raise_level
@@ -112,7 +113,8 @@ class Applied(NamedTuple):
 
     `readied`: queues in which tasks became ready; `ended`: ids of tasks that reached a final state;
     `cancels`: running tasks that should stop; `lost`: leases that ended without an outcome;
-    `written`: what changed in maps, for questions that wait.
+    `written`: what changed in maps, for questions that wait; `opened`: limits that have opened,
+    each with the queues in which this node had found it closed.
     """
 
     results: list[Any]
@@ -121,6 +123,7 @@ class Applied(NamedTuple):
     cancels: list[CancelWanted]
     lost: list[LeaseLost]
     written: Collection[bytes] = ()
+    opened: Mapping[str, list[str]] = {}  # never changed
 
 
 class Machine:
@@ -143,7 +146,13 @@ class Machine:
             settle(state)
         state.save()
         return Applied(
-            results, state.readied, state.ended, state.cancels, state.lost, state.written
+            results,
+            state.readied,
+            state.ended,
+            state.cancels,
+            state.lost,
+            state.written,
+            state.opened,
         )
 
     def reply(self, result: Any) -> Any:
@@ -170,12 +179,20 @@ class Machine:
         return any(self.ready_count(name) for name in queues)
 
     def ready_count(self, queue: str) -> int:
-        """Tasks of a queue that a claim could take now; about, if lanes or limits hold some."""
+        """Tasks of a queue that a claim could take now; about, if lanes or limits hold some. At
+        least 1 if a claim would make a reservation."""
         found = self._state.queues.find(queue)
         if found is None or found.paused:
             return 0
         bands = self._state.flow.bands.get(queue)
-        return found.ready if bands is None else startable_count(bands, found.ready)
+        if bands is None:
+            return found.ready
+        return startable_count(bands, found.ready) or int(queue in self._state.flow.asking)
+
+    def room_of(self, limit: str) -> int:
+        """How many runs a limit lets start now."""
+        found = self._state.flow.limits.get(limit)
+        return PLENTY if found is None else found.room()
 
     @property
     def makes_room_for_queues(self) -> bool:

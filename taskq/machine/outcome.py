@@ -108,6 +108,8 @@ def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
     task.outcome = how
     if state.flow.bands:
         count_run(state, task, -1)
+    if state.flow.waits.count:
+        state.flow.waits.run_ended(lease.token)
 
 
 def _complete(

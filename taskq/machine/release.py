@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from taskq.errors import Refusal
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_DELAY_MS_MAX, UNKNOWN_RELEASES_MAX
 from taskq.machine.dead_letter import bury
-from taskq.machine.ending import cancel_now, record_attempt, return_to_place
+from taskq.machine.ending import cancel_if_replaced, cancel_now, record_attempt, return_to_place
 from taskq.machine.lease import Lease, valid
 from taskq.machine.outcome import end_lease, repeated
 from taskq.machine.schedule import wait_until
@@ -52,13 +52,18 @@ def release_run(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
     task.attempt -= 1
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
-    elif delay_ms:
+    elif not cancel_if_replaced(state, task):
+        _wait_again(state, task, delay_ms)
+    task.outcome_state = task.state
+    save_task(state, task)
+
+
+def _wait_again(state: State, task: Task, delay_ms: int) -> None:
+    if delay_ms:
         wait_until(state, task, SCHEDULED, BY_ELAPSED, state.elapsed + delay_ms)
         start_ttl(state, task)
     else:
         return_to_place(state, task)
-    task.outcome_state = task.state
-    save_task(state, task)
 
 
 def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> None:

@@ -11,7 +11,7 @@ from zlib import crc32
 
 from taskq.limits import ERROR_SIZE_MAX
 from taskq.machine.dead_letter import bury
-from taskq.machine.ending import cancel_now, cut, last_line, record_attempt
+from taskq.machine.ending import cancel_if_replaced, cancel_now, cut, last_line, record_attempt
 from taskq.machine.schedule import wait_until
 from taskq.machine.task import BY_ELAPSED, RETRYING, Task
 from taskq.machine.ttl import start_ttl
@@ -43,7 +43,7 @@ def fail_run(
         cancel_now(state, task, "cancelled while running")
     elif not retry or task.retries >= task.max_retries:
         bury(state, task, last_line(error) or outcome)
-    else:
+    elif not cancel_if_replaced(state, task):
         task.retries += 1
         task.place = b""  # at the end of its priority when it comes back
         state.counters.retried += 1

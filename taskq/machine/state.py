@@ -72,7 +72,7 @@ class State:
         *("wall_moved", "settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "young", "index"),
         *("flow", "schedules", "maps", "bundles", "forgotten", "forgotten_ids"),
-        *("readied", "ended", "cancels", "lost", "written", "_late"),
+        *("readied", "ended", "cancels", "lost", "written", "opened", "_late"),
     )
 
     def __init__(self, view: View) -> None:
@@ -138,6 +138,7 @@ class State:
         self.cancels: list[CancelWanted] = []
         self.lost: list[LeaseLost] = []
         self.written: set[bytes] = set()
+        self.opened: dict[str, list[str]] = {}
 
     def _note_move(self, by_ms: int, wall: int) -> None:
         """Wall time has moved by so much more than cluster time: clocks were set, or all nodes were

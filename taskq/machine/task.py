@@ -8,6 +8,7 @@
                                                        +--release with a delay--> SCHEDULED
                                                        +--fail for good, expiries, unknown--> DEAD
     DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
+    READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
     LEASED with a wanted cancellation --any end but completion--> CANCELLED.
 
 `move` is the only way to change a task's state; it keeps the counts true.
@@ -50,7 +51,7 @@ NEW: Final = 0
 MOVES: dict[int, frozenset[int]] = {
     NEW: frozenset({SCHEDULED, READY}),
     SCHEDULED: frozenset({READY, CANCELLED, EXPIRED}),
-    READY: frozenset({LEASED, CANCELLED, EXPIRED}),
+    READY: frozenset({SCHEDULED, LEASED, CANCELLED, EXPIRED}),
     LEASED: frozenset({READY, SCHEDULED, RETRYING, COMPLETED, DEAD, CANCELLED}),
     RETRYING: frozenset({READY, CANCELLED, EXPIRED}),
     DEAD: frozenset({READY}),

@@ -10,6 +10,7 @@ from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue
 from taskq.fields import Bytes, Int, ListOf, Maybe, Record, Text
 from taskq.registry import Role, Sort, message
 from taskq.results import (
+    U63,
     BatchReply,
     Count,
     Done,
@@ -77,6 +78,8 @@ class Enqueue(NamedTuple):
     of the queue has at a time, and a completed one until `unique_for_ms` after its submit.
     `on_conflict`: `join`, `refuse` or `replace`. `debounce_ms`, `debounce_max_ms`: the task starts
     so long after the last, and at most so long after the first submit of its key. `notify`: a URL.
+    `submitted_by` (feature level 3): the tokens of the run that submits, such as `7,9-12`; the
+    submit does not join the task of that run.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]
@@ -102,6 +105,17 @@ class RetryAfter(NamedTuple):
     token: Token
     error: Annotated[str, Text(limits.FRAME_SIZE_MAX)]
     delay_ms: Delay
+
+
+@message(0x1F, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=3)
+class NoteWait(NamedTuple):
+    """The runs with these tokens wait for the end of a task, or do so no longer. Meanwhile the task
+    passes reservations, and its Cause says whether it is in a deadlock. The note ends by itself
+    with the run or the task."""
+
+    task_id: TaskId
+    tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1)]
+    waits: Flag = True
 
 
 # --- limits --------------------------------------------------------------------------------------
@@ -266,6 +280,8 @@ MEANINGS = {
     "weight": "its share of time, against 1 of other lanes",
     "holding": "the `code` of a Cause if its tasks cannot start now; else empty",
     "RetryAfter.delay_ms": "the delay before the retry, in place of the backoff",
+    "NoteWait.tokens": "tokens of the runs that wait; several in a batch",
+    "NoteWait.waits": "false: they have given up waiting",
     "PauseRun.limit": "name of the limit",
     "LimitPage.limits": "the limits of this page",
     "LanePage.lanes": "the lanes of this page",
@@ -302,6 +318,7 @@ MEANINGS = {
         held_by="the lane, limit, block or task that holds it back",
         used="tasks of that lane or limit that run, or starts in its period",
         allowed="how many may",
+        deadlock="true: a run waits for this task, which cannot end while the runs wait",
         period_ms="the period of that limit's rate",
     ),
 }

@@ -268,7 +268,7 @@ class Engine:
                 if type(value) is Refusal or value.tasks:
                     self.drop(waiting)
                     waiting.answer(value)
-                if more.ended or more.readied:
+                if more.ended or more.readied or more.opened:
                     done.append(more)
 
     # --- time -------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
         ("tq_schedules_paused", "Schedules that are paused.", figures.paused),
         ("tq_schedules_late", "Schedules whose next run is overdue.", figures.late),
         ("tq_schedule_late_seconds", "By how much the latest of them is overdue.", late_secs),
-        ("tq_lanes", "Lanes that have tasks.", sum(map(len, state.flow.lanes.values()))),
+        ("tq_lanes", "Lanes that have tasks.", len(state.flow.lane_names)),
         ("tq_blocks", "Blocks of names and lanes.", len(blocks)),
         ("tq_blocked_tasks", "Ready tasks that blocks hold back, once for each block.", blocked),
         ("tq_map_bytes", "Size of all maps.", state.maps.size),

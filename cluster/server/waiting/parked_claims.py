@@ -21,6 +21,7 @@ from typing import Any
 from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
+from cluster.server.waiting.limit_turns import LimitTurns
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -52,6 +53,7 @@ class ParkedClaims:
         self._expected: dict[str, int] = {}
         self._recheck: set[str] = set()
         self._losers: list[Waiter] = []
+        self._turns = LimitTurns(self._room_of, self._wake, self._queues)
         self.count = 0
         replica.on_packing(self.anticipate)
 
@@ -186,18 +188,24 @@ class ParkedClaims:
                     self._park(waiter, front=True)
         if not self.count:
             self._recheck.clear()
+            self._turns.clear()
             return
+        self._turns.applied(applied.opened)  # before the queue whose run has made room
         recheck, self._recheck = self._recheck, set()
         for queue in applied.readied:
             self._wake(queue)
         for queue in recheck - applied.readied:
             self._wake(queue)
 
-    def _wake(self, queue: str) -> None:
-        machine, expected = self._replica.machine, self._expected
+    def _room_of(self, limit: str) -> int:
+        return self._replica.machine.room_of(limit)
+
+    def _wake(self, queue: str) -> int:
+        """Proposes the claims of a queue for which there are tasks; returns how many."""
+        machine, expected, count = self._replica.machine, self._expected, 0
         while (line := self._queues.get(queue)) is not None:
             if machine.ready_count(queue) <= expected.get(queue, 0):
-                return
+                break
             waiter = next(iter(line))
             self._unpark(waiter)
             if waiter.session.is_full():
@@ -205,6 +213,8 @@ class ParkedClaims:
                 self._answer(waiter, self._nothing(waiter))
             else:
                 self._propose(waiter, queue)
+                count += 1
+        return count
 
     # --- parking ----------------------------------------------------------------------------------
 

@@ -46,6 +46,7 @@ _REASONS = {
     WaitCode.RATE_USED.value: "rate used",
     WaitCode.LIMIT_CLOSED.value: "closed",
     WaitCode.KEY_HELD.value: "key held",
+    WaitCode.RESERVED.value: "reserved",
 }
 _ROLE_STYLES = {
     MemberRole.LEADER.value: "bold green",

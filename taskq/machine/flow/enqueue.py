@@ -1,11 +1,7 @@
-"""Submitting with terms. What happens if the unique key is taken:
+"""Submitting with terms. `conflicts.py` says what happens if the unique key is taken.
 
-    the task of the key    join      refuse     replace                 debounce
-    waits                  joined    refused    cancelled; a new task   joined: new payload and time
-    runs                   joined    refused    a successor             a successor
-    has completed (kept)   joined    refused    a new task              a new task
-
-The id of a submit that joined is remembered for the repeat window, so a repeat changes nothing.
+At feature level 2 a submit joins any task of its key, and a running task that has a successor is
+tried again as usual. The id of a submit that joined is remembered, so a repeat changes nothing.
 """
 
 from __future__ import annotations
@@ -16,17 +12,25 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
-from taskq.machine import keys
 from taskq.machine.draft import Draft
 from taskq.machine.ending import end_waiting
+from taskq.machine.flow import debounce
+from taskq.machine.flow.conflicts import living_hold, outlast, will_not_do_it
 from taskq.machine.flow.line import LineName
 from taskq.machine.flow.traffic import line_name
-from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, save_hold, take_key
+from taskq.machine.flow.unique import (
+    Hold,
+    find_hold,
+    key_in,
+    key_is_taken,
+    newest_waiting,
+    save_hold,
+    take_key,
+)
 from taskq.machine.flow.webhooks import keep_webhook_queue
-from taskq.machine.forgetting import keep_joined
+from taskq.machine.forgetting import joined_by, keep_joined
 from taskq.machine.queue import Queue, ensure_queue
-from taskq.machine.record import pack_raw
-from taskq.machine.schedule import set_due, wait_until
+from taskq.machine.schedule import wait_until
 from taskq.machine.submit import (
     RETRY_AFTER_MS,
     add_task,
@@ -36,29 +40,25 @@ from taskq.machine.submit import (
     why_full,
     why_invalid,
 )
-from taskq.machine.task import (
-    BY_ELAPSED,
-    BY_WALL,
-    CANCELLED,
-    CONTENT_SIZE_IN_HEAD,
-    NO_DUE,
-    SCHEDULED,
-    WAITING_STATES,
-    Task,
-    load_task,
-    save_task,
-    shown,
-)
+from taskq.machine.task import BY_ELAPSED, BY_WALL, CANCELLED, NO_DUE, SCHEDULED, Task, shown
 from taskq.messages.flow import Enqueue, Enqueued
 from taskq.results import BatchReply
-from taskq.terms import NO_TERMS, REFUSE, REPLACE, Terms, limit_names, read_terms
+from taskq.terms import (
+    NO_TERMS,
+    REFUSE,
+    REPLACE,
+    SUBMITTER,
+    Terms,
+    limit_names,
+    read_terms,
+    read_tokens,
+    terms_size,
+)
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
 
 _TERMS_AT: Final = len(SubmitTask._fields)
-# What terms cost beside their texts. For limits in bytes.
-_TERMS_SIZE: Final = 64
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
@@ -81,14 +81,16 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     new = draft.task
     task_id = new.id
     if task_id and is_known(state, task_id):
-        joined = state.view.get(keys.FORGOTTEN + task_id)
+        joined = joined_by(state, task_id)
         return Enqueued(joined or task_id, bool(joined))
     terms = _checked(state, draft, written)
     if isinstance(terms, Refusal):
         return terms
     key = key_in(new.queue, terms.unique) if terms.unique else b""
-    hold = find_hold(state, key) if key else None
-    if hold is not None and (answer := _meet(state, draft, terms, key, hold)) is not None:
+    hold: Hold | None = None
+    if key:
+        hold = living_hold(state, key) if state.runs(3) else find_hold(state, key)
+    if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
         return answer
     refusal = why_full(state, 1, new.size)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
@@ -98,9 +100,8 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
         return queue
     if terms.debounce_ms:
         draft.delay_ms = terms.debounce_ms
-    while hold is not None and (old := _waiting(state, hold)) is not None:
-        end_waiting(state, old, CANCELLED, f"replaced by {shown(task_id)}")
-        hold = find_hold(state, key)
+    if hold is not None:
+        hold = _displace(state, draft, key, hold)
     if hold is not None and not hold.kept_until:
         _add_successor(state, draft, key, hold)
     else:
@@ -110,14 +111,12 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     return tuple.__new__(Enqueued, (task_id, False))  # the call takes twice as long
 
 
-def _terms_size(terms: Terms) -> int:
-    texts: str = terms.lane + terms.limits + terms.unique + terms.notify
-    return len(texts.encode()) + _TERMS_SIZE if texts else 0
-
-
 def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Refusal:
     """Gives the task its terms, and returns them if it is valid."""
     try:
+        if SUBMITTER in written and state.runs(3):
+            written = dict(written)
+            read_tokens(written.pop(SUBMITTER))
         terms = read_terms(written)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
@@ -130,7 +129,7 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
     task = draft.task
     if task.terms is None and terms != NO_TERMS:
         task.terms = terms
-        task.head_size += _terms_size(terms)
+        task.head_size += terms_size(terms)
     return why_invalid(state, draft) or terms
 
 
@@ -148,7 +147,7 @@ def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
         text = f"tasks of {LINE_COUNT_MAX} different lanes, names and limits have not ended"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     for (queue, name), count in Counter([(one.queue, one.lane) for one in names]).items():
-        lane = state.flow.lanes.get(queue, {}).get(name)
+        lane = state.flow.find_lane(queue, name)
         if name and count + (len(lane.lines) if lane else 0) > LINES_PER_LANE_MAX:
             text = f"lane {name} has {LINES_PER_LANE_MAX} different names, priorities and limits"
             return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
@@ -169,6 +168,8 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
         if isinstance(terms, Terms) and terms.unique:
             key = key_in(new.queue, terms.unique)
             hold = find_hold(state, key)
+            if hold is not None and _is_passed(state, hold, written):
+                hold = None
             holder = taken.setdefault(key, hold.newest if hold else new.id)
             if terms.on_conflict == REFUSE and holder != new.id:
                 terms = key_is_taken(holder)
@@ -186,66 +187,66 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
     return full or _why_no_lines(state, sorted(set(lines)))
 
 
-def _waiting(state: State, hold: Hold) -> Task | None:
-    """The newest task of a key, if it waits."""
-    task = None if hold.kept_until else load_task(state, hold.newest)
-    return task if task is not None and task.state in WAITING_STATES else None
+def _is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
+    """Whether a submit is neither joined to the task of its key nor refused because of it."""
+    return state.runs(3) and will_not_do_it(state, hold, read_tokens(written.get(SUBMITTER, "")))
 
 
 def _meet(
-    state: State, draft: Draft, terms: Terms, key: bytes, hold: Hold
+    state: State, draft: Draft, written: dict[str, str], key: bytes, hold: Hold
 ) -> Enqueued | Refusal | None:
     """The answer to a submit whose key is taken; None if it makes a task all the same."""
     new = draft.task
+    terms = new.terms or NO_TERMS
+    if terms.on_conflict == REPLACE or _is_passed(state, hold, written):
+        return None
     if terms.on_conflict == REFUSE:
         return key_is_taken(hold.newest)
-    if terms.on_conflict == REPLACE:
-        return None
     if terms.debounce_ms:
-        task = _waiting(state, hold)
+        task = newest_waiting(state, hold)
         if task is None or task.name != new.name:
             return None
-        refusal = _rewrite(state, task, draft)
+        if not state.runs(3):
+            refusal = debounce.renew_at_level_2(state, key, hold, task, draft)
+        elif debounce.can_stand_for(task, new) and not debounce.must_stay(state, task, new):
+            refusal = keep_webhook_queue(state) if terms.notify else None
+            refusal = refusal or debounce.renew(state, key, hold, task, draft)
+        else:
+            return None
         if refusal is not None:
             return refusal
-        due = state.elapsed + terms.debounce_ms
-        if terms.debounce_max_ms:
-            due = min(due, hold.since_ms + terms.debounce_max_ms)
-        if hold.successor:
-            save_hold(state, key, hold._replace(due_clock=BY_ELAPSED, due_ms=due))
-        elif task.state == SCHEDULED and not task.token:  # once it was due, it keeps its turn
-            set_due(state, task, BY_ELAPSED, due)
-        save_task(state, task)
+    elif state.runs(3):
+        outlast(state, hold, new)
     keep_joined(state, new.id, hold.newest)
     return Enqueued(hold.newest, joined=True)
 
 
-def _rewrite(state: State, task: Task, draft: Draft) -> Refusal | None:
-    """Gives a waiting task the payload and headers of a later submit."""
+def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold | None:
+    """Cancels the waiting tasks of a key that a submit replaces. Returns who has the key then."""
     new = draft.task
-    size = new.payload_size
-    head_size = new.head_size - _terms_size(new.terms or NO_TERMS)
-    head_size += _terms_size(task.terms or NO_TERMS)
-    growth = size + head_size - task.payload_size - task.head_size
-    if growth > 0 and (refusal := why_full(state, 0, growth)) is not None:
-        return refusal
-    if size > CONTENT_SIZE_IN_HEAD:
-        state.view.put(keys.PAYLOAD + task.id, pack_raw(draft.payload))
-    elif task.payload_size > CONTENT_SIZE_IN_HEAD:
-        state.view.delete(keys.PAYLOAD + task.id)
-    task.content = new.content
-    task.headers, task.payload_size, task.head_size = new.headers, size, head_size
-    state.counters.add_waiting(growth, task.size)
-    return None
+    is_debounced = state.runs(3) and new.terms is not None and bool(new.terms.debounce_ms)
+    while hold is not None and (old := newest_waiting(state, hold)) is not None:
+        if is_debounced:
+            if not hold.successor and debounce.must_stay(state, old, new):
+                break
+            debounce.take_over(state, hold, old, draft)
+        end_waiting(state, old, CANCELLED, f"replaced by {shown(new.id)}")
+        hold = find_hold(state, key)
+    return hold
 
 
 def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
     task = draft.task
+    terms = task.terms or NO_TERMS
     count_submitted(state, task)
     wait_until(state, task, SCHEDULED, NO_DUE, 0)
     store_task(state, task, draft.payload)
     clock, due = BY_ELAPSED, state.elapsed + draft.delay_ms
     if draft.run_at_wall_ms is not None:
         clock, due = BY_WALL, draft.run_at_wall_ms
-    hold = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
-    save_hold(state, key, hold)
+    new = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
+    if state.runs(3):
+        replaces = terms.on_conflict == REPLACE or bool(terms.debounce_ms)
+        keeps_holder = not (replaces and hold.holder in state.leases.by_task)
+        new = new._replace(keeps_holder=keeps_holder, holder_since_ms=hold.since_ms)
+    save_hold(state, key, new)

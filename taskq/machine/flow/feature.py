@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.feature import Feature
-from taskq.machine.flow import questions, records, rules
+from taskq.machine.flow import questions, records, reservations, rules
 from taskq.machine.flow.enqueue import enqueue
 from taskq.machine.flow.unique import drop_kept_keys
+from taskq.machine.flow.waits import note_wait
 from taskq.machine.flow.webhooks import submit_notices
 from taskq.machine.outcome import retry_after
 from taskq.machine.task import load_task, shown
@@ -21,19 +22,32 @@ if TYPE_CHECKING:
 
 
 def _next_due(state: State) -> tuple[int, int]:
-    return min(rules.limits_due(state), state.flow.kept_keys.next()), state.flow.blocks_due
+    memory = state.flow
+    elapsed = min(rules.limits_due(state), memory.kept_keys.next())
+    if memory.bands:
+        elapsed = min(elapsed, reservations.reservations_due(memory), memory.idle_due())
+    return elapsed, memory.block_order.next_end()
 
 
 def _advance(state: State, count_max: int) -> int:
     count = rules.open_limits(state, count_max)
     count += rules.end_blocks(state, count_max - count)
-    return count + drop_kept_keys(state, count_max - count)
+    count += drop_kept_keys(state, count_max - count)
+    count += reservations.end_overdue(state, count_max - count)
+    return count + state.flow.forget_idle(state.elapsed, count_max - count)
 
 
 def _settle(state: State) -> None:
-    if state.flow.notices:
+    memory = state.flow
+    if memory.notices:
         submit_notices(state)
-    state.flow.records.save()
+    if memory.waits.count:
+        for task_id in state.ended:
+            memory.waits.task_ended(task_id)
+    if memory.opened or memory.readied:
+        state.readied |= memory.readied
+        state.opened, memory.opened, memory.readied = memory.opened, {}, set()
+    memory.records.save()
 
 
 def _any_key(_state: State, _question: Any, _scope: Limit) -> None:
@@ -61,6 +75,15 @@ def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | No
     return _own_limit(command.limit, scope)
 
 
+def _by_runs(state: State, command: flow.NoteWait, scope: Limit) -> Refusal | None:
+    """The key must cover the task, and those of the runs."""
+    leases = filter(None, map(state.leases.by_token.get, command.tokens))
+    tasks = [load_task(state, command.task_id), *map(state.leases.task_of, leases)]
+    if all(task is not None and scope.covers(task.queue) for task in tasks):
+        return None
+    return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+
+
 _LISTINGS = (flow.ListLimits, flow.ListLanes, flow.ListBlocks)
 
 FLOW = Feature(
@@ -68,6 +91,7 @@ FLOW = Feature(
         flow.Enqueue: enqueue,
         flow.PauseRun: rules.pause_run,
         flow.RetryAfter: retry_after,
+        flow.NoteWait: note_wait,
         flow.PutLimit: rules.put_limit,
         flow.DeleteLimit: rules.delete_limit,
         flow.CloseLimit: rules.close_limit,
@@ -84,6 +108,7 @@ FLOW = Feature(
     # all queues.
     scope_rules={
         flow.PauseRun: _by_task,
+        flow.NoteWait: _by_runs,
         **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _by_name),
         **dict.fromkeys(_LISTINGS, _any_key),
     },

@@ -9,14 +9,12 @@ restarted finds a limit as open or closed as the others do.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from taskq.machine.flow.gates import Barrier
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import LIMIT, key_of
 from taskq.machine.record import pack
-
-if TYPE_CHECKING:
-    from taskq.machine.flow.line import Kind
 
 SLOT_COUNT: Final = 64
 # More room than any claim can use.
@@ -40,8 +38,14 @@ class RunLimit:
         # The rest is not stored.
         self.started = 0  # the sum of `counts`
         self.running = 0
-        self.kinds: set[Kind] = set()
-        self.is_open = True  # as its kinds know it
+        self.ready = 0
+        self.kind_count = 0
+        self.for_all = Barrier()
+        self.for_privileged = Barrier()  # for lines that may use what a reservation withholds
+        self.contenders: list[int] = []  # lines with ready tasks that need more than it, sorted
+        self.reserved_by = 0  # the number of a line
+        self.is_withheld = False  # room for a run of that line is kept free
+        self.waiting_runs: set[int] = set()  # tokens; see `waits.py`
         self.rank = OUT  # among the limits that wait for a time
 
     def encode(self) -> bytes:
@@ -61,6 +65,10 @@ class RunLimit:
             return 0
         room = self.concurrency - self.running if self.concurrency else PLENTY
         return min(room, self.rate - self.started) if self.rate else room
+
+    def room_for_all(self) -> int:
+        """As `room`, without what is kept free for a reservation."""
+        return self.room() - 1 if self.is_withheld else self.room()
 
     def count_start(self, now: int) -> None:
         """Counts a start against the rate."""
@@ -86,6 +94,6 @@ class RunLimit:
         """When `catch_up` may open it; 0 if it waits for no time."""
         if self.closed_until:
             return self.closed_until
-        if 0 < self.rate <= self.started:
+        if self.times and 0 < self.rate <= self.started + int(self.is_withheld):
             return self.times[0] + self.period_ms + 1
         return 0

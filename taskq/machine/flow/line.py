@@ -1,10 +1,11 @@
 """Where tasks with a lane or a limit wait, and how the next one is found without a search.
 
-    queue --- Band (a priority) --- Kind (a name with its limits) --- Line (a lane) --- tasks
+    queue --- Band (a priority) --- gates (limits) --- Kind (a name) --- Line (a lane) --- tasks
 
 Whatever holds back one task of a line holds back all of them. A line is ranked in its kind only
-while its lane has room. A kind is ranked in its band only while its limits have room and its name
-is not blocked. So the first line of the first kind may be served, however many tasks are held back.
+while its lane has room. A kind is ranked only while its name is not blocked, behind a gate for each
+of its limits (`gates.py`). So the first line of the first kind may be served, however many tasks
+are held back.
 
 A rank is (time that the lane has worked, place of the line's first task) as one number.
 """
@@ -12,18 +13,17 @@ A rank is (time that the lane has worked, place of the line's first task) as one
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from taskq.machine import keys
+from taskq.machine.flow.gates import Barrier, Gate
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.ranking import OUT, Ranking
-from taskq.machine.flow.records import BAND, LINE, SHARE, key_of
+from taskq.machine.flow.records import LINE, key_of
+from taskq.machine.flow.shares import Clock, Share
 from taskq.machine.record import pack
 from taskq.machine.view import View
 
-# Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
-UNITS: Final = 10_000
-_WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years; compiled code is slow with greater numbers
 _PLACE_BITS: Final = 8 * keys.PLACE_SIZE
 
 
@@ -38,6 +38,15 @@ class LineName(NamedTuple):
     limits: str
 
 
+class KindName(NamedTuple):
+    """What all lines of a kind have in common."""
+
+    name: str
+    limits: str
+    has_lane: bool
+    is_privileged: bool  # it may use what a reservation withholds
+
+
 class Lane:
     """A lane of one queue, while it has tasks that have not ended."""
 
@@ -45,73 +54,66 @@ class Lane:
         self.weight = weight
         self.running = 0
         self.lines: list[Line] = []
-
-
-class Share:
-    """The time that a lane has worked in a band. All tasks without a lane have one together."""
-
-    def __init__(self, queue: str, priority: int, lane: str, worked: int) -> None:
-        self.key = key_of(SHARE, queue, priority, lane)
-        self.worked = worked  # in `UNITS`, divided by the lane's weight
-        self.running = 0
-        self.charged_ms = 0  # cluster time up to which its runs are in `worked`
-
-    def encode(self) -> bytes:
-        """Its record."""
-        return pack(self.worked, self.running, self.charged_ms)
-
-    def charge(self, now: int, weight: int, more: int = 0) -> None:
-        """Adds what its runs have worked since the last time, and `more` units."""
-        worked = self.running * (now - self.charged_ms) * UNITS + more
-        self.worked = min(self.worked + worked // weight, _WORKED_MAX)
-        self.charged_ms = now
+        self.reserved_by: Line | None = None
+        self.is_withheld = False  # room for a task of that line is kept free
+        self.waiting_runs: set[int] = set()  # tokens; see `waits.py`
 
 
 class Band:
     """The lines of one priority in one queue."""
 
-    def __init__(self, queue: str, priority: int, clock: int, since_token: int) -> None:
-        self.key = key_of(BAND, queue, priority)
-        # What the lane served last had worked. No lane begins lower: waiting earns nothing.
-        self.clock = clock
-        # Runs with this token or a lower one began before there was a band, and are not charged.
-        self.since_token = since_token
+    def __init__(self, queue: str, priority: int, since_token: int) -> None:
+        self.queue = queue
+        self.priority = priority
+        self.clock = Clock(queue, priority, since_token)
         self.ready = 0
         self.waiting: dict[Line, None] = {}  # lines with ready tasks; the order differs by node
         self.shares: dict[str, Share] = {}  # by lane; "" is always there
-        self.kinds: dict[tuple[str, str, bool], Kind] = {}  # by name, limits, whether with lanes
-        self.with_lane: Ranking[Kind] = Ranking()
-        self.without_lane: Ranking[Kind] = Ranking()
-
-    def encode(self) -> bytes:
-        """Its record."""
-        return pack(self.clock, self.since_token)
+        self.kinds: dict[KindName, Kind] = {}
+        self.with_lane = Gate(queue, Barrier(), None)
+        self.without_lane = Gate(queue, Barrier(), None)
 
 
 class Kind:
     """The lines of a band whose tasks have the same name and limits."""
 
-    def __init__(self, name: LineName, limits: list[RunLimit], ranking: Ranking[Kind]) -> None:
-        self.queue = name.queue
-        self.name = name.name
+    def __init__(self, band: Band, name: KindName, limits: list[RunLimit]) -> None:
+        self.name = name
         self.limits = limits
         self.is_blocked = False
         self.line_count = 0
+        self.reserved: set[Line] = set()  # its lines that have a reservation
         self.ready = 0
         self.free = 0  # ready tasks for which their lanes have room
         self.lines: Ranking[Line] = Ranking()
         self.rank = OUT
-        self._ranking = ranking
+        shared_first = sorted(limits, key=_fewer_kinds)
+        barriers = [
+            one.for_privileged if name.is_privileged else one.for_all for one in shared_first
+        ]
+        self.gate = (band.with_lane if name.has_lane else band.without_lane).enter(barriers)
 
     def rerank(self) -> None:
         """Takes the rank of its first line, or leaves the ranking."""
         rank = OUT if self.is_blocked else self.lines.first()
-        for limit in self.limits:
-            if not limit.is_open:
-                rank = OUT
         if rank != self.rank:
-            self._ranking.move(self, self.rank, rank)
+            self.gate.behind.move(self, self.rank, rank)
             self.rank = rank
+            self.gate.rerank()
+
+    def count_ready(self, count: int) -> None:
+        """So many more of its tasks are ready; `count` may be negative."""
+        self.ready += count
+        for limit in self.limits:
+            limit.ready += count
+
+    def room_of(self, limit: RunLimit) -> int:
+        """How many of its runs one of its limits lets start."""
+        return limit.room() if self.name.is_privileged else limit.room_for_all()
+
+
+def _fewer_kinds(limit: RunLimit) -> int:
+    return -limit.kind_count
 
 
 class Line:
@@ -139,10 +141,25 @@ class Line:
         # What `rank` was made of. It is a number of 192 bits, which is slow to make.
         self._ranked_first = b""
         self._ranked_worked = 0
+        # Since its last start; see `reservations.py`.
+        self.overtaken = 0  # a bit for each limit, and for the lane, that another task took first
+        self.lapses = 0  # reservations that ended unused
+        self.reserved_until = 0  # cluster time; 0: it has no reservation
+        self.wait_count = 0  # runs that wait for one of its tasks; see `waits.py`
 
     def encode(self) -> bytes:
         """Its record."""
-        return pack(self.name, self.tasks, self.ready, self.running, self.front[:1])
+        first = self.front[:1]
+        if self.overtaken or self.lapses or self.reserved_until:
+            more = (self.overtaken, self.lapses, self.reserved_until)
+            return pack(self.name, self.tasks, self.ready, self.running, first, *more)
+        return pack(self.name, self.tasks, self.ready, self.running, first)
+
+    def decode(self, fields: list[Any]) -> None:
+        """Takes over the fields of its record."""
+        self.tasks, self.ready, self.running, self.front = fields[1:5]
+        if len(fields) > 5:
+            self.overtaken, self.lapses, self.reserved_until = fields[5:]
 
     def push(self, place: bytes, task_id: bytes, front_max: int) -> None:
         """A task became ready."""
@@ -154,31 +171,64 @@ class Line:
         if len(front) > front_max:
             front.pop()
         self.ready += 1
-        self.kind.ready += 1
-        self.band.ready += 1
-        self.band.waiting[self] = None
+        self.count_ready(1)
 
     def remove(self, view: View, place: bytes, front_max: int) -> None:
         """A task is no longer ready."""
         self.ready -= 1
-        self.kind.ready -= 1
-        self.band.ready -= 1
+        self.count_ready(-1)
         position = 0 if self.front[0].startswith(place) else bisect_left(self.front, place)
         if position < len(self.front):
             del self.front[position]
-        if not self.ready:
-            del self.band.waiting[self]
-        elif not self.front:
+        if self.ready and not self.front:
             found = view.scan(self.prefix, self.prefix + place, min(self.ready, front_max))
             self.front = [later[len(self.prefix) :] + task_id for later, task_id in found]
             assert self.front, "a line without its tasks"
 
+    def count_ready(self, count: int) -> None:
+        """Tells kind, band and limits that `ready` has grown by `count`, which is not 0."""
+        self.kind.count_ready(count)
+        self.band.ready += count
+        if self.ready == count:
+            self.band.waiting[self] = None
+            if self.needs_several():
+                for limit in self.kind.limits:
+                    insort(limit.contenders, self.number)
+        elif not self.ready:
+            del self.band.waiting[self]
+            if self.needs_several():
+                for limit in self.kind.limits:
+                    del limit.contenders[bisect_left(limit.contenders, self.number)]
+
+    def needs_several(self) -> bool:
+        """Whether its tasks need room in more than one of lane and limits."""
+        return len(self.kind.limits) > (0 if self.concurrency else 1)
+
+    def change_kind(self, kind: Kind) -> None:
+        """Moves to a kind with the same name and limits."""
+        old = self.kind
+        old.lines.move(self, self.rank, OUT)
+        old.free -= self.free
+        old.count_ready(-self.ready)
+        old.rerank()
+        self.kind, self.rank, self.free = kind, OUT, 0
+        kind.count_ready(self.ready)
+        self.rerank()
+
+    def lane_room(self) -> int:
+        """For how many of its ready tasks its lane has room."""
+        room, lane = self.ready, self.lane
+        if self.concurrency:
+            room = min(room, self.concurrency - lane.running)
+        reserver = lane.reserved_by
+        if reserver is not None and lane.is_withheld and not self.kind.name.is_privileged:
+            room = min(room, reserver.concurrency - 1 - lane.running)
+        return max(0, room)
+
     def rerank(self) -> None:
         """Takes its rank in its kind, or leaves the ranking."""
         kind = self.kind
-        free = 0 if self.is_blocked else self.ready
-        if self.concurrency:
-            free = max(0, min(free, self.concurrency - self.lane.running))
+        free = 0 if self.is_blocked else self.lane_room()
         kind.free += free - self.free
         self.free = free
         rank = OUT

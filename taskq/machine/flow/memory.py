@@ -5,29 +5,28 @@ It is read at a start. Its size depends on the number of lanes with tasks, not o
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from bisect import bisect_left, insort
+from typing import Any, Final
 
 from taskq.machine.due import NEVER, DueIndex
 from taskq.machine.flow import records
+from taskq.machine.flow.blocks import Block, BlockOrder
+from taskq.machine.flow.gates import Barrier
 from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Band, Kind, Lane, Line, LineName, Share
+from taskq.machine.flow.line import Band, Kind, KindName, Lane, Line, LineName
 from taskq.machine.flow.ranking import OUT, Ranking
+from taskq.machine.flow.shares import Share
+from taskq.machine.flow.waits import Waits
 from taskq.machine.view import View
 from taskq.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
 FRONT_TOTAL = 131_072
 FRONT_MAX = 512
-# A limit's rank is the time at which it is due, and then its number.
-NUMBER_BITS = 64
-
-
-class Block(NamedTuple):
-    """Since and until when (0: until it is lifted) a kind of task does not start, and why."""
-
-    since_wall: int
-    until_wall: int
-    note: str
+# The rank of a limit or a reservation is the time at which it is due, and then its number.
+NUMBER_BITS: Final = 64
+# Idle lanes that keep their sums, about 500 bytes each. Beyond them, those that are due first go.
+IDLE_COUNT_MAX = 20_000
 
 
 class Flow:
@@ -38,19 +37,31 @@ class Flow:
         load = self.records.load
         self.kept_keys = DueIndex(view, records.KEY_DUE, self.records.keys_low)
         self.weights: dict[str, int] = {key[0]: one[0] for key, one in load(records.WEIGHT)}
+        self.weighted_names = sorted(self.weights)
         # By task name and lane; one of both may be empty.
         self.blocks: dict[tuple[str, str], Block] = {
             (key[0], key[1]): Block(*one) for key, one in load(records.BLOCK)
         }
-        self.blocks_due = NEVER  # wall time at which the first block ends
-        self.note_blocks()
+        self.block_order = BlockOrder(self.blocks)
         self.limits: dict[str, RunLimit] = {}
+        self.limit_names: list[str] = []  # of those that were put and not deleted, sorted
         self.limits_due: Ranking[RunLimit] = Ranking()
+        # Limits that opened in this entry -> queues in which a search had met them closed.
+        self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
-        self.lanes: dict[str, dict[str, Lane]] = {}  # by queue and name
+        self.kinds: dict[str, dict[Kind, None]] = {}  # by task name
+        self.lanes: dict[str, dict[str, Lane]] = {}  # by name and queue
+        self.lane_names: list[tuple[str, str]] = []  # queue and name of each, sorted
+        self.idle: list[tuple[int, str, int, str]] = []  # kept until, queue, priority, lane; sorted
         self.lines: dict[int, Line] = {}
         self.named: dict[LineName, Line] = {}
+        self.lines_of: dict[str, dict[int, Line]] = {}  # by queue, in the order of their numbers
         self.front_max = FRONT_MAX
+        # By queue, the numbers of lines that get a reservation with its next claim, sorted.
+        self.asking: dict[str, list[int]] = {}
+        self.reservations: Ranking[Line] = Ranking()
+        self.waits = Waits(self.records, self.lines, self.follow_privilege)
+        self.readied: set[str] = set()  # queues in which more may start since this entry
         self.notices: list[bytes] = []  # for webhooks, of tasks that ended in this entry
         self._load()
 
@@ -58,25 +69,40 @@ class Flow:
         load = self.records.load
         for (name,), fields in load(records.LIMIT):
             self.limit(name).decode(fields)
+        self.limit_names = sorted(self.limits)
         for (queue, priority), fields in load(records.BAND):
-            self.bands.setdefault(queue, {})[priority] = Band(queue, priority, *fields)
+            band = self.bands.setdefault(queue, {})[priority] = Band(queue, priority, 0)
+            band.clock.decode(fields)
         for (queue, priority, lane), fields in load(records.SHARE):
             share = self.bands[queue][priority].shares[lane] = Share(queue, priority, lane, 0)
-            share.worked, share.running, share.charged_ms = fields
+            share.decode(fields)
+            if share.kept_until:
+                self.idle.append((share.kept_until, queue, priority, lane))
+        self.idle.sort()
         for (number,), fields in load(records.LINE):
-            line = self._hold(number, LineName(*fields[0]))
-            line.tasks, line.ready, line.running, line.front = fields[1:]
-            line.kind.ready += line.ready
-            line.band.ready += line.ready
-            if line.ready:
-                line.band.waiting[line] = None
-            line.lane.running += line.running
-            for limit in line.kind.limits:
-                limit.running += line.running
+            self._load_line(number, fields)
+        self.waits.load()
+        for line in self.lines.values():
+            if line.reserved_until:
+                self.set_reservation(line, line.reserved_until)
         for limit in self.limits.values():
-            self.review(limit, set())
+            self.review(limit)
         for line in self.lines.values():
             line.rerank()
+        self.opened, self.readied = {}, set()
+
+    def _load_line(self, number: int, fields: list[Any]) -> None:
+        line = self._hold(number, LineName(*fields[0]))
+        line.decode(fields)
+        if line.ready:
+            line.count_ready(line.ready)
+        line.lane.running += line.running
+        for limit in line.kind.limits:
+            limit.running += line.running
+        if asks(line):
+            self.asking.setdefault(line.name.queue, []).append(number)
+
+    # --- limits and blocks ------------------------------------------------------------------------
 
     def limit(self, name: str) -> RunLimit:
         """The limit of a name; if there is none, one that holds nothing back."""
@@ -89,102 +115,222 @@ class Flow:
         limit = self.limits.get(name)
         return limit if limit is not None and limit.number else None
 
-    def review(self, limit: RunLimit, readied: set[str]) -> None:
-        """A limit has changed: its kinds follow. If it opens, their queues go into `readied`."""
-        is_open = limit.room() > 0
-        if is_open != limit.is_open:
-            limit.is_open = is_open
-            for kind in limit.kinds:
-                kind.rerank()
-                if is_open:
-                    readied.add(kind.queue)
-        due = 0 if is_open else limit.due()
+    def review(self, limit: RunLimit) -> None:
+        """A limit has changed: its gates follow, and so does a reservation on it."""
+        if limit.reserved_by:
+            self.withhold(self.lines[limit.reserved_by])
+        else:
+            self._follow(limit)
+
+    def _follow(self, limit: RunLimit) -> None:
+        self._set(limit, limit.for_privileged, limit.room() > 0)
+        self._set(limit, limit.for_all, limit.room_for_all() > 0)
+        due = 0 if limit.for_all.is_open else limit.due()
         rank = due << NUMBER_BITS | limit.number if due else OUT
         if rank != limit.rank:
             self.limits_due.move(limit, limit.rank, rank)
             limit.rank = rank
 
-    def note_blocks(self) -> None:
-        """The blocks have changed."""
-        ends = [block.until_wall for block in self.blocks.values() if block.until_wall]
-        self.blocks_due = min(ends, default=NEVER)
+    def _set(self, limit: RunLimit, barrier: Barrier, is_open: bool) -> None:
+        if is_open and not barrier.is_open:
+            self.opened.setdefault(limit.name, []).extend(barrier.open())
+        elif barrier.is_open and not is_open:
+            barrier.close()
 
-    def blocks_lane(self, name: LineName) -> bool:
-        """Whether a block that names a lane holds back such a line."""
-        blocks, lane = self.blocks, name.lane
-        return bool(lane) and (("", lane) in blocks or (name.name, lane) in blocks)
+    def forget_if_unused(self, limit: RunLimit) -> None:
+        """A deleted limit is forgotten when no task names it."""
+        if not limit.number and not limit.kind_count:
+            del self.limits[limit.name]
 
-    def add_line(self, name: LineName, token: int) -> Line:
-        """A new line, with what it needs. `token`: the last that was given out."""
+    def blocks_lane(self, name: str, lane: str) -> bool:
+        """Whether a block that names a lane holds back tasks of this name and lane."""
+        return bool(lane) and (("", lane) in self.blocks or (name, lane) in self.blocks)
+
+    # --- reservations -----------------------------------------------------------------------------
+
+    def set_reservation(self, line: Line, until: int) -> None:
+        """Gives a line that has none a reservation until a time; 0 ends the one that it has."""
+        rank = (until or line.reserved_until) << NUMBER_BITS | line.number
+        self.reservations.move(line, OUT if until else rank, rank if until else OUT)
+        line.reserved_until = until
+        for limit in line.kind.limits:
+            limit.reserved_by = line.number if until else 0
+        if line.concurrency:
+            line.lane.reserved_by = line if until else None
+        line.kind.reserved.discard(line)
+        self.follow_privilege(line)
+        if until:
+            line.kind.reserved.add(line)
+        self.withhold(line)
+
+    def withhold(self, line: Line) -> None:
+        """Keeps room free for a reserved line: in its rates, the longest period first, and then in
+        the rest. While it has to wait for one rate, nothing behind that rate is kept free."""
+        limits = line.kind.limits
+        goes_on = bool(line.reserved_until) and not any(one.closed_until for one in limits)
+        for limit in sorted(limits, key=_shorter_period):
+            limit.is_withheld = goes_on
+            goes_on = goes_on and not 0 < limit.rate <= limit.started
+            self._follow(limit)
+        if line.concurrency and line.lane.is_withheld != goes_on:
+            line.lane.is_withheld = goes_on
+            for one in line.lane.lines:
+                one.rerank()
+            self.readied.add(line.name.queue)
+
+    def follow_privilege(self, line: Line) -> None:
+        """A line may use what is withheld if it has a reservation, or if a run waits for it."""
+        old, is_privileged = line.kind, bool(line.reserved_until or line.wait_count)
+        if old.name.is_privileged != is_privileged:
+            line.change_kind(self._enter_kind(line.band, line.name, is_privileged))
+            self._leave_kind(line.band, old)
+            self.readied.add(line.name.queue)
+
+    # --- lines ------------------------------------------------------------------------------------
+
+    def add_line(self, name: LineName, token: int, now: int, *, keeps_sums: bool) -> Line:
+        """A new line, with what it needs. `token`: the last that was given out. `keeps_sums`:
+        whether the rules of feature level 3 hold (`shares.py`)."""
         bands = self.bands.setdefault(name.queue, {})
         band = bands.get(name.priority)
         if band is None:
-            band = bands[name.priority] = Band(name.queue, name.priority, 0, token)
-            self.records.add(band.key, band.encode)
+            band = bands[name.priority] = Band(name.queue, name.priority, token)
+            self.records.add(band.clock.key, band.clock.encode)
         for lane in ("", name.lane):
-            if lane not in band.shares:
-                share = band.shares[lane] = Share(name.queue, name.priority, lane, band.clock)
+            share = band.shares.get(lane)
+            if share is None:
+                share = Share(name.queue, name.priority, lane, band.clock.entry(now))
+                share.owed = max(0, band.clock.served - share.worked)
+                share.is_new = keeps_sums and bool(lane)
+                band.shares[lane] = share
                 self.records.add(share.key, share.encode)
+            elif share.kept_until:
+                idle = share.kept_until, name.queue, name.priority, lane
+                del self.idle[bisect_left(self.idle, idle)]
+                share.kept_until = 0
+                band.clock.catch_up(share)
+                self.records.changed[share.key] = share.encode
         line = self._hold(self.records.next_number(), name)
         self.records.add(line.key, line.encode)
         return line
 
     def _hold(self, number: int, name: LineName) -> Line:
         band = self.bands[name.queue][name.priority]
-        kind = band.kinds.get(_kind_of(name))
-        if kind is None:
-            limits = [self.limit(one) for one in limit_names(name.limits)]
-            kind = Kind(name, limits, band.with_lane if name.lane else band.without_lane)
-            kind.is_blocked = (name.name, "") in self.blocks
-            band.kinds[_kind_of(name)] = kind
-            for limit in limits:
-                limit.kinds.add(kind)
-        kind.line_count += 1
-        # A line without a lane gets one that nobody else knows: its runs concern no other line.
-        lane = Lane(self.weights.get(name.lane, 1))
-        if name.lane:
-            lane = self.lanes.setdefault(name.queue, {}).setdefault(name.lane, lane)
-        line = Line(number, name, band, kind, lane)
-        line.is_blocked = self.blocks_lane(name)
+        lane = self.find_lane(name.queue, name.lane)
+        if lane is None:
+            # A line without a lane gets one that no other line knows.
+            lane = Lane(self.weights.get(name.lane, 1))
+            if name.lane:
+                self.lanes.setdefault(name.lane, {})[name.queue] = lane
+                insort(self.lane_names, (name.queue, name.lane))
+        line = Line(number, name, band, self._enter_kind(band, name, False), lane)
+        line.is_blocked = self.blocks_lane(name.name, name.lane)
         lane.lines.append(line)
         self.lines[number] = self.named[name] = line
+        self.lines_of.setdefault(name.queue, {})[number] = line
         self._share_fronts()
         return line
 
-    def remove_line(self, line: Line) -> None:
+    def find_lane(self, queue: str, name: str) -> Lane | None:
+        """The lane, if it has tasks in this queue."""
+        queues = self.lanes.get(name)
+        return None if queues is None else queues.get(queue)
+
+    def _enter_kind(self, band: Band, line: LineName, is_privileged: bool) -> Kind:
+        name = KindName(line.name, line.limits, bool(line.lane), is_privileged)
+        kind = band.kinds.get(name)
+        if kind is None:
+            limits = [self.limit(one) for one in limit_names(name.limits)]
+            kind = band.kinds[name] = Kind(band, name, limits)
+            kind.is_blocked = (name.name, "") in self.blocks
+            self.kinds.setdefault(name.name, {})[kind] = None
+            for limit in limits:
+                limit.kind_count += 1
+        kind.line_count += 1
+        return kind
+
+    def _leave_kind(self, band: Band, kind: Kind) -> None:
+        kind.line_count -= 1
+        if kind.line_count:
+            return
+        del band.kinds[kind.name]
+        del self.kinds[kind.name.name][kind]
+        if not self.kinds[kind.name.name]:
+            del self.kinds[kind.name.name]
+        kind.gate.leave()
+        for limit in kind.limits:
+            limit.kind_count -= 1
+            self.forget_if_unused(limit)
+
+    def remove_line(self, line: Line, now: int, *, keeps_sums: bool) -> None:
         """All its tasks have ended. What only it has needed goes with it."""
-        name, band, kind, lane = line.name, line.band, line.kind, line.lane
+        name, band, lane = line.name, line.band, line.lane
         del self.lines[line.number]
         del self.named[name]
+        del self.lines_of[name.queue][line.number]
+        if not self.lines_of[name.queue]:
+            del self.lines_of[name.queue]
         self._share_fronts()
         self.records.remove(line.key)
         lane.lines.remove(line)
-        if name.lane and all(other.band is not band for other in lane.lines):
-            self.records.remove(band.shares.pop(name.lane).key)
+        self._leave_kind(band, line.kind)
         if name.lane and not lane.lines:
-            del self.lanes[name.queue][name.lane]
-        kind.line_count -= 1
-        if not kind.line_count:
-            del band.kinds[_kind_of(name)]
-            for limit in kind.limits:
-                limit.kinds.remove(kind)
-                self.forget_if_unused(limit)
-        if not band.kinds:
-            self.records.remove(band.shares[""].key)
-            self.records.remove(band.key)
-            del self.bands[name.queue][name.priority]
-        if not self.bands[name.queue]:
-            del self.bands[name.queue]
-            self.lanes.pop(name.queue, None)
+            del self.lanes[name.lane][name.queue]
+            if not self.lanes[name.lane]:
+                del self.lanes[name.lane]
+            del self.lane_names[bisect_left(self.lane_names, (name.queue, name.lane))]
+        if not name.lane or any(other.band is band for other in lane.lines):
+            self._drop_if_unused(band)
+        elif keeps_sums:
+            self._rest(band, name.lane, now)
+        else:
+            self._drop_share(band, name.lane)
 
-    def forget_if_unused(self, limit: RunLimit) -> None:
-        """A deleted limit is forgotten when no task names it."""
-        if not limit.number and not limit.kinds:
-            del self.limits[limit.name]
+    def _rest(self, band: Band, lane: str, now: int) -> None:
+        share = band.shares[lane]
+        band.clock.rest(share, now)
+        if not share.kept_until:
+            self._drop_share(band, lane)
+            return
+        self.records.changed[share.key] = share.encode
+        self.records.changed[band.clock.key] = band.clock.encode
+        insort(self.idle, (share.kept_until, band.queue, band.priority, lane))
+        if len(self.idle) > IDLE_COUNT_MAX:
+            self.forget_idle(NEVER, 1)
+
+    def idle_due(self) -> int:
+        """Cluster time at which an idle lane is forgotten next."""
+        return self.idle[0][0] if self.idle else NEVER
+
+    def forget_idle(self, now: int, count_max: int) -> int:
+        """Forgets the sums of lanes that have been idle for long enough; returns how many."""
+        over = [one for one in self.idle[:count_max] if one[0] <= now]
+        del self.idle[: len(over)]
+        for _, queue, priority, lane in over:
+            self._drop_share(self.bands[queue][priority], lane)
+        return len(over)
+
+    def _drop_share(self, band: Band, lane: str) -> None:
+        self.records.remove(band.shares.pop(lane).key)
+        self._drop_if_unused(band)
+
+    def _drop_if_unused(self, band: Band) -> None:
+        if band.kinds or len(band.shares) > 1:
+            return
+        self.records.remove(band.shares[""].key)
+        self.records.remove(band.clock.key)
+        del self.bands[band.queue][band.priority]
+        if not self.bands[band.queue]:
+            del self.bands[band.queue]
 
     def _share_fronts(self) -> None:
         self.front_max = max(2, min(FRONT_MAX, FRONT_TOTAL // (len(self.lines) + 1)))
 
 
-def _kind_of(name: LineName) -> tuple[str, str, bool]:
-    return name.name, name.limits, bool(name.lane)
+def asks(line: Line) -> bool:
+    """Whether a line was overtaken in two places, and so asks for a reservation."""
+    return bool(line.overtaken & (line.overtaken - 1))
+
+
+def _shorter_period(limit: RunLimit) -> int:
+    return -limit.period_ms if limit.rate else 0

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from heapq import nsmallest
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import TYPE_CHECKING
 
 from taskq.limits import WALL_MS_MAX
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane, Line
-from taskq.machine.flow.unique import find_hold, key_in
+from taskq.machine.flow.unique import holder_before
 from taskq.machine.task import Task, shown
 from taskq.messages.flow import (
     BlockPage,
@@ -46,10 +45,7 @@ def what_holds(state: State, task: Task) -> Cause | None:
 
 def successor_cause(state: State, task: Task) -> Cause:
     """Why a task waits that is scheduled without a time."""
-    assert task.terms is not None
-    hold = find_hold(state, key_in(task.queue, task.terms.unique))
-    assert hold is not None, "a successor without its key"
-    return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(hold.holder))
+    return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder_before(state, task)))
 
 
 def fronts_of(state: State, queue: str) -> list[bytes]:
@@ -66,7 +62,26 @@ def _of_line(state: State, line: Line) -> Cause | None:
     if cause is None and 0 < line.concurrency <= line.lane.running:
         used, allowed = line.lane.running, line.concurrency
         return Cause(WaitCode.LANE_FULL.value, held_by=line.name.lane, used=used, allowed=allowed)
-    return cause
+    return cause or _of_reservation(state, line)
+
+
+def _of_reservation(state: State, line: Line) -> Cause | None:
+    """For a line that is not blocked, and whose lane and limits are not full."""
+    for limit in line.kind.limits:
+        if line.kind.room_of(limit) <= 0:
+            return _reserved(state, state.flow.lines[limit.reserved_by], f"limit {limit.name}")
+    if line.lane.reserved_by is not None and not line.lane_room():
+        return _reserved(state, line.lane.reserved_by, f"lane {line.name.lane}")
+    return None
+
+
+def _reserved(state: State, reserver: Line, held_by: str) -> Cause:
+    until = _wall_at(state, reserver.reserved_until)
+    return Cause(WaitCode.RESERVED.value, held_by=held_by, until_wall_ms=until)
+
+
+def _wall_at(state: State, elapsed: int) -> int:
+    return min(state.wall + max(0, elapsed - state.elapsed), WALL_MS_MAX)
 
 
 def _of_block(state: State, name: str, lane: str) -> Cause | None:
@@ -82,13 +97,12 @@ def _of_block(state: State, name: str, lane: str) -> Cause | None:
 
 
 def _of_limit(state: State, limit: RunLimit) -> Cause | None:
-    if limit.is_open:
+    if limit.room() > 0:
         return None
     cause = Cause(WaitCode.LIMIT_FULL.value, held_by=limit.name)
-    if not limit.due():
+    if not (limit.closed_until or 0 < limit.rate <= limit.started):
         return cause._replace(used=limit.running, allowed=limit.concurrency)
-    until = min(state.wall + max(0, limit.due() - state.elapsed), WALL_MS_MAX)
-    cause = cause._replace(until_wall_ms=until)
+    cause = cause._replace(until_wall_ms=_wall_at(state, limit.due()))
     if limit.closed_until:
         return cause._replace(code=WaitCode.LIMIT_CLOSED.value, note=limit.note)
     return cause._replace(
@@ -105,11 +119,15 @@ def _text(cursor: bytes | None) -> str:
 
 def list_limits(state: State, question: ListLimits, scope: Limit | None) -> LimitPage:
     """A limited key sees the limits whose names match its pattern."""
-    limits, after = state.flow.limits, _text(question.after)
-    names = [name for name, limit in limits.items() if limit.number and name > after]
-    names = sorted(names if scope is None else filter(scope.covers, names))
-    views = [_limit_view(state, limits[name]) for name in names[: question.limit]]
+    known = state.flow.limit_names
+    rest = _from(known, bisect_right(known, _text(question.after)))
+    names = list(islice(rest if scope is None else filter(scope.covers, rest), question.limit + 1))
+    views = [_limit_view(state, state.flow.limits[name]) for name in names[: question.limit]]
     return LimitPage(views, views[-1].name.encode() if len(names) > len(views) else None)
+
+
+def _from(names: list[str], first: int) -> Iterator[str]:
+    return map(names.__getitem__, range(first, len(names)))
 
 
 def _limit_view(state: State, limit: RunLimit) -> LimitView:
@@ -122,7 +140,7 @@ def _limit_view(state: State, limit: RunLimit) -> LimitView:
         concurrency=limit.concurrency,
         running=limit.running,
         started=sum(count for time, count in slots if time + limit.period_ms >= state.elapsed),
-        waiting=sum(kind.ready for kind in limit.kinds),
+        waiting=limit.ready,
         holding=cause.code,
         until_wall_ms=cause.until_wall_ms,
         note=limit.note,
@@ -140,16 +158,19 @@ def list_lanes(state: State, question: ListLanes, scope: Limit | None) -> LanePa
 def _lane_views(state: State, question: ListLanes, scope: Limit | None) -> Iterator[LaneView]:
     flow = state.flow
     after_queue, _, after_lane = _text(question.after).partition("/")
-    queues = dict(flow.lanes)
     if scope is None and question.queue is None and not after_queue:
-        used = {name for lanes in queues.values() for name in lanes.keys() & flow.weights.keys()}
-        queues[""] = {name: Lane(flow.weights[name]) for name in flow.weights.keys() - used}
-    for queue in sorted(queues):
-        is_wanted = queue >= after_queue and question.queue in (None, queue)
-        if is_wanted and (scope is None or scope.covers(queue)):
-            names = [name for name in queues[queue] if queue > after_queue or name > after_lane]
-            for name in nsmallest(question.limit + 1, names):
-                yield _lane_view(state, queue, name, queues[queue][name])
+        weighted = _from(flow.weighted_names, bisect_right(flow.weighted_names, after_lane))
+        for name in filterfalse(flow.lanes.__contains__, weighted):
+            yield _lane_view(state, "", name, Lane(flow.weights[name]))
+    names = flow.lane_names
+    position = bisect_right(names, max((after_queue, after_lane), (question.queue or "", "")))
+    while position < len(names) and question.queue in (None, names[position][0]):
+        queue, name = names[position]
+        if scope is None or scope.covers(queue):
+            yield _lane_view(state, queue, name, flow.lanes[name][queue])
+            position += 1
+        else:
+            position = bisect_left(names, (queue + "\0", ""), position)
 
 
 def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
@@ -167,28 +188,19 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
 
 def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> BlockPage:
     """Blocks concern all queues: a limited key sees none."""
-    blocks = state.flow.blocks if scope is None else {}
-    after = question.after or b""
-    # No UTF-8 text has the byte FF.
-    places = sorted((key[0].encode() + b"\0\xff" + key[1].encode(), key) for key in blocks)
-    rest = [(place, key) for place, key in places if place > after]
-    page = rest[: question.limit]
-    held = _blocked_counts(state) if page else Counter()
-    views = [BlockView(key[0], key[1], *blocks[key], held[key]) for _, key in page]
-    return BlockPage(views, page[-1][0] if len(rest) > len(page) else None)
-
-
-def _blocked_counts(state: State) -> Counter[tuple[str, str]]:
     flow = state.flow
-    held: Counter[tuple[str, str]] = Counter()
-    for bands in flow.bands.values():
-        for band in bands.values():
-            for kind in band.kinds.values():
-                held[kind.name, ""] += kind.ready
-    blocked = {lane for _, lane in flow.blocks}
-    for lanes in flow.lanes.values():
-        for lane in lanes.keys() & blocked:
-            for line in lanes[lane].lines:
-                for name in {"", line.name.name}:
-                    held[name, lane] += line.ready
-    return held
+    places = flow.block_order.places if scope is None else []
+    first = bisect_right(places, question.after or b"", key=lambda one: one[0])
+    page = places[first : first + question.limit]
+    views = [
+        BlockView(one[0], one[1], *flow.blocks[one], _held_count(state, *one)) for _, one in page
+    ]
+    return BlockPage(views, page[-1][0] if first + len(page) < len(places) else None)
+
+
+def _held_count(state: State, name: str, lane: str) -> int:
+    """Ready tasks in the lines that a block holds back."""
+    if not lane:
+        return sum(kind.ready for kind in state.flow.kinds.get(name, ()))
+    lines = (line for one in state.flow.lanes.get(lane, {}).values() for line in one.lines)
+    return sum(line.ready for line in lines if name in ("", line.name.name))

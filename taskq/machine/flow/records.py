@@ -4,6 +4,7 @@ F                              head: numbers given out, how many records there a
 F b <name, lane>               block              F c <name>    limit      F w <lane>  weight
 F p <queue, priority>          band               F s <queue, priority, lane>          share
 F l <number>                   line; its ready tasks are `r <queue>/<number> 00 <place>`
+F a <token, task id>           a run waits for a task
 K <queue> 00 <key>             who has a unique key
 J <due 8> <queue> 00 <key>     when a completed task gives its key up
 """
@@ -18,12 +19,13 @@ from taskq.machine.view import View
 
 HEAD = b"F"
 BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
+WAIT = b"Fa"
 KEY, KEY_DUE = b"K", b"J"
 
 _SCAN_COUNT = 2_000
 
 
-def key_of(prefix: bytes, *names: str | int) -> bytes:
+def key_of(prefix: bytes, *names: str | int | bytes) -> bytes:
     """The key of a record of family F. Names may have any characters."""
     return prefix + pack(*names)
 
@@ -38,6 +40,8 @@ class Records:
         self.number = self._head[0]  # the last that a line or limit got
         self.count = self._head[1]  # records of all three families, without the head
         self.keys_low = self._head[2]  # `low` of the deadlines in family J
+        # Ids of submits that joined a task, and are known for longer than the repeat window.
+        self.joined_count = self._head[3] if len(self._head) > 3 else 0
         # Key -> what makes its record; None: it is to be deleted.
         self.changed: dict[bytes, Callable[[], bytes] | None] = {}
 
@@ -75,6 +79,8 @@ class Records:
                     self.view.put(key, encode())
             self.changed.clear()
         head = [self.number, self.count, self.keys_low]
+        if self.joined_count:
+            head.append(self.joined_count)
         if head != self._head:
             self._head = head
             self.view.put(HEAD, pack(*head))

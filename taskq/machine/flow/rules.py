@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from functools import partial
 from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import RULE_COUNT_MAX
 from taskq.machine.due import NEVER
+from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.memory import NUMBER_BITS, Block
+from taskq.machine.flow.line import Line
+from taskq.machine.flow.memory import NUMBER_BITS
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
+from taskq.machine.flow.reservations import start_anew
 from taskq.machine.lease import valid
 from taskq.machine.outcome import repeated
 from taskq.machine.record import pack, unpack
@@ -43,6 +47,7 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
         limit = flow.limit(command.name)
         limit.number = flow.records.next_number()
         flow.records.add(limit.key, limit.encode)
+        insort(flow.limit_names, limit.name)
     limit.rate, limit.period_ms = command.rate, command.period_ms
     limit.concurrency = command.concurrency
     _changed(state, limit)
@@ -56,7 +61,8 @@ def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
     if limit is None:
         return _no_limit(command.name)
     limit.decode(unpack(RunLimit(command.name).encode()))  # as a restart would find it
-    flow.review(limit, state.readied)
+    flow.review(limit)
+    del flow.limit_names[bisect_left(flow.limit_names, limit.name)]
     flow.records.remove(limit.key)
     flow.forget_if_unused(limit)
     return Done()
@@ -105,7 +111,7 @@ def open_limits(state: State, count_max: int) -> int:
 def _changed(state: State, limit: RunLimit) -> None:
     limit.catch_up(state.elapsed)
     state.flow.records.changed[limit.key] = limit.encode
-    state.flow.review(limit, state.readied)
+    state.flow.review(limit)
 
 
 def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
@@ -113,14 +119,15 @@ def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
     flow, name, weight = state.flow, command.lane, command.weight
     if flow.weights.pop(name, None):
         flow.records.remove(key_of(WEIGHT, name))
+        del flow.weighted_names[bisect_left(flow.weighted_names, name)]
     if weight != 1:
         if len(flow.weights) >= RULE_COUNT_MAX:
             return _too_many("lanes with a weight")
         flow.weights[name] = weight
+        insort(flow.weighted_names, name)
         flow.records.add(key_of(WEIGHT, name), partial(pack, weight))
-    for lanes in flow.lanes.values():
-        if name in lanes:
-            lanes[name].weight = weight
+    for lane in flow.lanes.get(name, {}).values():
+        lane.weight = weight
     return Done()
 
 
@@ -134,12 +141,14 @@ def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
     old = flow.blocks.get((name, lane))
     if old is not None:
         flow.records.remove(key_of(BLOCK, name, lane))
+        flow.block_order.remove((name, lane), old)
     elif len(flow.blocks) >= RULE_COUNT_MAX:
         return _too_many("blocks")
     block = Block(old.since_wall if old else state.wall, command.until_wall_ms, command.note)
     flow.blocks[name, lane] = block
+    flow.block_order.add((name, lane), block)
     flow.records.add(key_of(BLOCK, name, lane), partial(pack, *block))
-    _follow_blocks(state, [(name, lane)])
+    _follow_block(state, name, lane)
     return Done()
 
 
@@ -148,45 +157,44 @@ def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
     if (command.name, command.lane) not in state.flow.blocks:
         text = f"there is no block of {block_words(command.name, command.lane)}"
         return refuse(ErrorCode.NOT_FOUND, text)
-    _lift(state, [(command.name, command.lane)])
+    _lift(state, command.name, command.lane)
     return Done()
 
 
 def end_blocks(state: State, count_max: int) -> int:
     """Lifts blocks whose time is over; returns how many."""
-    if state.flow.blocks_due > state.wall:
-        return 0
-    blocks = state.flow.blocks
-    over = sorted(key for key in blocks if 0 < blocks[key].until_wall <= state.wall)[:count_max]
-    _lift(state, over)
+    over = state.flow.block_order.over(state.wall)[:count_max]
+    for name, lane in over:
+        _lift(state, name, lane)
     return len(over)
 
 
-def _lift(state: State, blocks: list[tuple[str, str]]) -> None:
-    for name, lane in blocks:
-        del state.flow.blocks[name, lane]
-        state.flow.records.remove(key_of(BLOCK, name, lane))
-    _follow_blocks(state, blocks)
-
-
-def _follow_blocks(state: State, changed: list[tuple[str, str]]) -> None:
-    """Kinds and lines learn that these blocks were set or lifted."""
+def _lift(state: State, name: str, lane: str) -> None:
     flow = state.flow
-    flow.note_blocks()
-    names = {name for name, lane in changed if not lane}
-    lane_names = {lane for _, lane in changed}
-    for queue, bands in flow.bands.items():
+    flow.block_order.remove((name, lane), flow.blocks.pop((name, lane)))
+    flow.records.remove(key_of(BLOCK, name, lane))
+    _follow_block(state, name, lane)
+
+
+def _follow_block(state: State, name: str, lane: str) -> None:
+    """Kinds and lines learn that a block was set or lifted."""
+    flow = state.flow
+    for queue, one in flow.lanes.get(lane, {}).items():
         state.readied.add(queue)
-        for band in bands.values():
-            for kind in band.kinds.values():
-                if kind.name in names:
-                    kind.is_blocked = (kind.name, "") in flow.blocks
-                    kind.rerank()
-    for lanes in flow.lanes.values():
-        for lane_name in lanes.keys() & lane_names:
-            for line in lanes[lane_name].lines:
-                line.is_blocked = flow.blocks_lane(line.name)
-                line.rerank()
+        for line in one.lines:
+            line.is_blocked = flow.blocks_lane(line.name.name, lane)
+            line.rerank()
+            if line.is_blocked:
+                start_anew(flow, line)
+    reserved: list[Line] = []
+    for kind in () if lane else flow.kinds.get(name, ()):
+        state.readied.add(kind.gate.queue)
+        kind.is_blocked = (name, "") in flow.blocks
+        kind.rerank()
+        if kind.is_blocked:
+            reserved += kind.reserved
+    for line in reserved:
+        start_anew(flow, line)
 
 
 def _no_limit(name: str) -> Refusal:

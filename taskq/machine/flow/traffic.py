@@ -6,12 +6,13 @@ lane with long tasks cannot take all workers before the first of them ends.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from taskq.machine import keys
-from taskq.machine.flow.line import UNITS, Band, Kind, Line, LineName, Share
-from taskq.machine.flow.ranking import OUT, Ranking
+from taskq.machine.flow.gates import Gate
+from taskq.machine.flow.line import Band, Kind, Line, LineName
+from taskq.machine.flow.reservations import note_overtakes, start_anew
+from taskq.machine.flow.shares import UNITS, Share
 from taskq.machine.task import Task
 from taskq.terms import NO_TERMS
 
@@ -35,7 +36,9 @@ def join_line(state: State, task: Task) -> None:
     """The task belongs to a line from now on, until it ends. The caller saves it."""
     flow = state.flow
     name = line_name(task)
-    line = flow.named.get(name) or flow.add_line(LineName(*name), state.token)
+    line = flow.named.get(name)
+    if line is None:
+        line = flow.add_line(LineName(*name), state.token, state.elapsed, keeps_sums=state.runs(3))
     line.tasks += 1
     task.line = line.number
     flow.records.changed[line.key] = line.encode
@@ -49,7 +52,7 @@ def quit_line(state: State, task: Task) -> None:
     if line.tasks:
         state.flow.records.changed[line.key] = line.encode
     else:
-        state.flow.remove_line(line)
+        state.flow.remove_line(line, state.elapsed, keeps_sums=state.runs(3))
 
 
 def is_blocked(state: State, task: Task) -> bool:
@@ -76,6 +79,8 @@ def step_out(state: State, task: Task) -> Line:
     state.young.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
     flow.records.changed[line.key] = line.encode
+    if not line.ready:
+        start_anew(flow, line)
     return line
 
 
@@ -86,10 +91,13 @@ def count_run(state: State, task: Task, step: int) -> None:
     if not task.line:
         bands = flow.bands.get(task.queue)
         band = None if bands is None else bands.get(task.priority)
-        if band is not None and task.token > band.since_token:
+        if band is not None and task.token > band.clock.since_token:
             _charge(state, band, band.shares[""], 1, step)
         return
     line = flow.lines[task.line]
+    if step > 0 and state.runs(3):
+        start_anew(flow, line)
+        note_overtakes(state, line, task)
     _charge(state, line.band, line.share, line.lane.weight, step)
     line.running += step
     line.lane.running += step
@@ -101,7 +109,7 @@ def count_run(state: State, task: Task, step: int) -> None:
         if step > 0 and limit.rate:
             limit.count_start(now)
             changed[limit.key] = limit.encode
-        flow.review(limit, state.readied)
+        flow.review(limit)
     state.readied.add(task.queue)  # claims that wait should look again
 
 
@@ -109,9 +117,12 @@ def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> N
     changed = state.flow.records.changed
     share.charge(state.elapsed, weight)
     if step > 0:
-        band.clock = share.worked = max(share.worked, band.clock)
+        band.clock.start(share)
         share.charge(state.elapsed, weight, START_UNITS)
-        changed[band.key] = band.encode
+        changed[band.clock.key] = band.clock.encode
+    elif step < 0 and state.runs(3):
+        band.clock.end(share)
+        changed[band.clock.key] = band.clock.encode
     share.running += step
     changed[share.key] = share.encode
 
@@ -150,9 +161,9 @@ def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
     return line if line.share.worked <= rest.worked else bare
 
 
-def _first(kinds: Ranking[Kind]) -> Line | None:
-    rank = kinds.first()
-    return None if rank == OUT else kinds.at[rank].lines.at[rank]
+def _first(root: Gate) -> Line | None:
+    kind: Kind | None = root.first()
+    return None if kind is None else kind.lines.at[kind.rank]
 
 
 def startable_count(bands: dict[int, Band], ready: int) -> int:
@@ -160,20 +171,20 @@ def startable_count(bands: dict[int, Band], ready: int) -> int:
     claims, never for an entry: it may differ between nodes."""
     for band in bands.values():
         ready -= band.ready
-        for ranking in (band.with_lane, band.without_lane):
-            for kind in islice(ranking.at.values(), _KINDS_SEEN):
-                ready += min([kind.free, *[limit.room() for limit in kind.limits]])
+        kinds: list[Kind] = band.with_lane.some(_KINDS_SEEN) + band.without_lane.some(_KINDS_SEEN)
+        for kind in kinds:
+            ready += min([kind.free, *[kind.room_of(limit) for limit in kind.limits]])
     return ready
 
 
 def lined_up(state: State, queue: str, count_max: int) -> list[bytes]:
     """Ids of at most so many ready tasks in the lines of a queue, alike on every node."""
-    bands = state.flow.bands.get(queue, {}).values()
     ids: list[bytes] = []
-    for number in sorted(line.number for band in bands for line in band.waiting):
+    for line in state.flow.lines_of.get(queue, {}).values():
         if len(ids) >= count_max:
             break
-        line = state.flow.lines[number]
+        if not line.ready:
+            continue
         start = line.prefix + keys.before(line.front[0][: keys.PLACE_SIZE])
         found = state.view.scan(line.prefix, start, min(line.ready, count_max - len(ids)))
         ids += [task_id for _, task_id in found]

@@ -3,8 +3,8 @@
     free --submit--> held --the task ends--> free
                        +--it completes before `unique_for_ms` is over--> kept --that time--> free
 
-A debounce or a replacement that comes while the holder runs makes a successor. The successor is
-scheduled without a time, and gets the key and its time when the holder ends.
+A submit that neither joins the holder nor takes its place makes a successor (`conflicts.py`). The
+successor is scheduled without a time, and gets the key and its time when the holder ends.
 """
 
 from __future__ import annotations
@@ -15,11 +15,15 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.records import KEY
 from taskq.machine.record import pack, unpack
 from taskq.machine.schedule import set_due
-from taskq.machine.task import COMPLETED, NO_DUE, Task, load_task, save_task, shown
+from taskq.machine.task import COMPLETED, NO_DUE, WAITING_STATES, Task, load_task, save_task, shown
 from taskq.terms import Terms
 
 if TYPE_CHECKING:
     from taskq.machine.state import State
+
+
+# Fields of a `Hold` at feature level 2.
+_LEVEL_2_COUNT = 6
 
 
 class Hold(NamedTuple):
@@ -31,6 +35,14 @@ class Hold(NamedTuple):
     successor: bytes = b""
     due_clock: int = NO_DUE  # when the successor may start
     due_ms: int = 0
+    # From feature level 3 on.
+    keeps_holder: bool = False  # the holder is tried again although it has a successor
+    token: int = 0  # that of the newest task at `since_ms`
+    holder_since_ms: int = 0  # `since_ms` before there was a successor
+
+    def encode(self) -> bytes:
+        """The record."""
+        return pack(*self) if any(self[_LEVEL_2_COUNT:]) else pack(*self[:_LEVEL_2_COUNT])
 
     @property
     def newest(self) -> bytes:
@@ -54,16 +66,39 @@ def _read(state: State, key: bytes) -> Hold | None:
     return None if record is None else Hold(*unpack(record))
 
 
+def newest_waiting(state: State, hold: Hold) -> Task | None:
+    """The newest task of a key, if it waits."""
+    task = None if hold.kept_until else load_task(state, hold.newest)
+    return task if task is not None and task.state in WAITING_STATES else None
+
+
+def _hold_of(state: State, task: Task) -> Hold | None:
+    terms = task.terms
+    return _read(state, key_in(task.queue, terms.unique)) if terms and terms.unique else None
+
+
+def holder_before(state: State, task: Task) -> bytes:
+    """The task for whose end a successor waits; empty for other tasks."""
+    hold = _hold_of(state, task)
+    return hold.holder if hold is not None and hold.successor == task.id else b""
+
+
+def replacement_of(state: State, task: Task) -> bytes:
+    """The successor that runs instead of another try of a task; empty if there is none."""
+    hold = _hold_of(state, task) if state.runs(3) else None
+    return b"" if hold is None or hold.keeps_holder else hold.successor
+
+
 def save_hold(state: State, key: bytes, hold: Hold) -> None:
     """Changes the record of a key that is held."""
-    state.view.put(KEY + key, pack(*hold))
+    state.view.put(KEY + key, hold.encode())
 
 
 def take_key(state: State, key: bytes, task_id: bytes) -> None:
     """Gives a task a key that is free, or kept by a completed task."""
     flow, old, new = state.flow, _read(state, key), Hold(task_id, state.elapsed)
     if old is None:
-        state.view.create(KEY + key, pack(*new))
+        state.view.create(KEY + key, new.encode())
         flow.records.count += 1
     else:
         assert old.kept_until, "two tasks of one key"
@@ -94,7 +129,7 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
     assert hold is not None, "a task without its key"
     until = hold.since_ms + terms.unique_for_ms
     if hold.successor == task.id:
-        save_hold(state, key, Hold(hold.holder, hold.since_ms))
+        save_hold(state, key, Hold(hold.holder, hold.holder_since_ms or hold.since_ms))
     elif hold.successor:
         successor = load_task(state, hold.successor)
         assert successor is not None, "a key without its successor"

@@ -161,6 +161,14 @@ class TaskContext:
         _log.warning("%s, and no other worker has taken it so far. %s", problem, advice)
         return None
 
+    def deadlock_error(self, task_id: bytes, why: str) -> Exception:
+        """What to raise because the awaited task needs what waiting runs have."""
+        return NoRetry(
+            f"{self.name or 'This task'} waits for the result of task {uuid.UUID(bytes=task_id)},"
+            f" which can never end. {why} Give that task another lane, limit or unique key, or do"
+            " not wait inside a task: let the last part submit what comes next."
+        )
+
     def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:
         lease_ms = None if lease is None else duration_ms(lease, "lease")
         if self._extend is None:

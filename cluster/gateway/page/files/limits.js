@@ -8,6 +8,7 @@ import { count, duration, moment } from "./words.js";
 const HOLDING = {
   blocked: "Blocked", lane_full: "As many run as the lane allows", limit_full: "As many run as the limit allows",
   rate_used: "The limit's rate is used up", limit_closed: "The limit is closed",
+  reserved: "Room is reserved for a task that was overtaken",
 };
 const NOTE = { name: "note", label: "Note" };
 const number = (name, label, value, min = 0, step = 1) => ({ name, label, value, min, step, type: "number", required: true });

@@ -32,7 +32,7 @@ def test_a_limit_holds_over_queues_and_wakes_them(twins):
     assert twins.why(waiting) == "It waits for its limit db (1 of 1 running)."
     assert twins.machine.ask(ExplainQueues(["q"])).causes[0].code == "limit_full"
     twins.complete(run)
-    assert "q" in twins.applied.readied
+    assert "q" in twins.applied.opened["db"]
     assert len(twins.claim()) == 1
 
 

@@ -3,6 +3,7 @@ and write the same in the same order."""
 
 from taskq import commands
 from taskq.errors import Refusal
+from taskq.levels import LEVEL_MAX
 from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
 from taskq.machine.view import MemoryView
@@ -40,12 +41,12 @@ class NotingView(MemoryView):
 
 
 class Twins:
-    def __init__(self, restart_every=1):
+    def __init__(self, restart_every=1, level=LEVEL_MAX):
         self.view, self.other_view = NotingView(), NotingView()
         self.machine, self.other = Machine(self.view), Machine(self.other_view)
-        self.restart_every = restart_every
+        self.restart_every, self.level = restart_every, level
         self.now = self.entries = self.numbers = 0
-        self.do(commands.RaiseLevel(2))
+        self.do(commands.RaiseLevel(level))
         self.do(commands.Configure({"max_batch_claim": 1_000, "lease_ms": 86_400_000}))
         self.do(commands.RegisterWorker(WORKER, "w", 100, 3_600_000))
 
@@ -55,7 +56,7 @@ class Twins:
         if self.entries % self.restart_every == 0:
             check_whole(self.view)
             self.other = Machine(self.other_view)
-        entry = encode_entry(self.now, WALL + self.now, many, 2)
+        entry = encode_entry(self.now, WALL + self.now, many, self.level)
         self.view.writes, self.other_view.writes = [], []
         self.applied = self.machine.apply(entry)
         replies = [self.machine.reply(one) for one in self.applied.results]

@@ -1,0 +1,63 @@
+"""What a submit does if its unique key is taken, from feature level 3 on.
+
+A submit runs with its own arguments and terms, or joins a task that will still do that work.
+
+    the newest task of the key   join        refuse      replace              debounce
+    waits                        joined      refused     cancelled; new task  `debounce.py`
+    runs                         joined      refused     a successor (*)      a successor (*)
+    runs, and is being cancelled
+      or makes this submit       successor   successor   a successor (*)      a successor (*)
+    has completed (kept)         joined      refused     a new task           a new task
+
+(*) The running task is cancelled when its run ends, instead of being tried again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from taskq.machine.ending import expire_if_over
+from taskq.machine.flow.unique import Hold, find_hold, newest_waiting
+from taskq.machine.task import NO_TTL, Task, save_task
+from taskq.machine.ttl import start_ttl, stop_ttl
+from taskq.terms import Tokens
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+
+def living_hold(state: State, key: bytes) -> Hold | None:
+    """Who has a key, after tasks whose TTL is over have given it up."""
+    hold = find_hold(state, key)
+    while hold is not None and (task := newest_waiting(state, hold)) is not None:
+        if not expire_if_over(state, task):
+            break
+        hold = find_hold(state, key)
+    return hold
+
+
+def will_not_do_it(state: State, hold: Hold, submitter: Tokens) -> bool:
+    """Whether the newest task of a key runs, and is being cancelled or makes the submit itself."""
+    lease = state.leases.by_task.get(hold.newest)
+    if lease is None:
+        return False
+    return lease.cancel_requested or any(low <= lease.token <= high for low, high in submitter)
+
+
+def outlast(state: State, hold: Hold, new: Task) -> None:
+    """A submit joins a task. If that waits, it does not expire before the submit would have."""
+    task = newest_waiting(state, hold)
+    if task is None or task.ttl_left == NO_TTL:
+        return
+    left = task.ttl_deadline - state.elapsed if task.ttl_deadline else task.ttl_left
+    if new.ttl_left == NO_TTL or new.ttl_left > left:
+        set_ttl(state, task, new.ttl_left, is_running=bool(task.ttl_deadline))
+        save_task(state, task)
+
+
+def set_ttl(state: State, task: Task, ttl_ms: int, *, is_running: bool) -> None:
+    """Gives a waiting task another TTL. `is_running`: whether its clock runs from now on."""
+    stop_ttl(state, task)
+    task.ttl_left = ttl_ms
+    if is_running:
+        start_ttl(state, task)

@@ -1,0 +1,98 @@
+"""Finds out whether a run waits for a task that can only end after a waiting run has given up.
+
+    a run is stuck             if a task that it waits for is
+    a waiting task is stuck    if the run before it with its unique key is, or one of its rooms
+    a room (lane or limit)     if stuck runs alone fill it
+
+Everything counts as stuck at first. What is left after all that can go on was taken away waits in
+a circle, or for one. For questions only.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+from taskq.machine.flow.limit import RunLimit
+from taskq.machine.flow.line import Lane
+from taskq.machine.flow.unique import holder_before
+from taskq.machine.task import COMPLETED, LEASED, Task, load_task
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# Tasks that one question looks at. A greater deadlock is not found.
+SEEN_COUNT_MAX = 2_000
+
+
+class _Need(NamedTuple):
+    """A task or room is stuck if at least `least` of the `others` are."""
+
+    least: int
+    others: list[Hashable]
+
+
+class Deadlocks:
+    """For one question."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._needs: dict[Hashable, _Need] = {}
+        self._stuck: set[Hashable] = set()
+
+    def holds(self, task: Task) -> bool:
+        """Whether a run waits for the task, and the task is stuck."""
+        if task.id not in self._state.flow.waits.for_task:
+            return False
+        if task.id not in self._needs and len(self._needs) < SEEN_COUNT_MAX:
+            self._follow(task)
+            self._stuck = _stuck_among(self._needs)
+        return task.id in self._stuck
+
+    def _follow(self, first: Task) -> None:
+        """Adds the need of a task, and of all that it depends on."""
+        state, needs, ids = self._state, self._needs, [first.id]
+        while ids and len(needs) < SEEN_COUNT_MAX:
+            task_id = ids.pop()
+            task = None if task_id in needs else load_task(state, task_id)
+            if task is None or task.state >= COMPLETED:
+                continue
+            if task.state == LEASED:
+                tasks, rooms = list(state.flow.waits.of_run.get(task.token, ())), {}
+            else:
+                tasks = list(filter(None, [holder_before(state, task)]))
+                rooms = dict(_full_rooms(state, task))
+            needs[task_id] = _Need(1, [*tasks, *rooms])
+            ids += tasks
+            for (room, size), tokens in rooms.items():
+                if (room, size) not in needs:
+                    runs = [state.leases.by_token[token].task_id for token in tokens]
+                    needs[room, size] = _Need(size, [*runs])
+                    ids += runs
+
+
+def _full_rooms(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
+    """Those of its lane and limits that waiting runs fill: each with its size, and these runs."""
+    if task.line:
+        line = state.flow.lines[task.line]
+        sizes: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
+        sizes += [(limit, limit.concurrency) for limit in line.kind.limits]
+        for room, size in sizes:
+            if 0 < size <= len(room.waiting_runs) <= SEEN_COUNT_MAX:
+                yield (room, size), room.waiting_runs
+
+
+def _stuck_among(needs: dict[Hashable, _Need]) -> set[Hashable]:
+    users: dict[Hashable, list[Hashable]] = defaultdict(list)
+    for one, need in needs.items():
+        for other in need.others:
+            users[other].append(one)
+    spare = {one: len(need.others) - need.least for one, need in needs.items()}
+    free = [one for one in users if spare.get(one, -1) < 0]
+    while free:
+        for user in users[free.pop()]:
+            spare[user] -= 1
+            if spare[user] == -1:
+                free.append(user)
+    return {one for one, count in spare.items() if count >= 0}

@@ -1,0 +1,178 @@
+"""A task that needs several limits, or more of its lane than others do, is not overtaken for ever.
+
+    waits --overtaken in two places--> asks --a claim of its queue--> reserved --starts--> done
+      ^                                                                  |
+      +------------------------------ its time is over -----------------+
+
+A line is overtaken if a task that is not before it takes room in one of its limits or in its lane,
+while it waits for room elsewhere. A reservation keeps room for one run free in all of them
+(`Flow.withhold`). Each limit and lane has at most one; the line that is first in order gets it.
+
+Only a claim makes a reservation, so a queue without workers holds nothing up. One that is not used
+in time ends, and the next lasts twice as long: the overtakes grow with the logarithm of the longest
+run. All this came with feature level 3.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from taskq.limits import LIMITS_PER_TASK_MAX
+from taskq.machine import keys
+from taskq.machine.due import NEVER
+from taskq.machine.flow.limit import PLENTY, RunLimit
+from taskq.machine.flow.line import Line
+from taskq.machine.flow.memory import NUMBER_BITS, Flow, asks
+from taskq.machine.flow.ranking import OUT
+from taskq.machine.task import Task
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# How long a first reservation lasts, and how often that time doubles: up to 34 hours.
+FIRST_MS: Final = 30_000
+_DOUBLINGS_MAX: Final = 12
+# Of the lines that wait for a limit, a start looks at so many. Which ones changes with each start.
+_SEEN_COUNT: Final = 4
+# Lines that get or are refused a reservation before a claim takes its next task.
+_ASKING_COUNT: Final = 8
+# In `Line.overtaken`. The bits below stand for its limits.
+_IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX
+_EVERYWHERE: Final = _IN_LANE | _IN_LANE << 1
+
+
+def note_overtakes(state: State, line: Line, task: Task) -> None:
+    """A task of `line` is about to start. Marks the lines that it overtakes."""
+    if len(line.lane.lines) > 1:
+        _note_in_lane(state, line, task)
+    for limit in line.kind.limits:
+        for number in _sample(limit, task.token):
+            other = state.flow.lines[number]
+            if _is_before(other, line, task) and _waits_elsewhere(other, line):
+                _mark(state, other, 1 << other.kind.limits.index(limit))
+
+
+def _note_in_lane(state: State, line: Line, task: Task) -> None:
+    lane = line.lane
+    # A task that waits for a run with its own `lane_concurrency` is not delayed by others yet.
+    narrowest = min(
+        [PLENTY, *[one.concurrency for one in lane.lines if one.running * one.concurrency]]
+    )
+    for other in lane.lines:
+        if other.concurrency and other.ready and _is_before(other, line, task):
+            if other.concurrency <= lane.running and other.concurrency < narrowest:
+                _mark(state, other, _EVERYWHERE)
+            elif _waits_elsewhere(other, line):
+                _mark(state, other, _IN_LANE)
+
+
+def _sample(limit: RunLimit, token: int) -> list[int]:
+    numbers = limit.contenders
+    if len(numbers) <= _SEEN_COUNT:
+        return numbers
+    first: int = crc32(keys.u64(token))
+    return [numbers[(first + step) % len(numbers)] for step in range(_SEEN_COUNT)]
+
+
+def _is_before(other: Line, line: Line, task: Task) -> bool:
+    """Whether the first task of `other` has at least the right of `task`, which is of `line`."""
+    if other is line or other.is_blocked or other.kind.is_blocked:
+        return False
+    if other.band is not line.band:
+        return other.name.priority >= line.name.priority
+    if other.share is not line.share:
+        return other.share.worked <= max(line.share.worked, line.band.clock.served)
+    return other.front[0] < task.place
+
+
+def _waits_elsewhere(other: Line, line: Line) -> bool:
+    """Whether `other` lacks room in a lane or limit that `line` does not need. The end of one
+    of its own runs gives it room everywhere."""
+    if other.lane is not line.lane and not (other.running or other.lane_room()):
+        return True
+    limits = line.kind.limits
+    return any(not one.for_all.is_open and one not in limits for one in other.kind.limits)
+
+
+def _mark(state: State, line: Line, bits: int) -> None:
+    if line.reserved_until or asks(line) or line.overtaken & bits == bits:
+        return
+    flow = state.flow
+    line.overtaken |= bits
+    flow.records.changed[line.key] = line.encode
+    if asks(line):
+        insort(flow.asking.setdefault(line.name.queue, []), line.number)
+        state.readied.add(line.name.queue)
+
+
+def reserve_for(state: State, queue: str) -> None:
+    """A worker claims from a queue in which lines ask for a reservation."""
+    flow = state.flow
+    for number in flow.asking[queue][:_ASKING_COUNT]:
+        line = flow.lines[number]
+        _unmark(flow, line)
+        rivals = _rivals(flow, line)
+        is_blocked = line.is_blocked or line.kind.is_blocked
+        if not is_blocked and all(_order(line) < _order(rival) for rival in rivals):
+            for rival in rivals:
+                end_reservation(flow, rival)
+            opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
+            flow.set_reservation(line, opens + (FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)))
+
+
+def _rivals(flow: Flow, line: Line) -> list[Line]:
+    """Lines that have reserved a limit or the lane of `line`."""
+    numbers = {limit.reserved_by for limit in line.kind.limits if limit.reserved_by}
+    in_lane = line.lane.reserved_by
+    if line.concurrency and in_lane is not None:
+        numbers.add(in_lane.number)
+    return [flow.lines[number] for number in sorted(numbers)]
+
+
+def _order(line: Line) -> tuple[int, int]:
+    """Higher priority first, then the line whose first task became ready first."""
+    return -line.name.priority, keys.from_place(line.front[0][: keys.PLACE_SIZE])[1]
+
+
+def _unmark(flow: Flow, line: Line) -> None:
+    if asks(line):
+        numbers = flow.asking[line.name.queue]
+        del numbers[bisect_left(numbers, line.number)]
+        if not numbers:
+            del flow.asking[line.name.queue]
+    line.overtaken = 0
+    flow.records.changed[line.key] = line.encode
+
+
+def end_reservation(flow: Flow, line: Line) -> None:
+    """What was kept free for a line is free for all again."""
+    if line.reserved_until:
+        flow.set_reservation(line, 0)
+        flow.records.changed[line.key] = line.encode
+
+
+def start_anew(flow: Flow, line: Line) -> None:
+    """A task of the line has started, or none is ready any more."""
+    if line.overtaken or line.lapses or line.reserved_until:
+        end_reservation(flow, line)
+        _unmark(flow, line)
+        line.lapses = 0
+
+
+def reservations_due(flow: Flow) -> int:
+    """Cluster time at which a reservation ends next."""
+    rank = flow.reservations.first()
+    return NEVER if rank == OUT else rank >> NUMBER_BITS
+
+
+def end_overdue(state: State, count_max: int) -> int:
+    """Ends reservations whose time is over; returns how many."""
+    flow, count = state.flow, 0
+    while count < count_max and reservations_due(flow) <= state.elapsed:
+        line = flow.reservations.at[flow.reservations.first()]
+        line.lapses += 1
+        end_reservation(flow, line)
+        count += 1
+    return count

@@ -1,0 +1,133 @@
+"""The time that lanes have worked in one priority of one queue: start-time fair queueing.
+
+The lane with the lowest sum goes next. A lane earns nothing while it cannot be served: it starts no
+lower than the lane that was served last. Feature level 3 adds three rules:
+
+- A lane that runs out of tasks keeps its sum for a while, and goes on from there if it comes back.
+- An unknown lane starts where the last short-lived lane has ended, if that was a moment ago. So a
+  row of lanes with one task each counts like one lane.
+- If others were served because a lane's only task was running, the lane may catch up with them, by
+  at most the length of one long run.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from taskq.machine.flow.records import BAND, SHARE, key_of
+from taskq.machine.record import pack
+
+# Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
+UNITS: Final = 10_000
+_WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years; compiled code is slow with greater numbers
+
+# An idle lane keeps its sum for as long as it is ahead of the others, within these bounds. The
+# times are multiples of the lower bound, so that one entry forgets many lanes.
+KEPT_MS_MIN: Final = 10_000
+KEPT_MS_MAX: Final = 3_600_000
+# A short-lived lane moves the start of unknown lanes by at most so many times the usual step. So
+# one long task does not make the next tenant wait.
+_STEP_GROWTH: Final = 4
+_STEP_MIN: Final = 25 * UNITS
+# That start holds for as long as the step is, and at least for this time.
+_ENTRY_MS_MIN: Final = 1_000
+# A long run is forgotten when all lanes have worked so many times as long.
+_STRIDE_DECAY: Final = 8
+
+
+class Share:
+    """The time that a lane has worked in a band. All tasks without a lane have one together."""
+
+    def __init__(self, queue: str, priority: int, lane: str, worked: int) -> None:
+        self.key = key_of(SHARE, queue, priority, lane)
+        self.worked = worked  # in `UNITS`, divided by the lane's weight
+        self.running = 0
+        self.charged_ms = 0  # cluster time up to which its runs are in `worked`
+        self.first_worked = -1  # `worked` at its first start; -1 if it has been idle since
+        self.is_new = False  # it has not been idle yet
+        self.kept_until = 0  # cluster time at which an idle lane is forgotten; 0: it has tasks
+        self.owed = 0  # how far it may start below the lane that was served last
+
+    def encode(self) -> bytes:
+        """Its record."""
+        if self.is_new or self.kept_until or self.owed:
+            more = (self.first_worked, self.is_new, self.kept_until, self.owed)
+            return pack(self.worked, self.running, self.charged_ms, *more)
+        return pack(self.worked, self.running, self.charged_ms)
+
+    def decode(self, fields: list[Any]) -> None:
+        """Takes over the fields of its record."""
+        self.worked, self.running, self.charged_ms = fields[:3]
+        if len(fields) > 3:
+            self.first_worked, self.is_new, self.kept_until, self.owed = fields[3:]
+
+    def charge(self, now: int, weight: int, more: int = 0) -> None:
+        """Adds what its runs have worked since the last time, and `more` units."""
+        worked = self.running * (now - self.charged_ms) * UNITS + more
+        self.worked = min(self.worked + worked // weight, _WORKED_MAX)
+        self.charged_ms = now
+
+
+class Clock:
+    """How far the lanes of a band have come."""
+
+    def __init__(self, queue: str, priority: int, since_token: int) -> None:
+        self.key = key_of(BAND, queue, priority)
+        self.served = 0  # the highest sum with which a run has started
+        # Runs with this token or a lower one began before there was a band, and are not charged.
+        self.since_token = since_token
+        self._entry = 0  # the sum with which unknown lanes start
+        self._entry_until = 0  # cluster time up to which they do
+        self._usual_step = 0  # about what short-lived lanes work
+        self._stride = 0  # about how far a long run takes its lane ahead of the others
+
+    def encode(self) -> bytes:
+        """Its record."""
+        if self._entry_until or self._stride:
+            more = (self._entry, self._entry_until, self._usual_step, self._stride)
+            return pack(self.served, self.since_token, *more)
+        return pack(self.served, self.since_token)
+
+    def decode(self, fields: list[Any]) -> None:
+        """Takes over the fields of its record."""
+        self.served, self.since_token = fields[:2]
+        if len(fields) > 2:
+            self._entry, self._entry_until, self._usual_step, self._stride = fields[2:]
+
+    def entry(self, now: int) -> int:
+        """The sum with which an unknown lane starts."""
+        if now >= self._entry_until:
+            return self.served
+        return max(self.served - self._stride, self._entry)
+
+    def catch_up(self, share: Share) -> None:
+        """A lane may be served again after a time in which it could not."""
+        share.worked = max(share.worked, self.served - share.owed)
+
+    def end(self, share: Share) -> None:
+        """A run of a lane has ended, and is charged. From feature level 3 on."""
+        self._stride = max(self._stride, share.worked - self.served)
+        share.owed = max(0, min(self.served - share.worked, self._stride))
+
+    def start(self, share: Share) -> None:
+        """A run of a lane starts."""
+        self.catch_up(share)
+        self._stride = max(0, self._stride - max(0, share.worked - self.served) // _STRIDE_DECAY)
+        self.served = max(self.served, share.worked)
+        if share.is_new and share.first_worked < 0:
+            share.first_worked = share.worked
+
+    def rest(self, share: Share, now: int) -> None:
+        """A lane has no tasks any more. Sets the time until which it is kept, if it is."""
+        if share.first_worked >= 0:
+            step_max = _STEP_GROWTH * max(self._usual_step, _STEP_MIN)
+            step = min(share.worked - share.first_worked, step_max)
+            self._usual_step = (self._usual_step + step) // 2
+            before = self._entry if now < self._entry_until else 0
+            self._entry = max(before, share.first_worked + step)
+            self._entry_until = now + max(step // UNITS, _ENTRY_MS_MIN)
+        if share.first_worked >= 0 or not share.is_new:
+            ahead_ms = (share.worked - self.served) // UNITS
+            until = now + min(max(ahead_ms, KEPT_MS_MIN), KEPT_MS_MAX)
+            share.kept_until = until + -until % KEPT_MS_MIN
+        share.first_worked, share.is_new = -1, False

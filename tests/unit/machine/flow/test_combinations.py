@@ -1,0 +1,45 @@
+"""Features in random combinations: each submit is honoured, and each tenant gets its share. The
+rules of feature level 2 fail both models."""
+
+import pytest
+
+from tests.unit.machine.flow import tenants
+from tests.unit.machine.flow.promises import Life
+
+MANY = pytest.mark.slow
+
+
+def seeds(quick, all_of_them):
+    return [*range(quick), *[pytest.param(seed, marks=MANY) for seed in range(quick, all_of_them)]]
+
+
+@pytest.mark.parametrize("seed", seeds(6, 40))
+def test_each_submit_is_honoured(seed):
+    Life(seed, level=3).live(200)
+
+
+def test_the_lives_meet_every_case():
+    life = Life(100, level=3)
+    life.twins.restart_every = 1_000
+    life.live(1_200)
+    assert life.seen == {
+        *("joined", "refused", "successor", "displaced", "overlap", "redriven"),
+        *("debounced SCHEDULED", "debounced READY", "debounced RETRYING"),
+        *("COMPLETED", "DEAD", "CANCELLED", "EXPIRED"),
+    }
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_level_2_does_not_honour_each_submit(seed):
+    with pytest.raises(AssertionError):
+        Life(seed, level=2).live(200)
+
+
+@pytest.mark.parametrize("seed", seeds(4, 20))
+def test_each_tenant_gets_its_share(seed):
+    found = tenants.shares(*tenants.draw(seed), level=3)
+    assert found == pytest.approx(dict.fromkeys(found, 1), rel=0.1)
+
+
+def test_level_2_starves_a_backlog():
+    assert min(tenants.shares(*tenants.draw(0), level=2).values()) < 0.1
