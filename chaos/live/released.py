@@ -1,4 +1,4 @@
-"""The released version, taken from git's history as a folder of packages."""
+"""The released versions, taken from git's history as folders of packages."""
 
 from __future__ import annotations
 
@@ -6,26 +6,40 @@ import io
 import subprocess
 import zipfile
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-COMMIT = "3f17f6a"
-VERSION = "0.1.0"
 
 
 class NoHistory(Exception):
     """These sources are not a clone that has the released commit."""
 
 
-def unpack(folder: Path) -> Path:
-    """Writes that version to `folder`; see `upgrade.environment`. Raises NoHistory."""
-    command = ["git", "archive", "--format=zip", COMMIT, "taskq", "cluster"]
-    try:
-        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError) as error:
-        raise NoHistory(f"git does not find commit {COMMIT} in {ROOT}: use a full clone") from error
-    zipfile.ZipFile(io.BytesIO(archive)).extractall(folder)
-    name_version(folder, VERSION)
-    return folder
+class Release(NamedTuple):
+    """A released version, and the highest feature level that it runs."""
+
+    version: str
+    commit: str
+    level: int
+
+    def unpack(self, folder: Path) -> Path:
+        """Writes this version to `folder`; see `upgrade.environment`. Raises NoHistory."""
+        command = ["git", "archive", "--format=zip", self.commit, "taskq", "cluster"]
+        try:
+            archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
+        except (OSError, subprocess.CalledProcessError) as error:
+            text = f"git does not find commit {self.commit} in {ROOT}: use a full clone"
+            raise NoHistory(text) from error
+        zipfile.ZipFile(io.BytesIO(archive)).extractall(folder)
+        name_version(folder, self.version)
+        return folder
+
+
+# By version, the oldest first.
+RELEASES = {
+    release.version: release
+    for release in (Release("0.1.0", "3f17f6a", 1), Release("0.2.0", "1386694", 2))
+}
 
 
 def name_version(folder: Path, version: str) -> None:

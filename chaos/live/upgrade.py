@@ -32,7 +32,7 @@ from chaos.live.node import LiveNode
 from chaos.live.probe import Probe
 from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
-from chaos.live.released import VERSION, NoHistory, unpack
+from chaos.live.released import RELEASES, NoHistory
 from chaos.live.stamp import stamp
 from chaos.live.verdict import judged
 from taskq import AsyncClient, NotFound, RequestRefused
@@ -253,7 +253,7 @@ def main(rounds: int, keep: bool) -> None:
     """Roll nodes of the released version to this one and back. Exit code 1: a broken promise."""
     home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
     try:
-        run = Run(home, earlier=unpack(home / VERSION), rounds=rounds)
+        run = Run(home, earlier=RELEASES["0.1.0"].unpack(home / "released"), rounds=rounds)
     except NoHistory as error:
         home.rmdir()
         raise click.ClickException(str(error)) from error

@@ -15,7 +15,7 @@ import pytest
 
 import taskq
 from chaos.live.node import LiveNode
-from chaos.live.released import NoHistory, unpack
+from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
@@ -69,7 +69,7 @@ DAY = date(2030, 1, 2)
 @pytest.fixture
 def released(tmp_path: Path) -> dict[str, str]:
     try:
-        return environment(unpack(tmp_path / "released"))
+        return environment(RELEASES["0.1.0"].unpack(tmp_path / "released"))
     except NoHistory as error:
         pytest.skip(str(error))
 

@@ -17,14 +17,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
 def test_nothing_is_lost_and_limits_come_with_level_2(tmp_path: Path) -> None:
     try:
-        run = Run(tmp_path, earlier=released.unpack(tmp_path / "released"))
+        run = Run(tmp_path, earlier=released.RELEASES["0.1.0"].unpack(tmp_path / "released"))
     except released.NoHistory as error:
         pytest.skip(str(error))
     asyncio.run(run_upgrade(run))
 
     assert run.violations == []
     assert sum(call.ok for call in run.history.of("complete")) > 200
-    old, new = released.VERSION, OWN_BUILD.version
+    old, new = "0.1.0", OWN_BUILD.version
     assert ("one new", {"n1": new, "n2": old, "n3": old}, 1, 1) in run.seen
     assert ("all old again", {"n1": old, "n2": old, "n3": old}, 1, 1) in run.seen
     assert run.raised == Upgraded(1, 2)

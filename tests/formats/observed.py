@@ -1,0 +1,70 @@
+"""What a machine does with a log entry, in a form that two versions can compare.
+
+Released versions import this module, too (`random_log.py`).
+"""
+
+from taskq.errors import Refusal
+from taskq.machine.machine import Machine
+from taskq.machine.view import MemoryView
+
+
+class NotingView(MemoryView):
+    """Notes each write, and whether it is part of the digest that nodes compare."""
+
+    def __init__(self):
+        super().__init__()
+        self.writes = []
+
+    def put(self, key, value):
+        self.writes.append(("put", key, value))
+        super().put(key, value)
+
+    def delete(self, key):
+        self.writes.append(("delete", key))
+        super().delete(key)
+
+    def create_uncompared(self, key, value):
+        self.put_uncompared(key, value)
+
+    def put_uncompared(self, key, value):
+        self.writes.append(("put uncompared", key, value))
+        super().put(key, value)
+
+    def delete_uncompared(self, key):
+        self.writes.append(("delete uncompared", key))
+        super().delete(key)
+
+
+class Observed:
+    def __init__(self):
+        self.view = NotingView()
+        self.replies = []
+        self.restart()
+
+    def restart(self):
+        self.machine = Machine(self.view)
+
+    def apply(self, entry):
+        machine, self.view.writes = self.machine, []
+        applied = machine.apply(entry)
+        self.replies = [machine.reply(one) for one in applied.results]
+        return {
+            "replies": plain(self.replies),
+            "writes": plain(self.view.writes),
+            "ended": plain(applied.ended),
+            "cancels": plain(applied.cancels),
+            "lost": plain(applied.lost),
+            "next": plain([machine.next_due(), machine.next_retention()]),
+        }
+
+
+def plain(value):
+    """Lists and built-in values. A record is a dict, so that a later version may add fields. The
+    wording of a refusal is left out."""
+    if isinstance(value, Refusal):
+        value = value._replace(message="")
+    if hasattr(value, "_fields"):
+        return {name: plain(one) for name, one in zip(value._fields, value, strict=True)}
+    if isinstance(value, list | tuple):
+        return [plain(one) for one in value]
+    return int(value) if isinstance(value, int) else value
