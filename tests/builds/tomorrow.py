@@ -1,9 +1,8 @@
-"""Tomorrow's version: today's sources with a later number, feature level 3, and what came with it.
+"""Tomorrow's version: today's sources with a later number and one more feature level, at which
 
-    1, 2  what today's version does
-    3     ResumeQueue of a queue that does not exist is fine (an outcome that changed);
-          MarkQueue, which writes a record of a new kind (an entry that today's version cannot
-          read); and GetStats says one thing more (a field that today's clients do not know)
+- ResumeQueue of a queue that does not exist is fine (an outcome that changed);
+- MarkQueue writes a record of a new kind (an entry that today's version cannot read);
+- GetStats says one thing more (a field that today's clients do not know).
 
 `python -m tests.builds.tomorrow FOLDER` makes it, to be tried by hand
 (docs/operations/upgrade.md).
@@ -16,14 +15,17 @@ import sys
 from pathlib import Path
 
 from chaos.live.released import ROOT, name_version
+from taskq.levels import LEVEL_MAX
+from taskq.registry import MESSAGES
 
-VERSION = "0.3.0.dev0"
-LEVEL = 3
+LEVEL = LEVEL_MAX + 1
+VERSION = f"0.{LEVEL}.0.dev0"
+CODE = max(set(range(1, 0x60)) - set(MESSAGES))
 # For `chaos.live.upgrade`: what only a cluster of this level does.
 NEW_CALL = 'client.call(commands.MarkQueue("chaos-a"))'
 
-MARK_QUEUE = '''
-@message(0x3F, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=3)
+MARK_QUEUE = f'''
+@message({CODE}, Sort.COMMAND, role=Role.ADMIN, reply=Done, since={LEVEL})
 class MarkQueue(NamedTuple):
     """Writes when the queue was marked."""
 
@@ -34,12 +36,12 @@ class MarkQueue(NamedTuple):
 
 # (file, what is there, what takes its place): each is there once.
 CHANGES = (
-    ("taskq/levels.py", "\n}\nLEVEL_MIN", '\n    3: "marks",\n}\nLEVEL_MIN'),
+    ("taskq/levels.py", "\n}\nLEVEL_MIN", f'\n    {LEVEL}: "marks",\n}}\nLEVEL_MIN'),
     ("taskq/commands.py", "\n# --- dead letters ---", MARK_QUEUE),
     (
         "taskq/machine/queue.py",
         "    done = _set_paused(state, command.queue, paused=False)\n",
-        "    if state.runs(3) and state.queues.find(command.queue) is None:\n"
+        f"    if state.runs({LEVEL}) and state.queues.find(command.queue) is None:\n"
         "        return Done()\n"
         "    done = _set_paused(state, command.queue, paused=False)\n",
     ),
@@ -57,7 +59,7 @@ CHANGES = (
         "taskq/machine/queue.py",
         "def pause_queue(",
         "def mark_queue(state: State, command: Any) -> Done:\n"
-        "    state.view.put(b'b' + command.queue.encode(), pack(state.elapsed))\n"
+        "    state.view.put(b'Y' + command.queue.encode(), pack(state.elapsed))\n"
         "    return Done()\n\n\n"
         "def pause_queue(",
     ),

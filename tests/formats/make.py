@@ -5,8 +5,9 @@
     tests/formats/<version>/expected.json     what is in them
     tests/formats/<version>/wire.json         what travels
 
-Run it when a version is released. What is there is kept: later versions must read it. Until its
-release a version's own may be made again (`--again`).
+Run it when a version is released. What is there is kept: later versions must read it. Until the
+version is listed in `chaos/live/released.py`, its folder may be made again (`--again`). A
+development version has none.
 """
 
 from __future__ import annotations
@@ -19,8 +20,11 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from packaging.version import Version
+
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
+from chaos.live.released import RELEASES
 from cluster.replication.links.build import OWN_BUILD
 from taskq import Client
 from tests.formats.content import content
@@ -33,7 +37,14 @@ LEFT_OUT = {"lock", "LOCK", "LOG", "LOG.old"}
 
 
 def make(target: Path, *, again: bool = False) -> None:
-    """All four files. Raises FileExistsError where that version was made before."""
+    """All four files. Raises FileExistsError where that version was made before, and
+    ValueError for a version that is released already or still in development."""
+    if target.name in RELEASES:
+        raise ValueError(
+            f"{target.name} is released: its files must stay as that version wrote them"
+        )
+    if Version(target.name).is_devrelease:
+        raise ValueError(f"{target.name} is in development: set the version of the release first")
     target.mkdir(exist_ok=again)
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch)

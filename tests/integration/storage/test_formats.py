@@ -7,12 +7,15 @@ wants a new version, feature level or format number, and what the old one wrote 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.version import Version
 
+from chaos.live.released import RELEASES
 from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.state.applier import Applier
 from cluster.storage.identity import IDENTITY_NAME, decode_identity, encode_identity
@@ -20,12 +23,14 @@ from cluster.storage.log_records import Entry
 from taskq import Client, NotFound
 from taskq.commands import CancelTask, QueryStatus, UpgradeCluster
 from taskq.errors import ErrorCode, refuse
+from taskq.levels import LEVEL_MAX
 from taskq.machine.entry import decode_entry, encode_entry
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.view import MemoryView
 from taskq.results import Done
 from tests.formats.archives import unpack_archive
 from tests.formats.content import Content, content
+from tests.formats.make import make
 from tests.formats.that_day import node_of_that_day
 from tests.formats.wire import wire
 from tests.formats.work import QUESTIONS, STATES, counts, told
@@ -35,9 +40,11 @@ KEPT = Path(__file__).parents[2] / "formats"
 VERSIONS = sorted(path.parent for path in KEPT.glob("*/expected.json"))
 FOLDERS = [(version, name) for version in VERSIONS for name in ("one", "n1", "n2", "n3")]
 NEWEST = VERSIONS[-1]
+IN_DEVELOPMENT = Version(OWN_BUILD.version).is_devrelease
+# Checksums of the files as they were released.
+SUMS = {"0.1.0": "8b22ce7114d5863d", "0.2.0": "0bb504ac81ba2583"}
 CHANGED = (
     "the format is not that of the newest version that is kept: a new one needs a number of its own"
-    " (before the release of a version: python -m tests.formats.make --again)"
 )
 
 
@@ -60,8 +67,19 @@ def _id(value: Any) -> str:
     return value.name if isinstance(value, Path) else str(value)
 
 
-def test_there_is_a_folder_of_this_version() -> None:
-    assert OWN_BUILD.version in [version.name for version in VERSIONS]
+def test_each_release_has_a_folder_and_this_version_a_number_of_its_own() -> None:
+    wanted = {*RELEASES} if IN_DEVELOPMENT else {*RELEASES, OWN_BUILD.version}
+    assert {version.name for version in VERSIONS} == wanted
+    for release in RELEASES.values():
+        assert release.level == LEVEL_MAX or Version(release.version) < Version(OWN_BUILD.version)
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_the_folder_of_a_release_is_never_made_again(version: str, tmp_path: Path) -> None:
+    files = b"".join(path.read_bytes() for path in sorted((KEPT / version).iterdir()))
+    assert hashlib.sha256(files).hexdigest()[:16] == SUMS[version]
+    with pytest.raises(ValueError, match="is released"):
+        make(tmp_path / version, again=True)
 
 
 @pytest.mark.parametrize(("version", "name"), FOLDERS, ids=_id)
@@ -121,7 +139,9 @@ def test_what_is_written_today_is_what_is_kept(tmp_path: Path) -> None:
     kept = json.loads((NEWEST / "wire.json").read_text("utf-8"))
     today = wire()
     assert {name for name in kept if kept[name] != today.get(name)} == set(), CHANGED
-    assert set(today) == set(kept), "what is new on the wire is kept, too: make it again"
+    assert IN_DEVELOPMENT or set(today) == set(kept), (
+        "what is new on the wire is kept, too: make it again"
+    )
 
 
 def asked(client: Client, question: QueryStatus) -> list[Any]:

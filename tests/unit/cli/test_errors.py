@@ -160,7 +160,7 @@ def test_version_names_package_protocol_and_storage(taskq: Any) -> None:
     names = ("taskq-cluster", "protocol", "feature level", "storage format")
     assert len(lines) == len(names)
     for name, line in zip(names, lines, strict=True):
-        assert re.fullmatch(rf"{name} \d[\d.]*( to \d+)?", line), line
+        assert re.fullmatch(rf"{name} \d[\d.]*(dev\d+| to \d+)?", line), line
 
 
 def test_what_is_looked_for_is_what_the_extra_installs() -> None:
