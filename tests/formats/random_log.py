@@ -88,6 +88,15 @@ class Log:
             steps = self.random.choices(list(self.weights), self.weights.values(), k=count)
             self.do(*(step() for step in steps))
             self.wait()
+        if self.seed % 10 == 0:
+            self.crowd_maps()
+
+    def crowd_maps(self):
+        """Values that need the room of more keys than one entry evicts."""
+        self.do(commands.Configure({"retention_size_max": 400_000}))
+        self.do(*(maps.SetKey("crowd", str(key), b"", 60_000, None, True) for key in range(4_000)))
+        for size in (150_000, 390_000, 390_000):
+            self.do(maps.SetKey("crowd", "large", bytes(size)))
 
     def do(self, *many):
         entry = encode_entry(self.now, self.wall, many, self.level)
