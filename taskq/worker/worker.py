@@ -157,7 +157,7 @@ class Worker:
             work, executor, concurrency, pace, cancel_grace, renewal, self._replay
         )
         if work.load.has_batches:
-            self._executor = Batches(self._executor, work.load)
+            self._executor = Batches(self._executor, work.load, concurrency, pace)
         # By token: when RunStopped is due in a run.
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link

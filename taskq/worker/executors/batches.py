@@ -4,15 +4,22 @@
 
 It stands between the worker and its executor: an `Executor` for the one, `Runs` for the other.
 Other tasks pass through. A worker without batch functions has none.
+
+A batch that gathers has no slot yet, so other runs can use the time. If one of them would take the
+last slot and keep it, the batch starts early. Whichever run then waits for too long goes back to
+its queue, and its name goes first the next time. So neither kind starves.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
+import math
 from dataclasses import dataclass, field
 
-from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX
+from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
 from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Runs
+from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.functions.batch import as_one, outcomes_of
 from taskq.worker.functions.function import Ended
 from taskq.worker.functions.workload import Workload
@@ -35,13 +42,27 @@ class _Batch:
     # Tokens of tasks that were to stop after the batch had started.
     unwanted: set[int] = field(default_factory=set)
 
+    @property
+    def first(self) -> Run:
+        return next(iter(self.runs.values()))
+
 
 class Batches:
-    """`executor` with batches for those functions of `workload` that want them."""
+    """`executor` with batches for those functions of `workload` that want them. `concurrency` and
+    `pace` are those of the executor."""
 
-    def __init__(self, executor: Executor, workload: Workload) -> None:
+    def __init__(
+        self, executor: Executor, workload: Workload, concurrency: int, pace: Pace
+    ) -> None:
         self._executor = executor
         self._workload = workload
+        self._concurrency = concurrency
+        self._pace = pace
+        # The names of the runs that the executor has, by token.
+        self._passed: dict[int, str] = {}
+        # Names whose runs were given back, until one has ended. The lowest number goes first.
+        self._turns: dict[str, int] = {}
+        self._numbers = itertools.count()
         self._gathering: dict[str, _Batch] = {}
         self._by_token: dict[int, _Batch] = {}
         # How many tasks for batches have come since the last other task.
@@ -62,7 +83,8 @@ class Batches:
         found = self._workload.find(name)
         if found is None or not found.rules.batch:
             self._streak = 0
-            self._executor.run(run)
+            self._start_those_before(run)
+            self._pass(run)
             return
         self._streak += 1
         batch = self._gathering.get(name)
@@ -77,12 +99,50 @@ class Batches:
             self._begin(name)
 
     def _begin(self, name: str) -> None:
+        """A batch is full, or its wait is over."""
         batch = self._gathering.pop(name)
+        if batch.runs:
+            self._start_those_before(batch.first)
+        self._start(batch)
+
+    def _start(self, batch: _Batch) -> None:
         batch.timer.cancel()
         if runs := list(batch.runs.values()):
             deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
             now = asyncio.get_running_loop().time()
-            self._executor.run(Run(as_one([run.task for run in runs]), now, deadline))
+            self._pass(Run(as_one([run.task for run in runs]), now, deadline))
+
+    def _pass(self, run: Run) -> None:
+        self._passed[run.task.token] = run.task.name
+        self._executor.run(run)
+
+    def _start_those_before(self, run: Run) -> None:
+        """Starts the batches that go before this run, if there are too few slots for all."""
+        if not self._gathering:
+            return
+        before = [one for one in self._gathering.values() if one.runs and self._is_first(one, run)]
+        if len(self._passed) + len(before) >= self._concurrency:
+            for batch in sorted(before, key=lambda one: self._turn(one.name)):
+                self._start(self._gathering.pop(batch.name))
+
+    def _is_first(self, batch: _Batch, run: Run) -> bool:
+        """Whether a batch that gathers has more right to a slot than this run."""
+        own, other = self._turn(batch.name), self._turn(run.task.name)
+        if own != other:
+            return own < other
+        if LIMITS_HEADER in run.task.headers and LIMITS_HEADER not in batch.first.task.headers:
+            return False  # the cluster has counted its start against a rate already
+        ends = asyncio.get_running_loop().time() + self._pace.expect(run.task.name)
+        # Tokens grow with each claim.
+        return batch.first.task.token < run.task.token and ends > batch.timer.when()
+
+    def _turn(self, name: str) -> float:
+        return self._turns.get(name, math.inf)
+
+    def _note_given_back(self, name: str) -> None:
+        if len(self._turns) >= NAMES_MAX:
+            self._turns.clear()
+        self._turns.setdefault(name, next(self._numbers))
 
     def claimable(self) -> int:
         """See `Executor`. While a slot is free, what the batches lack. A claim cannot ask for a
@@ -94,12 +154,13 @@ class Batches:
 
     def give_back(self) -> None:
         """See `Executor`."""
-        while self._gathering:
-            _, batch = self._gathering.popitem()
+        self._executor.give_back()
+        gathering, self._gathering = self._gathering, {}
+        for batch in gathering.values():
             batch.timer.cancel()
             if batch.runs:
-                self.run_given_back(next(iter(batch.runs)))
-        self._executor.give_back()
+                self._note_given_back(batch.name)
+                self.run_given_back(batch.first.task.token)
 
     def stop(self, token: int, reason: str = "") -> None:
         """See `Executor`. A batch that has started goes on while any of its tasks is wanted, but
@@ -118,6 +179,7 @@ class Batches:
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
+        self._turns.pop(self._passed.pop(token), None)
         tokens = self._tokens(token)
         outcomes = outcomes_of(ended, len(tokens)) if token in self._by_token else [ended]
         for member, outcome in zip(tokens, outcomes, strict=True):
@@ -126,6 +188,8 @@ class Batches:
 
     def run_given_back(self, token: int) -> None:
         """See `Runs`."""
+        if token in self._passed:
+            self._note_given_back(self._passed.pop(token))
         for member in self._tokens(token):
             self._by_token.pop(member, None)
             self._runs.run_given_back(member)
