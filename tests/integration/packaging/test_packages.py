@@ -99,4 +99,4 @@ def test_the_sdist_can_be_tested_and_built_again(packages: Any) -> None:
 
 def test_the_changes_have_an_entry_for_this_version() -> None:
     text = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    assert f"\n## {PROJECT['version']} " in text
+    assert f"\n## {PROJECT['version'].partition('.dev')[0]} " in text
