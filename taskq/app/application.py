@@ -88,9 +88,10 @@ class App:
     none. `include` are modules with tasks, which a worker imports. `timeout` is the deadline of
     each request, repeats included. The variable `TASKQ_APP_URL` goes before `url`.
 
-    The context variables in `carry` have the same values in a run as at its submit. With
-    `strict_types`, arguments must fit plain annotations such as `int`, too. `name` and `version`
-    tell the cluster whose schedules these are, and which code is newer.
+    The context variables in `carry` have the same values in a run as at its submit. They are part
+    of unique keys, except for those in `unique_ignores`, such as a request id. With `strict_types`,
+    arguments must fit plain annotations such as `int`, too. `name` and `version` tell the cluster
+    whose schedules these are, and which code is newer.
     """
 
     def __init__(
@@ -102,11 +103,12 @@ class App:
         include: Sequence[str] = (),
         timeout: Duration = TIMEOUT_SECONDS,
         carry: Iterable[ContextVar[Any]] = (),
+        unique_ignores: Iterable[ContextVar[Any]] = (),
         strict_types: bool = False,
         name: str | None = None,
         version: str | int | None = None,
     ) -> None:
-        self.hooks = Hooks(Carry(carry))
+        self.hooks = Hooks(Carry(carry, unique_ignores))
         self._strict_types = strict_types
         self._url = url
         self._queue = queue

@@ -38,7 +38,7 @@ class Arguments:
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The payload. Raises TypeError where the function does not take such arguments, or where
         the codec cannot carry one, whose name and place the message says."""
-        bound = self._bind(args, kwargs)
+        bound = self.by_name(args, kwargs)
         if self.raw:
             (payload,) = bound.values() if len(bound) == 1 else (None,)
             if not isinstance(payload, bytes | bytearray | memoryview):
@@ -71,18 +71,29 @@ class Arguments:
 
         return call.each(write, args, kwargs)
 
-    def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """The plain data of each argument that `pack` has taken, and of the defaults."""
-        if self.raw:
-            return {name: bytes(value) for name, value in self._bind(args, kwargs).items()}
-        data = self._bind(*self.data(args, kwargs))
-        for name, parameter in self.parameters.items():
-            if parameter.kind is parameter.VAR_KEYWORD:
-                data.update(data.pop(name, {}))
-            elif name not in data and parameter.default is not parameter.empty:
-                with contextlib.suppress(TypeError):  # a default that no submit could give
-                    data.update(self.data((), {name: parameter.default})[1])
-        return data
+    def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+        """A call that `pack` has taken, with the defaults of the arguments that it leaves out."""
+        given, args, kwargs = self.by_name(args, kwargs), list(args), dict(kwargs)
+        for place, (name, parameter) in enumerate(self.parameters.items()):
+            if name in given or parameter.default is parameter.empty:
+                continue
+            with contextlib.suppress(TypeError):  # a default that no submit could give
+                if parameter.kind in _NAMED:
+                    self.data((), {name: parameter.default})
+                    kwargs[name] = parameter.default
+                elif place == len(args):
+                    self.data([*args, parameter.default], {})
+                    args.append(parameter.default)
+        return args, kwargs
+
+    def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+        """The values that the function gets for this plain data; the data itself if it does not
+        fit."""
+        try:
+            call = self.codec.decode(self.codec.encode([args, kwargs]))
+            return self._types.shape(self.codec.key_types).read(*call)
+        except Exception:  # noqa: BLE001 - a class may raise anything; the task's run reports it
+            return list(args), dict(kwargs)
 
     def call(
         self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -93,12 +104,11 @@ class Arguments:
             return function(*args, **kwargs)
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        wanted = Types(function).signature
+        wanted, values = Types(function).signature, {**kwargs, **bound.arguments}
         if wanted is not None and all(
-            one.kind is one.VAR_KEYWORD or (name in bound.arguments and one.kind in _NAMED)
+            one.kind is one.VAR_KEYWORD or (name in values and one.kind in _NAMED)
             for name, one in wanted.parameters.items()
         ):
-            values = {**bound.arguments, **kwargs}
             if all(one.kind in _NAMED for one in wanted.parameters.values()):
                 values = {name: values[name] for name in wanted.parameters}
             return function(**values)
@@ -120,7 +130,9 @@ class Arguments:
         """What the function has returned."""
         return data if self.raw else read_result(data, self.codec, self._types)
 
-    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """The arguments by their parameters; `*args` is a tuple, `**kwargs` a dict. Raises
+        TypeError."""
         if self._signature is None:
             return {f"args[{place}]": value for place, value in enumerate(args)} | dict(kwargs)
         try:

@@ -1,8 +1,13 @@
 """The unique key and the lane of a submit, made of its arguments.
 
 Equal calls have equal keys in every process: it does not matter whether an argument is given by
-position, by name or by its default. Such a key begins with the task's name, as all tasks of a queue
-share their keys.
+position, by name or by its default. Calls differ if the function gets different values, in its
+arguments or in carried variables. A key begins with the task's name, as all tasks of a queue share
+their keys:
+
+    shop.report(month="May", pages=[1,2]) with tenant="north"
+
+Keys outlive a deploy, so the key of a call must stay the same from version to version.
 """
 
 from __future__ import annotations
@@ -11,10 +16,13 @@ import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from difflib import get_close_matches
+from inspect import Parameter
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq.app.arguments import Arguments
+from taskq.app.key_text import in_order, sets_as_lists, text_of
 from taskq.limits import UNIQUE_SIZE_MAX
 from taskq.typed.shape import kind_of
 from taskq.worker.functions.codec import json_data
@@ -23,6 +31,11 @@ from taskq.worker.functions.codec import json_data
 Unique = str | bool | Sequence[str] | Callable[..., Any]
 # A lane, or a function of the arguments.
 Lane = str | int | UUID | Callable[..., Any]
+
+# A part of a key: its name, the name as the key has it, and its data.
+_Pair = tuple[str, str, Any]
+# From 0 to 1, as `difflib` counts: one wrong letter in four is still similar.
+_MISSPELT_SIMILARITY = 0.75
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,42 +58,146 @@ def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
         _lane_text(lane)
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
-    """The keys of one call of the task `name`. The methods raise TypeError."""
+class _Argument(NamedTuple):
+    # The parameter that takes it.
+    parameter: str
+    # Its name in `**kwargs`, or None.
+    keyword: str | None = None
 
-    name: str
-    arguments: Arguments
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
+
+class Keys:
+    """The keys of one call of the task `name`. `carried` has the values of the context variables
+    that are part of the call. The methods raise TypeError."""
+
+    def __init__(
+        self,
+        name: str,
+        arguments: Arguments,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        carried: Mapping[str, Any],
+    ) -> None:
+        self.name = name
+        self._arguments = arguments
+        self._args, self._kwargs = args, kwargs
+        self._carried = carried
+        self._data: dict[str, Any] | None = None
+        self._received: dict[str, Any] | None = None
+        kinds = {one.kind: name for name, one in arguments.parameters.items()}
+        # The names of `*args` and `**kwargs`; "" if the function has none.
+        self._rest = kinds.get(Parameter.VAR_POSITIONAL, "")
+        self._keywords = kinds.get(Parameter.VAR_KEYWORD, "")
 
     def unique(self, unique: Unique, *, hidden: bool) -> str | None:
         """The unique key. People can read it, unless it is long or the arguments are `hidden`."""
         if isinstance(unique, str):
             return unique
         if callable(unique):
-            value = json_data(self._call(unique), "unique: its value")
+            value = json_data(sets_as_lists(self._call(unique)), "unique: its value")
             if value is None:
                 return None
-            text = _text(value)
+            text = text_of(value)
         elif unique is False:
             return None
         else:
-            data = self.arguments.by_name(self.args, self.kwargs)
-            names = sorted(data if unique is True else unique)
-            text = ", ".join(f"{name}={_text(data.get(name))}" for name in names)
-        if hidden or len(f"{self.name}({text})".encode()) > UNIQUE_SIZE_MAX:
-            text = hashlib.sha256(text.encode()).hexdigest()
-        return f"{self.name}({text})"
+            text = _listed(self._all() if unique is True else self._chosen(unique))
+        carried = _listed([(name, _label(name), one) for name, one in self._carried.items()])
+        key = f"{self.name}({text}) with {carried}" if carried else f"{self.name}({text})"
+        if hidden or len(key.encode()) > UNIQUE_SIZE_MAX:
+            whole = json.dumps([text, carried]) + "\0" if carried else text
+            return f"{self.name}({hashlib.sha256(whole.encode()).hexdigest()})"
+        return key
 
     def lane(self, lane: Lane | Named) -> str | None:
         """The lane."""
-        if isinstance(lane, Named):
-            return _lane_text(self.arguments.by_name(self.args, self.kwargs).get(lane.argument))
-        return _lane_text(self._call(lane) if callable(lane) else lane)
+        if not isinstance(lane, Named):
+            return _lane_text(self._call(lane) if callable(lane) else lane)
+        argument = self._find("lane", lane.argument, [lane.argument])
+        return None if argument is None else _lane_text(_pick(self._plain(), argument))
 
     def _call(self, function: Callable[..., Any]) -> Any:
-        return self.arguments.call(function, self.args, self.kwargs)
+        return self._arguments.call(function, self._args, self._kwargs)
+
+    def _plain(self) -> dict[str, Any]:
+        """The plain data of the arguments and defaults, by parameter."""
+        if self._data is None:
+            arguments = self._arguments
+            if arguments.raw:
+                given = arguments.by_name(self._args, self._kwargs)
+                self._data = {name: bytes(value) for name, value in given.items()}
+            else:
+                self._whole = arguments.with_defaults(self._args, self._kwargs)
+                self._sent = arguments.data(*self._whole)
+                self._data = arguments.by_name(*self._sent)
+        return self._data
+
+    def _value(self, argument: _Argument) -> Any:
+        data, arguments = _pick(self._plain(), argument), self._arguments
+        if not isinstance(data, list | tuple | dict):
+            return data
+        if self._received is None:
+            self._received = arguments.by_name(*arguments.received(*self._sent))
+        given = _pick(arguments.by_name(*self._whole), argument)
+        return in_order(data, given, _pick(self._received, argument))
+
+    def _all(self) -> list[_Pair]:
+        data = self._plain()
+        named = [name for name in data if name != self._keywords or not name]
+        pairs = [(name, _label(name), self._value(_Argument(name))) for name in named]
+        for name in data.get(self._keywords, {}) if self._keywords else ():
+            # A keyword may have the name of a parameter that is only positional.
+            label = json.dumps(name) if name in (*named, self._rest) else _label(name)
+            pairs.append((name, label, self._value(_Argument(self._keywords, name))))
+        return pairs
+
+    def _chosen(self, names: Sequence[str]) -> list[_Pair]:
+        found = [(name, self._find("unique", name, names)) for name in names]
+        if names and not any(one or name in self._arguments.parameters for name, one in found):
+            raise self._missing("unique", found[0][0])
+        pairs = [(name, _label(name), self._value(one)) for name, one in found if one is not None]
+        empty = {self._rest, self._keywords} - {name for name, _, _ in pairs}
+        return pairs + [(name, name, None) for name in names if name in empty]
+
+    def _find(self, option: str, name: str, named: Sequence[str]) -> _Argument | None:
+        """The argument of this name; None if the call leaves it out. `named`: all names that the
+        option has."""
+        data, parameters = self._plain(), self._arguments.parameters
+        keywords = data.get(self._keywords, {}) if self._keywords else {}
+        if name in data:
+            return _Argument(name)
+        if name in parameters:
+            return None
+        if name in keywords:
+            return _Argument(self._keywords, name)
+        # `**kwargs` takes any name, so only a call can show that this one is a mistake.
+        others = [other for other in (*parameters, *keywords) if other not in named]
+        if data.get(self._rest) or get_close_matches(name, others, 1, _MISSPELT_SIMILARITY):
+            raise self._missing(option, name)
+        return None
+
+    def _missing(self, option: str, name: str) -> TypeError:
+        data = self._plain()
+        known = [*(one for one in data if one != self._keywords), *data.get(self._keywords, {})]
+        return TypeError(
+            f"{self.name}: {option}: this call has no argument {name!r} (it has "
+            f"{', '.join(known) or 'none'}). Correct the name, pass the argument by keyword, or "
+            "add it to the function's parameters. A decorator needs functools.wraps"
+        )
+
+
+def _pick(arguments: Mapping[str, Any], argument: _Argument) -> Any:
+    value = arguments[argument.parameter]
+    return value if argument.keyword is None else value[argument.keyword]
+
+
+def _label(name: str) -> str:
+    """A keyword may be any text. In quotes it cannot be taken for two arguments."""
+    return json.dumps(name) if "=" in name or name.startswith('"') else name
+
+
+def _listed(pairs: list[_Pair]) -> str:
+    pairs.sort(key=lambda pair: pair[:2])
+    return ", ".join(f"{label}={text_of(data)}" for _, label, data in pairs)
 
 
 def _lane_text(value: Any) -> str | None:
@@ -88,12 +205,3 @@ def _lane_text(value: Any) -> str | None:
     if not isinstance(data, str | int | None) or isinstance(data, bool):
         raise TypeError(f"lane: text, a whole number or a UUID, not {kind_of(value)}")
     return None if data is None else str(data)
-
-
-def _text(data: Any) -> str:
-    if isinstance(data, dict):
-        pairs = sorted(f"{_text(key)}:{_text(value)}" for key, value in data.items())
-        return f"{{{','.join(pairs)}}}"
-    if isinstance(data, list | tuple):
-        return f"[{','.join(map(_text, data))}]"
-    return repr(data) if isinstance(data, bytes) else json.dumps(data, ensure_ascii=False)

@@ -114,6 +114,7 @@ INSIDE = {
     "App.worker_hooks",
     "App.worker_schedules",
     "Submission.bare_spec",
+    "Submission.spec_of_data",
     "TaskContext.cancel",
     "Worker.run_ended",
     "Worker.run_given_back",

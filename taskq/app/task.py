@@ -95,10 +95,11 @@ class Submission(Generic[P, Result]):
         After `soft_timeout`, SoftTimeout is raised in the run.
 
         `unique` is a key that only one task of the queue has at a time: text, True (all arguments),
-        a list of names of arguments, or a function of the arguments. `on_conflict` is "join" (the
-        default), "refuse" or "replace". A completed task keeps its key until `unique_for` after its
-        submit. With `debounce` the task starts so long after the last submit of its key, with the
-        last arguments, but at most `debounce_max` after the first.
+        a list of names of arguments, or a function of the arguments. Except for text, the app's
+        carried variables are part of it. `on_conflict` is "join" (the default), "refuse" or
+        "replace". A completed task keeps its key until `unique_for` after its submit. With
+        `debounce` the task starts so long after the last submit of its key, with the last
+        arguments, but at most `debounce_max` after the first.
 
         `lane` is a tenant, or a function of the arguments that returns one. At most
         `lane_concurrency` tasks of a lane run at a time. `limits` are names from `app.limits`.
@@ -156,20 +157,34 @@ class Submission(Generic[P, Result]):
         variables. Raises TypeError as `submit` does."""
         return self.bare_spec(args, kwargs)
 
-    def bare_spec(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-        """`spec` without hooks and carried variables."""
+    def bare_spec(
+        self,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        carried: Mapping[str, str] | None = None,
+    ) -> TaskSpec:
+        """`spec` without hooks. `carried` are the headers of the context variables."""
         payload = self._arguments.pack(args, kwargs)
         spec = self._settings.spec(self._name, payload, self._arguments.headers)
+        if carried:
+            spec.headers = {**carried, **(spec.headers or {})}
         if self._settings.has_keys:
-            self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs))
+            values = self._app.hooks.carry.in_keys(spec.headers or {})
+            self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
         return spec
 
+    def spec_of_data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
+        """`spec` for arguments in their JSON form. A function in `unique` or `lane` gets the same
+        values as the task's function, such as a date for its text."""
+        if callable(self._settings.unique) or callable(self._settings.lane):
+            args, kwargs = self._arguments.received(args, kwargs)
+        spec: Callable[..., TaskSpec] = self.spec
+        return spec(*args, **kwargs)
+
     def _spec(self, pending: PendingSubmit) -> TaskSpec:
-        spec = pending._submission.bare_spec(pending.args, pending.kwargs)
         carry = self._app.hooks.carry
-        if carry.by_header:
-            spec.headers = {**carry.headers(), **(spec.headers or {})}
-        return spec
+        carried = carry.headers() if carry.by_header else None
+        return pending._submission.bare_spec(pending.args, pending.kwargs, carried)
 
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)

@@ -49,8 +49,8 @@ def app_spec(
     try:
         chosen = task.options(**options)
         if isinstance(arguments, dict):
-            return chosen.spec(**arguments), app.worker_url()
-        return chosen.spec(*arguments), app.worker_url()
+            return chosen.spec_of_data((), arguments), app.worker_url()
+        return chosen.spec_of_data(arguments, {}), app.worker_url()
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{error}.") from None
 
