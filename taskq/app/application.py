@@ -174,7 +174,11 @@ class App:
     @property
     def schedules(self) -> Schedules[Handle]:
         """The schedules of the cluster: tasks that it submits again and again."""
-        return Schedules(self.client.core.schedules, self.handle)
+        client = self.client
+        return Schedules(
+            client.core.schedules,
+            lambda made: Handle(client, made.id.bytes, None, self, joined=made.joined),
+        )
 
     @property
     def periodic(self) -> Periodic:

@@ -126,7 +126,7 @@ class Client:
     @property
     def schedules(self) -> Schedules[TaskHandle]:
         """The schedules of the cluster: tasks that it submits again and again."""
-        return Schedules(self.core.schedules, self.task)
+        return Schedules(self.core.schedules, lambda made: _handle(self, made))
 
     @property
     def maps(self) -> Maps:

@@ -78,14 +78,23 @@ def _sending(shape: type) -> Act:
     """An act that is one command, with the fields that it has in REST."""
 
     async def act(asker: Asker, asked: Asked) -> dict[str, Any]:
-        try:
-            command = with_ids(read_command(shape, asked, {}))
-        except ValueError as error:
-            raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
-        await _audited(asker, command, asked)
+        await _audited(asker, _command(shape, asked), asked)
         return {}
 
     return act
+
+
+def _command(shape: type, asked: Asked) -> Any:
+    try:
+        return with_ids(read_command(shape, asked, {}))
+    except ValueError as error:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+
+
+async def trigger_schedule(asker: Asker, asked: Asked) -> dict[str, Any]:
+    """Submits the task of the schedule `name`. `made` is false if another has its unique key."""
+    command = _command(TriggerSchedule, asked)
+    return {"made": (await _audited(asker, command, asked)).task_id == command.id}
 
 
 ACTS: dict[str, Act] = {
@@ -96,7 +105,7 @@ ACTS: dict[str, Act] = {
     "delete": delete,
     "pause_schedule": _sending(PauseSchedule),
     "resume_schedule": _sending(ResumeSchedule),
-    "trigger_schedule": _sending(TriggerSchedule),
+    "trigger_schedule": trigger_schedule,
     "put_limit": _sending(PutLimit),
     "close_limit": _sending(CloseLimit),
     "weigh_lane": _sending(WeighLane),

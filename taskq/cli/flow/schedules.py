@@ -12,11 +12,11 @@ from click.shell_completion import CompletionItem
 from taskq.cli import exits
 from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected
 from taskq.cli.completion import PATIENCE_SECS, queue_names
+from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.tasks.app_submission import load_app
-from taskq.cli.tasks.submit import headers_of, payload_of, priority_of
+from taskq.cli.tasks.submit import headers_of, payload_of, priority_of, tell_joined
 from taskq.cli.terminal.output import note, print_json, print_text, show
-from taskq.cli.terminal.quantity import counted
 from taskq.client.features.schedule_options import ScheduleOptions, put_command, zone_name
 from taskq.client.features.schedules import BACKFILL_COUNT
 from taskq.client.submission import TaskSpec
@@ -219,7 +219,8 @@ def trigger_schedule(name: str, url: str | None, request_timeout: float, as_json
     """Submit a schedule's task now and print its id."""
     with connected(url, request_timeout) as client:
         handle = client.schedules[name].trigger()
-    print_json({"id": handle.id}) if as_json else print_text(str(handle.id))
+    joined = tell_joined(handle, as_json=as_json)
+    print_json({"id": handle.id, **joined}) if as_json else print_text(str(handle.id))
 
 
 @schedules_command.command("backfill")
@@ -251,11 +252,13 @@ def backfill_schedule(
         schedule = client.schedules[name]
         zone = schedule.status(0).timezone
         last = None if until is None else _past(until, zone, "--until")
-        handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
-    if as_json:
-        print_json({"schedule": name, "ids": [handle.id for handle in handles]})
-    else:
-        print_text(f"Schedule {name}: {counted(len(handles), 'due time')}, each with a task.")
+        try:
+            handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
+        except TaskqError as error:
+            for line in getattr(error, "__notes__", ()):
+                note(line)
+            raise
+        report_backfill(name, handles, as_json=as_json)
 
 
 @schedules_command.command("sync")

@@ -18,6 +18,7 @@ from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.features.terms import with_terms
+from taskq.client.handle import TaskHandle
 from taskq.client.submission import TaskSpec
 from taskq.commands import SubmitTask
 from taskq.spelling import plain
@@ -103,6 +104,13 @@ def moment_of(text: str | None) -> datetime | None:
     return moment
 
 
+def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
+    """Says so if a submit has made no task. Returns the fields that say it in a document."""
+    if handle.joined and not as_json:
+        note("An earlier task has this unique key. No new one was made.")
+    return {"joined": True} if handle.joined else {}
+
+
 @click.command("submit", cls=Command)
 @click.argument("queue", shell_complete=queue_names)
 @click.argument("name", default="")
@@ -179,9 +187,7 @@ def submit_command(
             handle = client.submit(queue, payload, name=name, **options)
         else:
             handle = client.submit_spec(spec)
-        joined = {"joined": True} if handle.joined else {}
-        if joined and not as_json:
-            note("An earlier task has this unique key. No new one was made.")
+        joined = tell_joined(handle, as_json=as_json)
         if not wait:
             print_json({"id": handle.id, **joined}) if as_json else print_text(str(handle.id))
             return
@@ -190,6 +196,6 @@ def submit_command(
         concerns(handle.id)
         result = wait_for_result(client, handle.id, timeout)
     if as_json:
-        print_json(result_document(handle.id, result))
+        print_json(result_document(handle.id, result) | joined)
     else:
         write_result(result)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack
-from uuid import UUID
 
 from taskq.client.batch import batch_answers
 from taskq.client.blocking_methods import blocking
@@ -79,8 +78,10 @@ class AsyncSchedule:
 
     async def trigger(self) -> AsyncTaskHandle:
         """See `Schedule.trigger`."""
-        reply = await self._client.send(TriggerSchedule(self.name, new_task_id()))
-        return self._client.task(reply.task_id)
+        task_id = new_task_id()
+        reply = await self._client.send(TriggerSchedule(self.name, task_id))
+        # Not `made`: that is false, too, if the request was repeated after its answer was lost.
+        return AsyncTaskHandle(self._client, reply.task_id, reply.task_id != task_id)
 
     async def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
@@ -91,13 +92,19 @@ class AsyncSchedule:
         if last < first:
             raise ValueError("until: must not be before since")
         times = await self._times(first, min(last, await self._now()), limit)
-        handles = []
+        handles: list[AsyncTaskHandle] = []
         for start in range(0, len(times), TIME_COUNT_MAX):
             command = BackfillSchedule(times[start : start + TIME_COUNT_MAX], self.name)
-            for answer in batch_answers(command, await self._client.send(command)):
-                if isinstance(answer, TaskqError):
-                    raise answer
-                handles.append(self._client.task(answer.task_id))
+            answers = batch_answers(command, await self._client.send(command))
+            handles += [
+                AsyncTaskHandle(self._client, one.task_id, not one.made)
+                for one in answers
+                if not isinstance(one, TaskqError)
+            ]
+            if error := next((one for one in answers if isinstance(one, TaskqError)), None):
+                made = sum(not one.joined for one in handles)
+                error.add_note(f"Tasks were made for {made} of {len(times)} due times.")
+                raise error
         return handles
 
     async def _now(self) -> int:
@@ -152,7 +159,7 @@ class AsyncSchedules:
 class Schedule(Generic[H]):
     """A schedule, made by `schedules[name]`. Its methods raise NotFound if there is none."""
 
-    def __init__(self, core: AsyncSchedule, handle: Callable[[UUID], H]) -> None:
+    def __init__(self, core: AsyncSchedule, handle: Callable[[AsyncTaskHandle], H]) -> None:
         self.core = core
         self.name = core.name
         self._handle = handle
@@ -168,20 +175,21 @@ class Schedule(Generic[H]):
 
     def trigger(self) -> H:
         """Submits its task now, also during a pause and whatever `overlap` says. Returns the
-        task's handle."""
-        return self._handle(loop_thread().run(self.core.trigger()).id)
+        task's handle; its `joined` is true if an earlier task has the unique key."""
+        return self._handle(loop_thread().run(self.core.trigger()))
 
     def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
     ) -> list[H]:
         """Submits its task for each due time from `since` to `until` (default: now), both included,
-        whatever `overlap` says. Returns a handle for each due time.
+        whatever `overlap` says. Returns a handle for each due time. Its `joined` is true if no task
+        was made for it: the task of that due time is still kept, or another has the unique key.
 
         A due time whose task is still kept gets no second one. So after an error such as QueueFull,
         call it again. Raises ValueError, and submits nothing, for more than `limit` due times.
         """
         made = loop_thread().run(self.core.backfill(since, until, limit=limit))
-        return [self._handle(one.id) for one in made]
+        return [self._handle(one) for one in made]
 
 
 class Schedules(Generic[H]):
@@ -191,7 +199,7 @@ class Schedules(Generic[H]):
     `del schedules[name]` and loops over the names work as with a dictionary.
     """
 
-    def __init__(self, core: AsyncSchedules, handle: Callable[[UUID], H]) -> None:
+    def __init__(self, core: AsyncSchedules, handle: Callable[[AsyncTaskHandle], H]) -> None:
         self.core = core
         self._handle = handle
 

@@ -9,8 +9,8 @@ let dialog = null;
 export function actButton(page, { about = "", ...ask }, name, given, said) {
   const label = `${ask.yes} ${about}`.trim();
   const run = async (_tell, _stopped, typed) => {
-    await send(name, { ...given, ...typed });
-    return said;
+    const told = await send(name, { ...given, ...typed });
+    return typeof said === "function" ? said(told) : said;
   };
   return h("button", { type: "button", "aria-label": label, onclick: () => page.confirm({ title: `${label}?`, ...ask }, run) }, ask.yes);
 }

@@ -22,7 +22,7 @@ function trouble(one) {
 function acts(page, { name, paused }) {
   const button = (yes, act, ask, said) => actButton(page, { yes, about: name, ...ask }, act, { name }, said);
   return h("div", { class: "acts" },
-    button("Run now", "trigger_schedule", { title: `Run ${name} now?`, text: "Its task is submitted once. Its due times stay." }, `${name} has submitted its task.`),
+    button("Run now", "trigger_schedule", { title: `Run ${name} now?`, text: "Its task is submitted once. Its due times stay." }, ({ made }) => (made ? `${name} has submitted its task.` : `${name} made no task: an earlier one has its unique key.`)),
     paused
       ? button("Resume", "resume_schedule", { text: "It goes on with its first due time after now." }, `${name} is resumed.`)
       : button("Pause", "pause_schedule", { text: "It submits nothing until it is resumed.", fields: [{ name: "note", label: "Note" }] }, `${name} is paused.`));

@@ -25,7 +25,7 @@ def ask(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Door]:
 
 
 def test_a_schedule_is_paused_and_run(browser: Browser, ask: Door) -> None:
-    ask("PUT schedules/report", 204, queue="reports", task="shop.report", every=86_400)
+    ask("PUT schedules/report", 204, queue="reports", task="shop.report", every=86_400, unique="k")
     with looking(browser, f"{ask.client.base_url}/#/schedules") as page:
         page.locator(".next time").nth(2).wait_for()
         page.get_by_role("button", name="Pause report").click()
@@ -34,6 +34,10 @@ def test_a_schedule_is_paused_and_run(browser: Browser, ask: Door) -> None:
         page.get_by_text(f"Paused: {HOSTILE}").wait_for()
         page.get_by_role("button", name="Run now report").click()
         confirm(page, "Run now")
+        page.get_by_text("report has submitted its task.").wait_for()
+        page.get_by_role("button", name="Run now report").click()
+        confirm(page, "Run now")
+        page.get_by_text("report made no task").wait_for()
         page.get_by_role("button", name="Resume report").click()
         confirm(page, "Resume")
         page.get_by_role("link", name=": waiting").click()
