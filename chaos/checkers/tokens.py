@@ -24,7 +24,8 @@ class Untold:
         told = {grant.token: grant.claim for grants in evidence.grants.values() for grant in grants}
         seen = [task["token"] for task in evidence.final.tasks.values()]
         highest = max([*told, *seen], default=0)
-        self.tokens = [token for token in range(1, highest + 1) if token not in told]
+        known = {*told, *evidence.final.foreign_tokens}
+        self.tokens = [token for token in range(1, highest + 1) if token not in known]
         order = sorted(told)
         # By place in `order`: the latest start up to here, the earliest end from here on.
         starts = list(accumulate((told[token].start for token in order), max))

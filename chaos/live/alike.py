@@ -30,6 +30,12 @@ async def differences(cluster: LiveCluster) -> list[str]:
         said = {name: await _said(cluster, name) for name in cluster.nodes}
         if await cluster.same_index(still_secs=0.0) == index:
             return [*compare("answers", index, said), *await on_disk(cluster)]
+        # While a deadline is pending, the leader marks the time every 10 s. That moves only the
+        # clocks, which are compared on the disks.
+        for one in said.values():
+            one["stats"] = one["stats"]._replace(elapsed_ms=0, wall_ms=0, applied_index=0)
+        if not compare("answers", index, said):
+            return await on_disk(cluster)
     raise NotWhole("nodes were asked again and again, and something moved each time")
 
 

@@ -66,7 +66,7 @@ class LiveNode:
         self._process: subprocess.Popen[bytes] | None = None
         self.config: Path | None = None
         self.output: int | None = None
-        # The released version has no gateway, and refuses the settings that switch it off.
+        # Version 0.1.0 has no gateway, and refuses the settings that switch it off.
         self.knows_gateway = True
         self.settings = {
             "broker.host": host,

@@ -2,7 +2,8 @@
 
     old old old -> new old old -> ... -> new new new -> ... -> old old old -> ... -> level raised
 
-One version is this tree. The other is a folder of packages: the released one, or a later one.
+One version is this tree. The other is a folder of packages: a released one, or a later one.
+If the cluster starts at feature level 2 or above, its features are in use all the time.
 What clients heard is judged as in a campaign; the states on the disks must be the same.
 """
 
@@ -26,6 +27,7 @@ from chaos.history import History
 from chaos.live.alike import differences
 from chaos.live.cluster import LiveCluster
 from chaos.live.ending import finish
+from chaos.live.feature_load import FeatureLoad
 from chaos.live.gaps import longest_gap
 from chaos.live.load import Load
 from chaos.live.node import LiveNode
@@ -73,7 +75,8 @@ class Run:
     """`earlier`, `later`: the folders of the versions, None for this tree; `new_call`: a line of
     Python that needs the later level; `rounds`: how often it is rolled forth and back.
     `seen`: when, the members' versions, the level, and what all could; `rolls`: when each
-    began, and when the cluster was whole again; `acks`: the probe's."""
+    began, and when the cluster was whole again; `acks`: the probe's; `features`: what occurred in
+    the load of `feature_load.py`."""
 
     home: Path
     earlier: Path | None = None
@@ -87,6 +90,7 @@ class Run:
     marked: list[tuple[str, str]] = field(default_factory=list)
     rolls: list[tuple[float, float]] = field(default_factory=list)
     acks: list[float] = field(default_factory=list)
+    features: Counter[str] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
     raised: Any = None
     old_code: int | None = None
@@ -98,7 +102,7 @@ async def run_upgrade(run: Run) -> None:
     """Carries it out. Raises NotWhole or NodeDied where the cluster breaks."""
     with LiveCluster(run.home, settings=SETTINGS) as cluster:
         for node in cluster.nodes.values():
-            _install(run, node, run.earlier)
+            _install(node, run.earlier)
         cluster.start()
         await cluster.whole()
         recorder = Recorder(run.history)
@@ -106,7 +110,11 @@ async def run_upgrade(run: Run) -> None:
         probe = Probe(cluster.url, recorder)
         load.start()
         probe.start()
+        features = await _start_features(cluster, run.seed)
         await _Rolling(run, cluster).carry_out()
+        if features is not None:
+            run.violations += await features.finish()
+            run.features = features.seen
         load.check()
         await load.stop()
         await probe.stop()
@@ -116,11 +124,24 @@ async def run_upgrade(run: Run) -> None:
         async with AsyncClient(cluster.url) as client:
             ids = {call.args["id"] for call in run.history.of("submit")}
             run.history.final = await read_out(client, ids)
+        if features is not None:
+            features.leave_out(run.history.final)
         said = await asyncio.to_thread(_client, OLD_CLIENT, run.earlier, cluster.url)
         if said != "result COMPLETED":
             run.violations.append(f"compatible: a client of the earlier version said {said}")
         run.violations += await differences(cluster)
     run.violations += judged(run.history).violations
+
+
+async def _start_features(cluster: LiveCluster, seed: int) -> FeatureLoad | None:
+    """Starts the load on the features of level 2, if the cluster can run them."""
+    async with AsyncClient(cluster.url) as client:
+        # A new cluster may not have raised its level yet.
+        if (await client.call(UpgradeCluster())).level < 2:
+            return None
+    features = FeatureLoad(cluster.url, seed)
+    await features.start()
+    return features
 
 
 class _Rolling:
@@ -159,7 +180,7 @@ class _Rolling:
         if node.running:
             await asyncio.to_thread(node.terminate)
             assert node.returncode == 0, node.log_tail()
-        _install(self._run, node, version)
+        _install(node, version)
         node.spawn()
         await self._cluster.whole()
         self._run.rolls.append((started, time.monotonic()))
@@ -197,7 +218,7 @@ class _Rolling:
         node = self._cluster.nodes[name]
         await asyncio.to_thread(node.terminate)
         lines = len(node.log_lines())
-        _install(self._run, node, self._run.earlier)
+        _install(node, self._run.earlier)
         node.spawn()
         await asyncio.to_thread(node.wait, START_SECS)
         self._run.old_code = node.returncode
@@ -206,10 +227,10 @@ class _Rolling:
             self._run.violations.append(f"refuses: the old version ended with {node.returncode}")
 
 
-def _install(run: Run, node: LiveNode, version: Path | None) -> None:
+def _install(node: LiveNode, version: Path | None) -> None:
     """The node runs this version from its next start on."""
     node.environment = environment(version)
-    node.knows_gateway = version in (None, run.later)
+    node.knows_gateway = version is None or (version / "cluster" / "gateway").is_dir()
 
 
 def _client(script: str, version: Path | None, url: str) -> str:
@@ -240,6 +261,7 @@ def summary(run: Run) -> dict[str, Any]:
         "unknown": outcomes["unknown"],
         "tasks": sum(run.history.final.states.values()) if run.history.final else 0,
         "seen": [[when, level, possible] for when, _, level, possible in run.seen],
+        "features": dict(run.features),
         "old_code": run.old_code,
         "violations": len(run.violations),
         "first_violations": run.violations[:5],
@@ -247,19 +269,27 @@ def summary(run: Run) -> dict[str, Any]:
 
 
 @click.command()
+@click.option(
+    "--from",
+    "version",
+    type=click.Choice(list(RELEASES)),
+    default=list(RELEASES)[-1],
+    show_default=True,
+    help="The released version.",
+)
 @click.option("--rounds", default=3, show_default=True, help="How often it is rolled to and fro.")
 @click.option("--keep/--no-keep", default=True, help="Append to chaos/results/upgrade.jsonl.")
-def main(rounds: int, keep: bool) -> None:
-    """Roll nodes of the released version to this one and back. Exit code 1: a broken promise."""
+def main(version: str, rounds: int, keep: bool) -> None:
+    """Roll nodes of a released version to this one and back. Exit code 1: a broken promise."""
     home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
     try:
-        run = Run(home, earlier=RELEASES["0.1.0"].unpack(home / "released"), rounds=rounds)
+        run = Run(home, earlier=RELEASES[version].unpack(home / "released"), rounds=rounds)
     except NoHistory as error:
         home.rmdir()
         raise click.ClickException(str(error)) from error
     gc.disable()  # a full collection of the history would stop the probe for 0.1 s
     asyncio.run(run_upgrade(run))
-    finish("upgrade", summary(run), run.violations, run.home, keep=keep)
+    finish("upgrade", {"from": version, **summary(run)}, run.violations, run.home, keep=keep)
 
 
 if __name__ == "__main__":

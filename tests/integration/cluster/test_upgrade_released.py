@@ -1,4 +1,4 @@
-"""Real nodes of the released version are rolled to this one under load, back, and forth again."""
+"""Real nodes of each released version are rolled to this one under load, back, and forth again."""
 
 from __future__ import annotations
 
@@ -7,27 +7,44 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live import released
+from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import Run, run_upgrade
 from cluster.replication.links.build import OWN_BUILD
+from taskq.levels import LEVEL_MAX
 from taskq.results import Upgraded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
 
-def test_nothing_is_lost_and_limits_come_with_level_2(tmp_path: Path) -> None:
+def rolled(old: str, home: Path) -> Run:
+    release, new = RELEASES[old], OWN_BUILD.version
     try:
-        run = Run(tmp_path, earlier=released.RELEASES["0.1.0"].unpack(tmp_path / "released"))
-    except released.NoHistory as error:
+        run = Run(home, earlier=release.unpack(home / "released"))
+    except NoHistory as error:
         pytest.skip(str(error))
     asyncio.run(run_upgrade(run))
 
     assert run.violations == []
     assert sum(call.ok for call in run.history.of("complete")) > 200
-    old, new = "0.1.0", OWN_BUILD.version
-    assert ("one new", {"n1": new, "n2": old, "n3": old}, 1, 1) in run.seen
-    assert ("all old again", {"n1": old, "n2": old, "n3": old}, 1, 1) in run.seen
-    assert run.raised == Upgraded(1, 2)
-    answers = [answer.split()[0] for _, answer in run.marked]
+    level = release.level
+    assert ("one new", {"n1": new, "n2": old, "n3": old}, level, level) in run.seen
+    assert ("all new", {"n1": new, "n2": new, "n3": new}, level, LEVEL_MAX) in run.seen
+    assert ("all old again", {"n1": old, "n2": old, "n3": old}, level, level) in run.seen
+    (why,) = run.refusals
+    assert f"stays at {level}: n2 is taskq {old}" in why
+    assert run.raised == Upgraded(level, LEVEL_MAX)
+    assert f"start a version that runs level {LEVEL_MAX}" in run.old_said
+    return run
+
+
+def test_from_0_1_nothing_is_lost_and_limits_come_with_the_level(tmp_path: Path) -> None:
+    answers = [answer.split()[0] for _, answer in rolled("0.1.0", tmp_path).marked]
     assert answers == ["UNKNOWN_MESSAGE", "UNKNOWN_MESSAGE", "done"]
-    assert "start a version that runs level 2" in run.old_said
+
+
+def test_from_0_2_nothing_is_lost_while_its_features_are_in_use(tmp_path: Path) -> None:
+    run = rolled("0.2.0", tmp_path)
+    assert [answer for _, answer in run.marked] == ["done"] * 3
+    wanted = {"joining joined", "debounced joined", "successor", "replaced", "limited", "alone"}
+    assert wanted <= set(+run.features)
+    assert run.features["tick"] > 20
