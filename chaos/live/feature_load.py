@@ -115,7 +115,7 @@ class FeatureLoad:
                 self._submits.append(_Submit(name, payload, handle.id.bytes))
                 self.seen[f"{name} joined" if handle.joined else name] += 1
             await client.maps[QUEUE].add("count")
-            await client.maps[f"{QUEUE}-log"].append(payload)
+            await client.maps[f"{QUEUE}-log"].append(self._submits[-1].payload)
             count = await client.maps[QUEUE].pair("count")
             assert count is not None, "the count is lost"
             self._versions.append(count.version)

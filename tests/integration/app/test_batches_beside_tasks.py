@@ -87,7 +87,7 @@ def test_a_batch_keeps_its_place_before_long_tasks(shop, options, terms):
     shop.submit("batch", "first", 7, **terms)
     shop.submit("long", "second", 20, **terms)
     shop.work(*options)
-    assert "batch 7" in shop.began(2)
+    assert "batch 7" in shop.began(2 if "--concurrency=2" in options else 1)
 
 
 def test_a_task_with_a_limit_goes_first_only_once(shop):
