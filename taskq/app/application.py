@@ -32,7 +32,7 @@ from taskq.app.arguments import Arguments
 from taskq.app.handle import AsyncHandle, Handle, on_client_loop
 from taskq.app.keys import Lane, Unique
 from taskq.app.options import SubmitOptions, TaskOptions, run_rules, submit_options
-from taskq.app.periodic import Periodic
+from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
@@ -43,9 +43,10 @@ from taskq.client.features.schedules import Schedules
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
+from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
 from taskq.limits import TASK_NAME_SIZE_MAX
-from taskq.messages.schedules import Declared, DeclareSchedules
+from taskq.messages.schedules import Declared, DeclareRelease
 from taskq.typed.signature import Types
 from taskq.worker.functions.codec import CODECS, Codec
 from taskq.worker.functions.failure import describe
@@ -182,8 +183,11 @@ class App:
         return self._periodic
 
     def sync_schedules(self, *, force: bool = False) -> Declared:
-        """Declares the schedules in code as a worker does: for tests and deploys."""
-        declared: Declared = self.client.call(self.worker_schedules()._replace(force=force))
+        """Declares the schedules in code as a worker does: for tests and deploys. With `force`
+        they become the app's only schedules, whatever the cluster has."""
+        declared = send_declaration(self.client, self.worker_schedules()._replace(force=force))
+        for text in declared.warnings:
+            warn_caller(text)
         return declared
 
     # --- making tasks -----------------------------------------------------------------------------
@@ -432,9 +436,10 @@ class App:
         """The hooks of all tasks."""
         return self.hooks
 
-    def worker_schedules(self) -> DeclareSchedules:
+    def worker_schedules(self) -> DeclareRelease:
         """The schedules in code."""
-        return self._periodic.declaration(self.worker_functions().values(), self.worker_queues())
+        self.worker_functions()
+        return self._periodic.declaration(self, self._tasks)
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name, in the order of the tasks."""

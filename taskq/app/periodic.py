@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import inspect
-import os
 import sys
-from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, Unpack, overload
+from collections.abc import Callable, Mapping
+from types import CodeType, FrameType
+from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
+from taskq.app.source_tree import SourceTree, real_name
+from taskq.app.task import Task
+from taskq.client import Client
 from taskq.client.features.schedule_options import (
     ScheduleOptions,
     WithoutArguments,
@@ -15,11 +18,30 @@ from taskq.client.features.schedule_options import (
     spec_of,
 )
 from taskq.client.submission import TaskSpec
-from taskq.limits import CLAIM_QUEUE_COUNT_MAX
-from taskq.messages.schedules import DeclareSchedules, PutSchedule
-from taskq.worker.functions.main_module import main_name
+from taskq.errors import ErrorCode, RequestRefused
+from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
+from taskq.messages.schedules import (
+    MODULE_COUNT_MAX,
+    Declared,
+    DeclareRelease,
+    PutSchedule,
+    older_form,
+)
 
 T = TypeVar("T", bound=TaskSpec | WithoutArguments)
+
+
+class _Maker(NamedTuple):
+    """The code that made a schedule."""
+
+    module: str
+    code: CodeType
+    importers: list[str]  # the modules that were being imported, the innermost first
+
+    def repeats(self, other: _Maker) -> bool:
+        """Whether it is a new definition of the other, as in a notebook or after a reload."""
+        place, its_place = ((one.module, one.code.co_qualname) for one in (self, other))
+        return place == its_place and self.code is not other.code and "<lambda>" not in place[1]
 
 
 class Periodic:
@@ -30,9 +52,7 @@ class Periodic:
         self._version = "" if version is None else str(version)
         self._home = home or "__main__"
         self._puts: dict[str, PutSchedule] = {}
-        # Schedule -> the code that made it. A notebook makes it again with other code.
-        self._makers: dict[str, Any] = {}
-        self._modules = {self._home}
+        self._makers: dict[str, _Maker] = {}
 
     @overload
     def __call__(
@@ -48,8 +68,7 @@ class Periodic:
         self, task: Any = None, /, *, name: str | None = None, **options: Unpack[ScheduleOptions]
     ) -> Any:
         """Gives a task a schedule; see `App.periodic`."""
-        caller = sys._getframe(1)
-        module, code = caller.f_globals.get("__name__", ""), caller.f_code
+        maker = _maker_of(sys._getframe(1))
 
         def add(task: T) -> T:
             if isinstance(task, str | int | float):
@@ -58,44 +77,77 @@ class Periodic:
                 raise TypeError("periodic: write @app.periodic(...) above @app.task")
             spec = spec_of(task)
             put = put_command(name or spec.name.rpartition(".")[2], spec, options)
-            self._add(put, module, code)
+            self._add(put, maker)
             return task
 
         return add if task is None else add(task)
 
-    def _add(self, put: PutSchedule, module: str, code: object) -> None:
+    def _add(self, put: PutSchedule, maker: _Maker) -> None:
         known = self._puts.get(put.name, put)
-        if known != put:
-            module_before, code_before = self._makers[put.name]
-            if known.task != put.task or module != module_before or code is code_before:
-                text = f"there is a schedule {put.name!r} already; give one of them another"
-                raise ValueError(f"name: {text}")
-        self._puts[put.name], self._makers[put.name] = put, (module, code)
-        self._modules.add(module)
+        if known != put and not (known.task == put.task and maker.repeats(self._makers[put.name])):
+            text = f"there is a schedule {put.name!r} already; give one of them another name="
+            raise ValueError(f"name: {text}")
+        self._puts[put.name], self._makers[put.name] = put, maker
 
     def adopt(self, twin: Periodic) -> None:
-        """Adds the schedules of the same app in a second copy of its module."""
-        self._puts, self._makers = twin._puts | self._puts, twin._makers | self._makers
-        self._modules |= twin._modules
+        """Adds the schedules of the same app in a second copy of its module. Raises ValueError if
+        another module has given the copy a schedule with the name of one of these."""
+        for name, maker in twin._makers.items():
+            if name not in self._puts or twin._home not in maker.importers[:1]:
+                self._add(twin._puts[name], maker)
 
-    def declaration(self, functions: Iterable[object], queues: Iterable[str]) -> DeclareSchedules:
-        """What a worker sends. `functions` and `queues` are those of all the app's tasks."""
-        home = main_name() if self._home == "__main__" else None
-        modules = self._modules | {getattr(one, "__module__", None) or "" for one in functions}
-        all_queues = {*queues, *(put.queue for put in self._puts.values())}
-        return DeclareSchedules(
-            app=self._name or home or self._home,
+    def declaration(self, app: object, tasks: Mapping[str, Task[..., Any]]) -> DeclareRelease:
+        """What a worker sends. `tasks` are all tasks of `app`."""
+        modules = {self._home, *(maker.module for maker in self._makers.values())}
+        modules |= {getattr(task.function, "__module__", None) or "" for task in tasks.values()}
+        packages = {real_name(module).partition(".")[0] for module in modules}
+        owners = [_owner(self._makers[name], packages) for name in self._puts]
+        tree = SourceTree(modules)
+        queues = {task.queue for task in tasks.values()} | {
+            put.queue for put in self._puts.values()
+        }
+        # Two apps of one module are told apart by their variables.
+        members = getattr(sys.modules.get(self._home), "__dict__", {}).copy()
+        variable = next((name for name, value in members.items() if value is app), "")
+        return DeclareRelease(
+            app=self._name or real_name(self._home),
             schedules=list(self._puts.values()),
             version=self._version,
-            written_wall_ms=_written_wall_ms(modules),
-            queues=sorted(all_queues)[:CLAIM_QUEUE_COUNT_MAX],
+            written_wall_ms=tree.written_wall_ms(),
+            queues=sorted(queues)[:CLAIM_QUEUE_COUNT_MAX],
+            fingerprint=tree.fingerprint(f"{real_name(self._home)}:{variable}"),
+            tasks=sorted(f"{task.queue} {name}" for name, task in tasks.items())[:BATCH_COUNT_MAX],
+            modules=owners,
+            imported=sorted({*map(real_name, modules), *owners})[:MODULE_COUNT_MAX],
+            unloaded=tree.unloaded(),
         )
 
 
-def _written_wall_ms(modules: set[str]) -> int:
-    """When a loaded file of the packages of these modules was last changed. Taking out a schedule
-    may change only a file that has none."""
-    packages = {name.partition(".")[0] for name in modules} - {"taskq"}
-    loaded = [one for name, one in sys.modules.copy().items() if name.partition(".")[0] in packages]
-    files = [getattr(module, "__file__", None) or "" for module in loaded]
-    return max([0, *(int(os.path.getmtime(file) * 1000) for file in files if os.path.isfile(file))])
+def _maker_of(caller: FrameType) -> _Maker:
+    importers = []
+    frame: FrameType | None = caller
+    while frame is not None:
+        if frame.f_code.co_name == "<module>":
+            importers.append(frame.f_globals.get("__name__", ""))
+        frame = frame.f_back
+    return _Maker(caller.f_globals.get("__name__", ""), caller.f_code, importers)
+
+
+def _owner(maker: _Maker, packages: set[str]) -> str:
+    """The module that a process must import to have a schedule. A function that makes schedules
+    may be shared by several modules, so the one that called it counts."""
+    importers = map(real_name, maker.importers)
+    own = (name for name in importers if name.partition(".")[0] in packages)
+    return next(own, real_name(maker.module))
+
+
+def send_declaration(client: Client, command: DeclareRelease) -> Declared:
+    """Declares once, in the form that the cluster knows."""
+    declared: Declared
+    try:
+        declared = client.call(command)
+    except RequestRefused as error:
+        if error.code != ErrorCode.UNKNOWN_MESSAGE:
+            raise
+        declared = client.call(older_form(command))
+    return declared

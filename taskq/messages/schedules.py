@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from taskq import limits
-from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue
+from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue, WorkerId
 from taskq.fields import Bytes, Int, ListOf, MapOf, Maybe, Record, Text
 from taskq.registry import Role, Sort, message
 from taskq.results import (
@@ -38,6 +38,12 @@ GRACE_MS_MIN = 1_000
 TIME_COUNT_MAX = 100
 # Runs that a schedule remembers.
 RECENT_COUNT = 10
+# Modules that a declaration lists: several times those of a large project.
+MODULE_COUNT_MAX = 10_000
+# Longer than any path that Python can import on Windows.
+MODULE_NAME_SIZE_MAX = 500
+# Warnings in one answer. More would not be read.
+WARNING_COUNT_MAX = 20
 
 # Each task of a schedule has these headers: the schedule's name, and the due time (ISO 8601, UTC).
 SCHEDULE_HEADER = "taskq-schedule"
@@ -52,6 +58,8 @@ ScheduleName = Annotated[str, _NAME]
 ScheduleNames = Annotated[list[str], ListOf(_NAME, limits.BATCH_COUNT_MAX)]
 MaybeWall = Annotated[int | None, Maybe(_WALL)]
 Short = Annotated[str, Text(200)]
+Warnings = Annotated[list[str], ListOf(Text(limits.ERROR_SIZE_MAX), WARNING_COUNT_MAX)]
+Modules = Annotated[list[str], ListOf(Text(MODULE_NAME_SIZE_MAX), MODULE_COUNT_MAX)]
 
 
 class ScheduleRun(NamedTuple):
@@ -87,6 +95,7 @@ class ScheduleView(NamedTuple):
     skipped: Count
     missed: Count
     recent: Annotated[list[ScheduleRun], ListOf(Record(ScheduleRun), RECENT_COUNT)]
+    warnings: Warnings = []  # noqa: RUF012  # never changed
 
 
 class SchedulePage(NamedTuple):
@@ -104,14 +113,17 @@ class Triggered(NamedTuple):
 
 
 class Declared(NamedTuple):
-    """What a declaration did. `outdated`: nothing, because the cluster has other schedules of a
-    newer `version`. `taken`: names that belong to another app, or were made at run time."""
+    """What a declaration did. `outdated`: nothing, because the cluster has other schedules, of
+    newer code. `taken`: names that belong to another app or module, or were made at run time."""
 
     outdated: Flag
     version: Short
     changed: ScheduleNames
     dropped: ScheduleNames
     taken: ScheduleNames
+    kept: ScheduleNames = []  # noqa: RUF012  # never changed
+    warnings: Warnings = []  # noqa: RUF012  # never changed
+    repeat: Flag = False
 
 
 @message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)
@@ -213,7 +225,8 @@ class DeclareSchedules(NamedTuple):
     It counts unless the cluster has those of newer code: `version` decides (numbers in it compare
     as numbers), then `written_wall_ms`. `queues` are those of the app's tasks: an app that shares
     none with the known app of its name is refused as another program. With `force` neither is
-    checked, and schedules of other apps are taken over.
+    checked, and schedules of other apps are taken over. From feature level 3 on, versions compare
+    as in `DeclareRelease`, which workers send instead.
     """
 
     app: Annotated[str, Text(200, 1)]
@@ -222,6 +235,36 @@ class DeclareSchedules(NamedTuple):
     written_wall_ms: WallMs = 0
     queues: Annotated[list[str], ListOf(_NAME, limits.CLAIM_QUEUE_COUNT_MAX)] = []  # noqa: RUF012
     force: Flag = False
+
+
+@message(0x4D, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=3)
+class DeclareRelease(NamedTuple):
+    """The schedules that one process found in one release of an app's code.
+
+    The highest `version` counts (PEP 440, `git describe`). If versions do not decide, a new
+    `fingerprint` replaces the known ones. A schedule that the release lacks is deleted, unless its
+    module is `unloaded`, or its app shares few `tasks` with this one. With `force` the app has
+    exactly these schedules, and those of other apps are taken over.
+    """
+
+    app: Annotated[str, Text(200, 1)]
+    schedules: Annotated[list[PutSchedule], ListOf(Record(PutSchedule), limits.BATCH_COUNT_MAX)]
+    version: Short = ""
+    written_wall_ms: WallMs = 0
+    queues: Annotated[list[str], ListOf(_NAME, limits.CLAIM_QUEUE_COUNT_MAX)] = []  # noqa: RUF012
+    force: Flag = False
+    fingerprint: Annotated[bytes, Bytes(64)] = b""
+    tasks: Annotated[list[str], ListOf(Text(1_000), limits.BATCH_COUNT_MAX)] = []  # noqa: RUF012
+    modules: Modules = []  # noqa: RUF012  # never changed
+    imported: Modules = []  # noqa: RUF012  # never changed
+    unloaded: Modules = []  # noqa: RUF012  # never changed
+    worker_id: WorkerId = bytes(16)
+    age_ms: Delay = 0
+
+
+def older_form(command: DeclareRelease) -> DeclareSchedules:
+    """What is sent instead to a cluster below feature level 3."""
+    return DeclareSchedules._make(command[: len(DeclareSchedules._fields)])
 
 
 @message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage)
@@ -297,12 +340,28 @@ MEANINGS = {
     "timezone": "the IANA time zone in which `cron` is read",
     "written_wall_ms": "when the app's source files were last changed",
     "BackfillSchedule.due_wall_ms": "up to 100 due times",
-    "DeclareSchedules.app": "name of the app",
-    "DeclareSchedules.force": "true: it counts, whatever the cluster has",
-    "DeclareSchedules.queues": "the queues of the app's tasks",
-    "DeclareSchedules.version": "version of the app; empty: it has none",
+    **{
+        f"{shape.__name__}.{field}": meaning
+        for shape in (DeclareSchedules, DeclareRelease)
+        for field, meaning in (
+            ("app", "name of the app"),
+            ("force", "true: it counts, whatever the cluster has"),
+            ("queues", "the queues of the app's tasks"),
+            ("version", "version of the app; empty: it has none"),
+        )
+    },
+    "DeclareRelease.age_ms": "0, or for a declaration that is late: how long the worker has run",
+    "DeclareRelease.fingerprint": "a hash of the code, the same in all processes of the release",
+    "DeclareRelease.imported": "the imported modules that define the app, its tasks or schedules",
+    "DeclareRelease.modules": "for each schedule, the module that declares it",
+    "DeclareRelease.tasks": "for each task of the app, its queue, a space and its name",
+    "DeclareRelease.unloaded": "modules and packages that exist but are not imported; *: any may",
+    "DeclareRelease.worker_id": "the worker that runs this code; zeros: the sender is no worker",
     "Declared.changed": "schedules that were made or changed",
     "Declared.dropped": "schedules that were deleted",
+    "Declared.kept": "schedules of the app's name that the declaration lacks, and that stay",
+    "Declared.repeat": "true: it may count later, when the workers of the newer code have ended",
+    "Declared.warnings": "for people: why schedules were kept, and timings that may be misread",
     "Declared.outdated": "true: the cluster has other schedules, of newer code",
     "Declared.taken": "schedules that were left out, because the name is in use",
     "Declared.version": "the version of the app whose schedules the cluster has now",
@@ -318,5 +377,6 @@ MEANINGS = {
     "ScheduleView.skipped": "due times that `overlap`, a unique key or a refusal left out",
     "ScheduleView.task": "name of the task that is submitted",
     "ScheduleView.waits": "why the last due time has no task, for people; empty: it has one",
+    "ScheduleView.warnings": "for people: what its timing means, if that is easily misread",
     "Triggered.made": "false: the task was there already",
 }

@@ -50,6 +50,7 @@ def schedule_parts(one: ScheduleStatus) -> list[Any]:
         ("next", next_text(one)),
         *(("", _date(due)) for due in one.next[1:]),
         ("note", one.note or one.waits),
+        *(("warning", text) for text in one.warnings),
     ]
     head = pairs(f"Schedule {one.name}", rows)
     runs = [(_date(run.due), str(run.id), _state(run)) for run in one.recent]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from datetime import UTC, datetime, timedelta
 from typing import Any, BinaryIO
 
@@ -9,8 +10,9 @@ import click
 from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
+from taskq.app.periodic import send_declaration
 from taskq.cli import exits
-from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
 from taskq.cli.completion import PATIENCE_SECS, queue_names
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.tasks.app_submission import load_app
@@ -20,8 +22,9 @@ from taskq.cli.terminal.quantity import counted
 from taskq.client.features.schedule_options import ScheduleOptions, put_command, zone_name
 from taskq.client.features.schedules import BACKFILL_COUNT
 from taskq.client.submission import TaskSpec
+from taskq.cron.dialects import translate
 from taskq.due_times import zone_of
-from taskq.duration import parse_duration_ms
+from taskq.duration import duration_warning, parse_duration_ms
 from taskq.errors import TaskqError
 from taskq.messages.schedules import (
     CATCH_UPS,
@@ -58,6 +61,7 @@ def _date(text: str, timezone: str, option: str) -> datetime:
 
 def _past(text: str, timezone: str, option: str) -> datetime:
     """A date, or how long ago it was."""
+    warn(duration_warning(text))
     try:
         return datetime.now(UTC) - timedelta(milliseconds=float(parse_duration_ms(plain(text))))
     except (ValueError, OverflowError):
@@ -165,11 +169,15 @@ def put_schedule(
         name=task, payload=payload, headers=headers | headers_of(header_pairs), **options
     )
     try:
+        zone = translate(when.get("cron", "")).timezone or when["timezone"]
         for option in when.keys() & {"start", "end"}:
-            when[option] = _date(when[option], when["timezone"], f"--{option}")
-        command = put_command(name, spec, when)
+            when[option] = _date(when[option], zone, f"--{option}")
+        with warnings.catch_warnings(record=True, action="always") as warned:
+            command = put_command(name, spec, when)
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
+    for warning in warned:
+        warn(str(warning.message))
     with connected(url, request_timeout) as client:
         client.call(command)
         status = client.schedules[name].status()
@@ -260,7 +268,7 @@ def backfill_schedule(
 
 @schedules_command.command("sync")
 @click.argument("target", metavar="MODULE:APP")
-@click.option("--force", is_flag=True, help="Also replace those of newer code, or of another app.")
+@click.option("--force", is_flag=True, help="Make these the app's only schedules, in any case.")
 @cluster_options
 @click.pass_context
 def sync_schedules(
@@ -280,9 +288,13 @@ def sync_schedules(
     if ctx.get_parameter_source("url") is not ParameterSource.COMMANDLINE:
         url = app.worker_url() or url
     with connected(url, request_timeout) as client:
-        answer = client.call(command)
+        answer = send_declaration(client, command)
+    for text in answer.warnings:
+        warn(text)
     if as_json:
-        print_json({"app": command.app, **answer._asdict()})
+        document = {"app": command.app, **answer._asdict()}
+        del document["repeat"]  # only for workers
+        print_json(document)
     else:
         said = "\n".join(sentence for _, sentence in sentences(command, answer))
         print_text(said or f"{command.app} has no schedules.")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import time
 from datetime import datetime, tzinfo
 from typing import Literal, Protocol, TypedDict
 
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
+from taskq.client.warning import warn_caller
+from taskq.cron.schedules import canonical, put_warnings, timing_of
 from taskq.due_times import check_cron, zone_of
-from taskq.duration import parse_duration
+from taskq.duration import duration_warning, parse_duration
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
 from taskq.registry import MESSAGE_OF
 from taskq.spelling import plain
@@ -46,16 +49,25 @@ def spec_of(task: TaskSpec | WithoutArguments) -> TaskSpec:
 
 def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSchedule:
     """Raises TypeError or ValueError, naming the schedule and the option; InvalidRequest for the
-    task."""
+    task. Warns of options that are easily misread."""
     try:
-        command = _with_options(_with_task(name, spec), options)
-        MESSAGE_OF[PutSchedule].parse(list(command))
+        written = _with_options(_with_task(name, spec), options)
+        MESSAGE_OF[PutSchedule].parse(list(written))
+        command = canonical(written)
+        command = command._replace(timezone=zone_name(command.timezone))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
+        now = int(time.time() * 1000)
+        if why := timing_of(command, now).why_never(now):
+            raise ValueError(why)
     except TypeError as error:
         raise TypeError(f"schedule {name}: {error}") from None
     except ValueError as error:
         raise ValueError(f"schedule {name}: {error}") from None
+    durations = (options.get("every"), options.get("jitter"), options.get("grace"))
+    warnings = [duration_warning(one) for one in durations if isinstance(one, str)]
+    for text in filter(None, [*warnings, *put_warnings(written)]):
+        warn_caller(f"Schedule {name}: {text}")
     return command
 
 

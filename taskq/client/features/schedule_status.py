@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
@@ -29,6 +29,7 @@ class ScheduleStatus:
     - `waits`: why the last due time has no task; empty if it has one.
     - `runs`: tasks that it made. `recent`: the last ten, the newest first.
     - `skipped`, `missed`: due times that `overlap` or a refusal, and that `catch_up` left out.
+    - `warnings`: what its timing means, if that is easily misread.
     """
 
     name: str
@@ -53,6 +54,7 @@ class ScheduleStatus:
     skipped: int
     missed: int
     recent: list[ScheduledRun]
+    warnings: list[str] = field(default_factory=list)
 
 
 def schedule_status(view: ScheduleView) -> ScheduleStatus:
@@ -87,6 +89,7 @@ def schedule_status(view: ScheduleView) -> ScheduleStatus:
             ScheduledRun(UUID(bytes=task_id), date(due), TaskState(state) if state else None)
             for task_id, due, state in view.recent
         ],
+        warnings=list(view.warnings),
     )
 
 

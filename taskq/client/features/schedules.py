@@ -31,6 +31,7 @@ from taskq.messages.schedules import (
     GetSchedule,
     ListSchedules,
     PauseSchedule,
+    PutSchedule,
     ResumeSchedule,
     TriggerSchedule,
 )
@@ -134,8 +135,11 @@ class AsyncSchedules:
         self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
     ) -> AsyncSchedule:
         """See `Schedules.put`."""
-        await self._client.send(put_command(name, spec_of(task), options))
+        await self._put(put_command(name, spec_of(task), options))
         return self[name]
+
+    async def _put(self, command: PutSchedule) -> None:
+        await self._client.send(command)
 
     async def delete(self, name: str) -> bool:
         """Deletes a schedule; see `Schedule.delete`."""
@@ -226,9 +230,11 @@ class Schedules(Generic[H]):
         - `catch_up`: which due times run if they passed more than `grace` (default 10 s) ago: the
           "last" (default), "all" or "none".
 
-        Raises TypeError or ValueError, naming the option.
+        Raises TypeError or ValueError, naming the option. Warns of options that are easily
+        misread. A new schedule whose `end` has passed is refused.
         """
-        loop_thread().run(self.core.put(name, spec_of(task), **options))
+        # The command is made in the caller's thread, so that a warning names the caller's line.
+        loop_thread().run(self.core._put(put_command(name, spec_of(task), options)))
         return self[name]
 
     delete = blocking(AsyncSchedules.delete)

@@ -8,30 +8,69 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from taskq.due_times import check_cron
+from taskq.cron.expression import Effort, expression_of
+from taskq.cron.schedules import canonical, timing_of
+from taskq.due_times import zone_of
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.schedules.changes import invalid, not_found
-from taskq.machine.schedules.declaration import load_app, puts_of, schedules_of
-from taskq.messages.schedules import DeclareSchedules, ListSchedules, PutSchedule
+from taskq.machine.schedules.declaration import Declaration, load_app, puts_of, schedules_of
+from taskq.messages.schedules import (
+    DeclareRelease,
+    DeclareSchedules,
+    ListSchedules,
+    PutSchedule,
+    check_schedule,
+)
 
 if TYPE_CHECKING:
     from taskq.machine.queries import Limit
     from taskq.machine.state import State
 
+# The commands that `admitted` is for.
+WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease)
+# After this many steps of an `Effort`, further schedules of a declaration are only read, and not
+# searched for a due time. It is enough for 1,000 usual expressions.
+STEPS_MAX = 32_000
 
-def puts_in(command: PutSchedule | DeclareSchedules) -> list[PutSchedule]:
+
+def puts_in(command: PutSchedule | Declaration) -> list[PutSchedule]:
     """The schedules of a command."""
     return [command] if isinstance(command, PutSchedule) else puts_of(command)
 
 
-def uncomputable(command: PutSchedule | DeclareSchedules) -> Refusal | None:
-    """Refuses a cron expression or a time zone that this node cannot read."""
-    for put in puts_in(command):
+def admitted(
+    state: State, command: PutSchedule | Declaration, wall: int
+) -> PutSchedule | Declaration | Refusal:
+    """The command as it is proposed: with cron lines that every version of a node reads. Refuses a
+    line or a time zone that this node cannot read, and a new timing that is never due. A declared
+    schedule may have ended, because it must not keep the others of its app out."""
+    effort, puts = Effort(), []
+    for written in puts_in(command):
         try:
-            check_cron(put.cron, put.timezone)
+            put = canonical(written)
+            _check(state, put, wall, effort, may_have_ended=written is not command)
         except ValueError as error:
-            return invalid(put, error)
-    return None
+            return invalid(written, error)
+        puts.append(put)
+    return puts[0] if isinstance(command, PutSchedule) else command._replace(schedules=puts)
+
+
+def _check(
+    state: State, put: PutSchedule, wall: int, effort: Effort, *, may_have_ended: bool
+) -> None:
+    check_schedule(put)
+    zone_of(put.timezone)
+    if put.cron:
+        expression_of(put.cron)
+    timing, known = timing_of(put, wall), state.schedules.by_name.get(put.name)
+    if known is not None and known.timing._replace(anchor=timing.anchor) == timing:
+        return
+    if effort.steps >= STEPS_MAX or timing.following(wall, effort):
+        return
+    if why := timing.why_never(wall, effort):
+        raise ValueError(why)
+    if not may_have_ended:
+        raise ValueError("end: the schedule is never due between now and its end. Give a later end")
 
 
 def by_name(state: State, message: Any, limit: Limit) -> Refusal | None:
@@ -53,7 +92,7 @@ def by_put(state: State, command: PutSchedule, limit: Limit) -> Refusal | None:
     return _uncovered(command.queue, limit)
 
 
-def by_declaration(state: State, command: DeclareSchedules, limit: Limit) -> Refusal | None:
+def by_declaration(state: State, command: Declaration, limit: Limit) -> Refusal | None:
     """The key must cover all schedules of the app, old and new, and one of its known queues."""
     known = load_app(state, command.app)
     if known is not None and known.queues and not any(map(limit.covers, known.queues)):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from taskq.due_times import Timing
+from taskq.cron.schedules import timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.record import pack
 from taskq.machine.schedules.memory import Schedule
@@ -80,14 +80,7 @@ def store(state: State, command: PutSchedule, app: str) -> bool:
 
 def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
     """A copy of the schedule as the command wants it; None if it is so already."""
-    timing = Timing(
-        cron=command.cron,
-        every_ms=command.every_ms,
-        timezone=command.timezone,
-        start=command.start_wall_ms,
-        end=command.end_wall_ms,
-        anchor=0 if command.cron else command.start_wall_ms or state.wall,
-    )
+    timing = timing_of(command, state.wall)
     known = state.schedules.by_name.get(command.name)
     schedule = replace(
         known or Schedule(timing, command.name, since=state.wall),

@@ -1,10 +1,19 @@
 """What this folder adds to the machine."""
 
 from taskq.machine.feature import Feature
-from taskq.machine.schedules import admission, changes, declaration, firing, memory, questions
+from taskq.machine.schedules import (
+    admission,
+    changes,
+    declaration,
+    firing,
+    memory,
+    questions,
+    release,
+)
 from taskq.machine.schedules.tally import ScheduleTally
 from taskq.messages.schedules import (
     BackfillSchedule,
+    DeclareRelease,
     DeclareSchedules,
     DeleteSchedule,
     Fire,
@@ -25,6 +34,7 @@ SCHEDULES = Feature(
         TriggerSchedule: firing.trigger_schedule,
         BackfillSchedule: firing.backfill_schedule,
         DeclareSchedules: declaration.declare_schedules,
+        DeclareRelease: release.declare_release,
         Fire: firing.fire,
     },
     questions={ListSchedules: questions.list_schedules, GetSchedule: questions.get_schedule},
@@ -36,10 +46,11 @@ SCHEDULES = Feature(
         TriggerSchedule: admission.by_name,
         BackfillSchedule: admission.by_name,
         DeclareSchedules: admission.by_declaration,
+        DeclareRelease: admission.by_declaration,
         ListSchedules: admission.by_filter,
         GetSchedule: admission.by_name,
     },
-    growing=(PutSchedule, TriggerSchedule, BackfillSchedule, DeclareSchedules),
+    growing=(PutSchedule, TriggerSchedule, BackfillSchedule, DeclareSchedules, DeclareRelease),
     listings=(ListSchedules, GetSchedule),
     settle=firing.wake_waiting,
     families=(memory.SCHEDULE, memory.TEMPLATE, memory.APP),

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
+from taskq.cron.expression import Effort
 from taskq.due_times import Timing
 from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
 from taskq.machine.due import NEVER
@@ -24,10 +25,10 @@ if TYPE_CHECKING:
 JUMP_MS = 60_000
 # Missed due times of a cron expression are counted one by one: at most this many of one outage.
 MISSED_COUNT_MAX = 1_000
-# Schedules that are reviewed at once: about 10 ms if no two are alike.
+# Schedules that are reviewed at once, at most.
 REVIEW_COUNT = 200
-# About how many due times are computed to find the last one of an outage.
-_SEARCH_COST = 30
+# A plan ends after this many steps of an `Effort`: enough for a full entry of usual expressions.
+STEPS_MAX = 32_000
 
 
 class Planner:
@@ -75,6 +76,9 @@ class Planner:
             schedule = state.schedules.by_name[name]
             if not schedule.paused and schedule.wake > batch.wall:
                 batch.add(schedule)
+            if 2 * batch.effort.steps >= STEPS_MAX:  # the other half is for those that are due
+                self._reviewed = name
+                return
         self._reviewed = names[-1] if len(names) == REVIEW_COUNT else None
 
 
@@ -86,22 +90,22 @@ class _Batch:
         self._inherited = inherited
         self.firings: list[Firing] = []
         self._size = 0  # bytes of the tasks
-        self._cost = 0  # firings, and due times that were computed for outages
+        self.effort = Effort()
         self._outages: dict[tuple[Timing, int, int], tuple[int, int]] = {}
 
     @property
     def is_full(self) -> bool:
         return len(self.firings) >= BATCH_COUNT_MAX or (
-            self._cost >= 2 * MISSED_COUNT_MAX or self._size >= ENTRY_SIZE_MAX
+            self.effort.steps >= STEPS_MAX or self._size >= ENTRY_SIZE_MAX
         )
 
     def add(self, schedule: Schedule) -> None:
         """Adds the next step of a schedule, if it needs one."""
         try:
             if schedule.planned:
-                firing = _correction(schedule, self.wall)
+                firing = _correction(schedule, self.effort, self.wall)
             else:
-                firing = _firing(schedule, since=self._made_at(schedule))
+                firing = _firing(schedule, self.effort, since=self._made_at(schedule))
             if firing is None and schedule.wake <= self.wall:
                 firing = self._next_run(schedule)
         except ValueError as error:
@@ -109,7 +113,6 @@ class _Batch:
             firing = Firing(schedule.name, schedule.revision, schedule.due, problem=problem)
         if firing is not None:
             self.firings.append(firing)
-            self._cost += 1
             self._size += schedule.size
 
     def _made_at(self, schedule: Schedule) -> int:
@@ -120,14 +123,14 @@ class _Batch:
         return self.wall if jumped or ago < -JUMP_MS else schedule.since
 
     def _next_run(self, schedule: Schedule) -> Firing:
-        due, wall = schedule.due, self.wall
+        due, wall, effort = schedule.due, self.wall, self.effort
         if schedule.catch_up == "all" or schedule.late_ms(wall) <= schedule.grace_ms:
-            return _firing(schedule, since=due, run=due)
+            return _firing(schedule, effort, since=due, run=due)
         if schedule.catch_up == "last":
             last, count = self._outage(schedule.timing, due, wall)
-            return _firing(schedule, since=last, run=last, missed=count - 1)
+            return _firing(schedule, effort, since=last, run=last, missed=count - 1)
         last, count = self._outage(schedule.timing, due, wall - schedule.grace_ms - 1)
-        return _firing(schedule, since=last, missed=count)
+        return _firing(schedule, effort, since=last, missed=count)
 
     def _outage(self, timing: Timing, first: int, until: int) -> tuple[int, int]:
         """The last of the due times from `first` to `until`, and how many they are."""
@@ -136,21 +139,23 @@ class _Batch:
             return first + steps * timing.every_ms, steps + 1
         key = timing, first, until
         if key not in self._outages:
-            passed = takewhile(lambda due: due <= until, timing.times(first))
+            passed = takewhile(lambda due: due <= until, timing.times(first, self.effort))
             times = list(islice(passed, MISSED_COUNT_MAX))
-            self._outages[key] = timing.latest(times[-1], until), len(times)
-            self._cost += len(times) + _SEARCH_COST
+            last = times[-1]
+            if len(times) == MISSED_COUNT_MAX:
+                last = timing.latest(last, until, self.effort)
+            self._outages[key] = last, len(times)
         return self._outages[key]
 
 
-def _correction(schedule: Schedule, wall: int) -> Firing | None:
+def _correction(schedule: Schedule, effort: Effort, wall: int) -> Firing | None:
     """A step without a run, if the next due time is wrong."""
     if schedule.since > wall + JUMP_MS:
-        return _firing(schedule, since=wall)
+        return _firing(schedule, effort, since=wall)
     timing, since = schedule.timing, schedule.since
     # If the zone's rules have changed, `since` stays the same time of day. Otherwise the 02:30 that
     # ran by the old rules would run again by the new.
-    following = timing.following(since + schedule.offset_ms - timing.offset_ms(since))
+    following = timing.following(since + schedule.offset_ms - timing.offset_ms(since), effort)
     if 0 < following <= since:
         following = since + 1  # each run needs a due time of its own
     rests_too_long = wall + RETRY_MS + JUMP_MS < schedule.rests_until < NEVER
@@ -158,15 +163,17 @@ def _correction(schedule: Schedule, wall: int) -> Firing | None:
     computable_again = schedule.rests_until and not schedule.late_ms(wall + 1)
     if following == schedule.due and not rests_too_long and not computable_again:
         return None
-    return _firing(schedule, since=since)._replace(
+    return _firing(schedule, effort, since=since)._replace(
         offset_ms=schedule.offset_ms,
         following_wall_ms=following,
-        jitter_ms=_jitter_ms(schedule, following),
+        jitter_ms=_jitter_ms(schedule, following, effort),
     )
 
 
-def _firing(schedule: Schedule, *, since: int, run: int = 0, missed: int = 0) -> Firing:
-    following = schedule.timing.following(since)
+def _firing(
+    schedule: Schedule, effort: Effort, *, since: int, run: int = 0, missed: int = 0
+) -> Firing:
+    following = schedule.timing.following(since, effort)
     return Firing(
         name=schedule.name,
         revision=schedule.revision,
@@ -175,14 +182,14 @@ def _firing(schedule: Schedule, *, since: int, run: int = 0, missed: int = 0) ->
         since_wall_ms=since,
         offset_ms=schedule.timing.offset_ms(since),
         following_wall_ms=following,
-        jitter_ms=_jitter_ms(schedule, following),
+        jitter_ms=_jitter_ms(schedule, following, effort),
         missed=missed,
     )
 
 
-def _jitter_ms(schedule: Schedule, due: int) -> int:
+def _jitter_ms(schedule: Schedule, due: int, effort: Effort) -> int:
     """The same on every leader. It ends before the due time after this one."""
     if not (due and schedule.jitter_max_ms):
         return 0
-    span = min(schedule.jitter_max_ms, (schedule.timing.following(due) or NEVER) - due)
+    span = min(schedule.jitter_max_ms, (schedule.timing.following(due, effort) or NEVER) - due)
     return int.from_bytes(run_id(schedule.name, due)[-7:]) % span

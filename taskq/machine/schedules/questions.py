@@ -6,6 +6,8 @@ from bisect import bisect_right
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from taskq.cron.expression import Effort
+from taskq.cron.schedules import timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine import keys
 from taskq.machine.schedules.changes import not_found
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 # Ten tasks are read for each schedule of a page: about 15 ms in all.
 PAGE_COUNT_MAX = 100
 LISTED_TIME_COUNT = 3
+# After this many steps of an `Effort`, the rest of a page shows only the due time that is stored.
+STEPS_MAX = 16_000
 
 
 def list_schedules(state: State, command: ListSchedules, limit: Limit | None) -> SchedulePage:
@@ -43,7 +47,10 @@ def list_schedules(state: State, command: ListSchedules, limit: Limit | None) ->
     rest = (by_name[name] for name in islice(names, bisect_right(names, after), None))
     count = min(command.limit, PAGE_COUNT_MAX)
     found = list(islice(filter(is_wanted, rest), count + 1))
-    views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT)) for one in found[:count]]
+    effort = Effort()
+    views = [
+        _view(state, one, _next_times(one, LISTED_TIME_COUNT, effort)) for one in found[:count]
+    ]
     return SchedulePage(views, views[-1].name.encode() if len(found) > count else None)
 
 
@@ -53,7 +60,7 @@ def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> Schedul
     if schedule is None:
         return not_found(command.name)
     if command.since_wall_ms is None:
-        return _view(state, schedule, _next_times(schedule, command.time_count))
+        return _view(state, schedule, _next_times(schedule, command.time_count, Effort()))
     try:
         times = schedule.timing.times(schedule.timing.following(command.since_wall_ms - 1))
         return _view(state, schedule, list(islice(times, command.time_count)))
@@ -61,14 +68,15 @@ def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> Schedul
         return refuse(ErrorCode.WRONG_STATE, str(error))
 
 
-def _next_times(schedule: Schedule, count: int) -> list[int]:
-    if schedule.paused:
-        return []
+def _next_times(schedule: Schedule, count: int, effort: Effort) -> list[int]:
+    timing, stored = schedule.timing, [schedule.due][:count] if schedule.due else []
+    if schedule.paused or effort.steps >= STEPS_MAX:
+        return stored
     try:
-        first = schedule.due if schedule.planned else schedule.timing.following(schedule.since)
-        return list(islice(schedule.timing.times(first), count))
+        first = schedule.due if schedule.planned else timing.following(schedule.since, effort)
+        return list(islice(timing.times(first, effort), count))
     except ValueError:  # this node lacks the zone
-        return [schedule.due][:count] if schedule.due else []
+        return stored
 
 
 def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
@@ -96,6 +104,7 @@ def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
         skipped=schedule.skipped,
         missed=schedule.missed,
         recent=[_run(state, recent[at : at + RUN_SIZE]) for at in range(0, len(recent), RUN_SIZE)],
+        warnings=timing_warnings(timing),
     )
 
 

@@ -5,49 +5,109 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from taskq.errors import RETRYABLE, ErrorCode, RequestRefused, TaskqError
-from taskq.messages.schedules import Declared, DeclareSchedules
+from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules, older_form
 
 _log = logging.getLogger("taskq.worker")
 
 # Between two tries: the cluster may be away, or wait for its upgrade.
 RETRY_SECS = 5.0
+# The pause doubles up to this while the worker waits for feature level 3, or for the end of the
+# workers of a later release.
+RETRY_SECS_MAX = 60.0
 _PASSING = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
 
+Send = Callable[[DeclareRelease | DeclareSchedules], Awaitable[Declared]]
 
-async def declare(
-    send: Callable[[DeclareSchedules], Awaitable[Declared]], command: DeclareSchedules
-) -> None:
-    """Sends it until the cluster has answered, and logs what became of it. An app without
-    schedules sends it too, because it may have had some, but is silent about refusals."""
-    warned = False
+
+async def declare(send: Send, command: DeclareRelease, registered: asyncio.Event) -> None:
+    """Sends it until the cluster has decided, and logs what became of it. A cluster below feature
+    level 3 gets the older form once. An app without schedules declares too, because it may have had
+    some, but is silent about refusals."""
+    began = time.monotonic()
+    await registered.wait()
+    declaration, pause = _Declaration(send, command), RETRY_SECS
     while True:
-        try:
-            for level, sentence in sentences(command, await send(command)):
-                _log.log(level, "%s", sentence)
+        age = time.monotonic() - began
+        if await declaration.attempt(int(age * 1000) if age >= RETRY_SECS else 0):
             return
+        await asyncio.sleep(pause)
+        if declaration.was_answered:
+            pause = min(2 * pause, RETRY_SECS_MAX)
+
+
+class _Declaration:
+    """The attempts of one worker. Each line is logged once."""
+
+    def __init__(self, send: Send, command: DeclareRelease) -> None:
+        self._send, self._command = send, command
+        self._logged: set[str] = set()
+        self._warned = False
+        self.was_answered = False
+
+    async def attempt(self, age_ms: int) -> bool:
+        """Returns whether it was the last."""
+        try:
+            answer = await self._send(self._command._replace(age_ms=age_ms))
         except TaskqError as error:
-            code = error.code if isinstance(error, RequestRefused) else ErrorCode.UNAVAILABLE
-            if code not in _PASSING or (
-                code == ErrorCode.UNKNOWN_MESSAGE and not command.schedules
-            ):
-                loud = logging.ERROR if command.schedules else logging.DEBUG
-                _log.log(loud, "The cluster refused the schedules of %s: %s", command.app, error)
-                return
-            if command.schedules and not warned:
-                _log.warning(
-                    "The cluster lacks the schedules; the worker goes on trying. %s", error
-                )
-                warned = True
-        await asyncio.sleep(RETRY_SECS)
+            if _code_of(error) != ErrorCode.UNKNOWN_MESSAGE:
+                return self._failed(error)
+            if not self.was_answered:
+                await self._attempt_older_form()
+            return False
+        self._answered(answer)
+        return not answer.repeat
+
+    async def _attempt_older_form(self) -> None:
+        try:
+            answer = await self._send(older_form(self._command))
+        except TaskqError as error:
+            unwanted = _code_of(error) == ErrorCode.UNKNOWN_MESSAGE and not self._command.schedules
+            self.was_answered = self._failed(error) or unwanted
+            return
+        self._answered(answer._replace(warnings=[*answer.warnings, *_below_level_3(answer)]))
+
+    def _answered(self, answer: Declared) -> None:
+        self.was_answered = True
+        warnings = [(logging.WARNING, text) for text in answer.warnings]
+        for level, sentence in (*warnings, *sentences(self._command, answer)):
+            if sentence not in self._logged:
+                self._logged.add(sentence)
+                _log.log(level, "%s", sentence)
+
+    def _failed(self, error: TaskqError) -> bool:
+        """Returns whether the same request would fail again."""
+        command = self._command
+        if _code_of(error) not in _PASSING:
+            level = logging.ERROR if command.schedules else logging.DEBUG
+            _log.log(level, "The cluster refused the schedules of %s: %s", command.app, error)
+            return True
+        if command.schedules and not (self._warned or self.was_answered):
+            _log.warning("The cluster lacks the schedules; the worker goes on trying. %s", error)
+            self._warned = True
+        return False
 
 
-def sentences(command: DeclareSchedules, answer: Declared) -> Iterator[tuple[int, str]]:
+def _below_level_3(answer: Declared) -> Iterator[str]:
+    if answer.dropped:
+        yield (
+            "Below feature level 3 the cluster deletes each schedule that this worker lacks, also"
+            " those of modules that only other workers import. See taskq cluster upgrade."
+        )
+
+
+def _code_of(error: TaskqError) -> str:
+    return error.code if isinstance(error, RequestRefused) else ErrorCode.UNAVAILABLE
+
+
+def sentences(command: DeclareRelease, answer: Declared) -> Iterator[tuple[int, str]]:
     """What a declaration did, each sentence with its log level."""
     if answer.outdated:
-        newer = "newer files" if answer.version == command.version else f"version {answer.version}"
+        has_version = answer.version not in ("", command.version)
+        newer = f"version {answer.version}" if has_version else "a later deploy"
         text = f"The cluster keeps the schedules of {command.app} from {newer}."
         yield logging.WARNING, f"{text} To go back to these: taskq schedules sync --force."
         return
@@ -56,7 +116,6 @@ def sentences(command: DeclareSchedules, answer: Declared) -> Iterator[tuple[int
     if answer.dropped:
         yield logging.INFO, f"Schedules that left the code, deleted: {', '.join(answer.dropped)}."
     for name in answer.taken:
-        text = (
-            f"The schedule {name} is left out: it belongs to another app, or was made at run time."
-        )
+        why = "it belongs to another app or module, or was made at run time"
+        text = f"The schedule {name} is left out: {why}."
         yield logging.ERROR, f"{text} Give this one a name=, or delete the other."

@@ -101,6 +101,47 @@ def test_mistakes_on_the_command_line(broker: Broker, options: str) -> None:
     assert typed(broker, f"put s q {options}").exit_code == 2
 
 
+def test_warnings_name_the_line_of_the_caller(broker: Broker) -> None:
+    client, app = broker.client(), taskq.App()
+    with pytest.warns(UserWarning, match="means") as warned:  # noqa: PT031
+        client.schedules.put("s", TICK, cron="*/90 * * * *")
+        client.schedules.put("t", TICK, every=60, jitter="1M")
+        client.limits.put("bank", rate="100/M")
+        app.periodic(cron="@every 1M", name="u")(TICK)
+    first = warned[0].lineno
+    assert [(one.filename, one.lineno - first) for one in warned] == [
+        (__file__, line) for line in range(4)
+    ]
+    assert client.schedules["s"].status().warnings == [str(warned[0].message).partition(": ")[2]]
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("schedules put s q --every 1M", "M means minutes"),
+        ("schedules put s q --every 1h --ttl 6M", "M means minutes"),
+        ("schedules put s q --every 1d --timezone Europe/Berlin", "ignores the timezone"),
+        ("limits put bank --rate 100/M", "M means minutes"),
+        ("block tick --until 1M", "M means minutes"),
+        ("block tick --until 1m", ""),
+        ("schedules put s q --every PT1M", ""),
+    ],
+)
+def test_warnings_on_the_command_line(line: str, warning: str) -> None:
+    with Broker() as broker:
+        outcome = CliRunner().invoke(cli, [*line.split(), "--url", broker.url])
+    assert (outcome.exit_code, outcome.stderr.count("Warning: ")) == (0, bool(warning))
+    assert warning in outcome.stderr
+
+
+def test_dates_are_in_the_zone_that_the_line_names(broker: Broker) -> None:
+    words = ["--cron", "TZ=asia/tokyo 0 9 * * SAT-SUN", "--start", "2027-01-09T09:00", "--json"]
+    outcome = CliRunner().invoke(cli, ["schedules", "put", "s", "q", *words, "--url", broker.url])
+    assert json.loads(outcome.stdout)["next"][:2] == [
+        f"2027-01-{d}T00:00:00.000Z" for d in ("09", 10)
+    ]
+
+
 def test_a_rollback_needs_force(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
     apps = {version: taskq.App(name="shop", version=version) for version in ("1", "2")}
     for version, app in apps.items():

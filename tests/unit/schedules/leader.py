@@ -32,14 +32,14 @@ def mistakes(values: dict[bytes, bytes]) -> list[str]:
 class Leader:
     """Times are seconds after `START`."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = 2) -> None:
         self.view, self._follower = MemoryView(), MemoryView()
-        self.wall = START
+        self.wall, self.level = START, level
         self.machine, self.planner = Machine(self.view), Planner()
-        self.apply(commands.RaiseLevel(2))
+        self.apply(commands.RaiseLevel(level))
 
     def apply(self, *made: Any) -> Any:
-        entry = encode_entry(0, self.wall, made, 2)
+        entry = encode_entry(0, self.wall, made, self.level)
         result = self.machine.apply(entry).results[-1]
         Machine(self._follower).apply(entry)
         assert self._follower.values == self.view.values

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
+from cronsim import CronSim, CronSimError
 
 from taskq.due_times import Timing, check_cron
 from tests.unit.schedules.leader import ms
@@ -92,6 +94,26 @@ def test_both_changes_of_the_clock(name: str, year: int) -> None:
 def test_spellings(cron: str, dates: list[str]) -> None:
     times = timing(cron).times(timing(cron).following(ms("2027-01-01T00:00Z")))
     assert list(islice(times, 2)) == [ms(date) for date in dates]
+
+
+def test_matches_are_those_that_cronsim_finds() -> None:
+    draw = random.Random(1)
+
+    def field(low: int, high: int, *more: str) -> str:
+        one, other = sorted(draw.choices(range(low, high + 1), k=2))
+        forms = [f"{one}", f"{one}-{other}", f"*/{other + 1}", f"{one}/3", *more]
+        return draw.choice(["*", draw.choice(forms), ",".join(draw.sample(forms, 2))])
+
+    for _ in range(300):
+        fields = [field(0, 59), field(0, 59), field(0, 23), field(1, 31, "L", "LW"), field(1, 12)]
+        cron = " ".join([*fields, field(0, 7, "5L", "7L", "MON#1", "0#5")][draw.randrange(2) :])
+        start = datetime.fromtimestamp(draw.randrange(2 * 10**9), UTC)
+        try:
+            wanted = [int(one.timestamp() * 1000) for one in islice(CronSim(cron, start), 3)]
+        except CronSimError:
+            continue
+        times = timing(cron).times(timing(cron).following(int(start.timestamp() * 1000)))
+        assert list(islice(times, 3)) == wanted, (cron, start)
 
 
 def test_the_calendar_ends() -> None:

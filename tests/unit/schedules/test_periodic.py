@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import sys
@@ -16,7 +17,7 @@ import pytest
 
 import taskq
 from taskq.app.periodic import Periodic
-from taskq.messages.schedules import Declared, DeclareSchedules, PutSchedule
+from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules, PutSchedule
 from taskq.worker.broker import declaration
 
 
@@ -84,32 +85,74 @@ def test_code_is_as_new_as_the_newest_file_of_its_package(
         os.utime(file, (secs, secs))
         module.__file__ = str(file)
         monkeypatch.setitem(sys.modules, name, module)
-    command = Periodic(None, 7, "bakery.tasks").declaration([], [])
+    command = Periodic(None, 7, "bakery.tasks").declaration(None, {})
     assert (command.app, command.version, command.written_wall_ms) == ("bakery.tasks", "7", 300_000)
 
 
+def test_two_schedules_of_one_task_need_names() -> None:
+    app = taskq.App()
+    task = app.task(report)
+
+    def mornings():
+        app.periodic(task.s(1), cron="0 7 * * *")
+
+    def evenings():
+        app.periodic(task.s(2), cron="0 19 * * *")
+
+    mornings()
+    mornings()
+    with pytest.raises(ValueError, match="another name="):
+        evenings()
+    with pytest.raises(ValueError, match="another name="):
+        app.periodic(task.s(1), cron="0 8 * * *")
+    assert [put.cron for put in app.worker_schedules().schedules] == ["0 7 * * *"]
+
+
+@pytest.mark.parametrize("cell", ["{}", "def setup():\n    {}\nsetup()"])
+def test_a_cell_that_runs_again_replaces_its_schedule(cell: str) -> None:
+    app = taskq.App()
+    notebook = {"__name__": "notebook", "app": app, "task": app.task(report)}
+    for every in (1, 2):
+        exec(cell.format(f"app.periodic(task, every={every})"), notebook)
+    assert [put.every_ms for put in app.worker_schedules().schedules] == [2000]
+
+
+DONE = Declared(False, "", [], [], [])
+WAITS = DONE._replace(outdated=True, repeat=True)
+UNKNOWN = "UNKNOWN_MESSAGE"
+
+
 @pytest.mark.parametrize(
-    ("count", "code", "tries", "levels"),
+    ("count", "answers", "forms", "levels"),
     [
-        (1, "UNKNOWN_MESSAGE", 3, ["WARNING", "INFO"]),
-        (1, "PERMISSION_DENIED", 1, ["ERROR"]),
-        (0, "UNKNOWN_MESSAGE", 1, []),
-        (0, "NO_LEADER", 3, []),
+        (1, ["NO_LEADER", "NO_LEADER", DONE], "RRR", ["WARNING", "INFO"]),
+        (1, ["PERMISSION_DENIED"], "R", ["ERROR"]),
+        (0, ["NO_LEADER", "PERMISSION_DENIED"], "RR", []),
+        # Feature level 1, then 2, then 3.
+        (1, [UNKNOWN, UNKNOWN, UNKNOWN, DONE, UNKNOWN, DONE], "RSRSRR", ["WARNING", "INFO"]),
+        (0, [UNKNOWN, UNKNOWN, UNKNOWN, DONE], "RSRR", []),
+        (1, [UNKNOWN, "ALREADY_EXISTS", UNKNOWN, DONE], "RSRR", ["ERROR", "INFO"]),
+        (0, [UNKNOWN, DONE._replace(dropped=["s"]), DONE], "RSR", ["WARNING", "INFO"]),
+        (1, [WAITS, WAITS, DONE._replace(warnings=["!"])], "RRR", ["WARNING", "WARNING", "INFO"]),
     ],
 )
-async def test_a_worker_declares_until_it_has_an_answer(
-    count: int, code: str, tries: int, levels: list[str], monkeypatch: pytest.MonkeyPatch
+async def test_a_worker_declares_until_the_cluster_has_decided(
+    count: int, answers: list[Any], forms: str, levels: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log, lines, sent = logging.RootLogger(logging.INFO), BufferingHandler(10), []
     log.addHandler(lines)
     monkeypatch.setattr(declaration, "_log", log)
     monkeypatch.setattr(declaration, "RETRY_SECS", 0)
 
-    async def send(command: DeclareSchedules) -> Declared:
-        sent.append(command)
-        if len(sent) < 3:
-            raise taskq.RequestRefused(code, "no")
-        return Declared(False, "", [], [], [])
+    async def send(command: Any) -> Declared:
+        answer = answers[len(sent)]
+        sent.append({DeclareRelease: "R", DeclareSchedules: "S"}[type(command)])
+        if isinstance(answer, str):
+            raise taskq.RequestRefused(answer, "no")
+        return answer
 
-    await declaration.declare(send, DeclareSchedules("shop", [PutSchedule("s", "q")] * count))
-    assert (len(sent), [line.levelname for line in lines.buffer]) == (tries, levels)
+    registered = asyncio.Event()
+    registered.set()
+    command = DeclareRelease("shop", [PutSchedule("s", "q")] * count)
+    await declaration.declare(send, command, registered)
+    assert ("".join(sent), [line.levelname for line in lines.buffer]) == (forms, levels)

@@ -1,0 +1,158 @@
+"""What the cluster remembers of the code that declares schedules, from feature level 3 on.
+
+    app name --> programs --> releases, in the order in which they were deployed
+                          --> for each schedule, the module and the release that declared it
+
+An app's name usually has one program. It has several if unrelated apps share the name.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, NamedTuple
+from zlib import crc32
+
+from taskq.machine.schedules.versions import compare
+from taskq.messages.schedules import DeclareRelease
+
+if TYPE_CHECKING:
+    from taskq.machine.state import State
+
+# A release from before so many others is taken for a new one.
+RELEASE_COUNT_MAX = 50
+# The workers of a release that are remembered: those that started last.
+WORKER_COUNT_MAX = 100
+# Enough for the tasks and schedules of two declarations.
+MARK_COUNT_MAX = 6_000
+# The queues, and the modules with schedules, that are remembered of a release.
+PART_COUNT_MAX = 200
+
+
+class Release(NamedTuple):
+    """One state of a program's code, with one version."""
+
+    id: bytes
+    version: str
+    written_wall_ms: int = 0
+    queues: list[int] = []  # noqa: RUF012  # marks of the queues that its workers named
+    modules: list[int] = []  # noqa: RUF012  # marks of the modules that declared schedules
+
+
+class Owner(NamedTuple):
+    """Where a schedule was declared last."""
+
+    module: str
+    release: bytes  # empty if a `DeclareSchedules` did
+
+
+class Standing(Enum):
+    """What a declaration is, compared with the release that counts."""
+
+    NEW = "deployed later"
+    UNCERTAIN = "probably deployed later: it counts, but deletes nothing"
+    CURRENT = "the same release"
+    EARLIER = "deployed earlier: it counts if the workers of the current release end"
+    OLD = "a lower version, or a worker from before the current release"
+
+
+@dataclass
+class Program:
+    """An app through all its releases."""
+
+    version: str = ""
+    marks: list[int] = field(default_factory=list)  # of its tasks and schedules, the latest first
+    releases: list[Release] = field(default_factory=list)
+    owners: dict[str, Owner] = field(default_factory=dict)  # by the schedule's name
+    current: bytes = b""  # the release that counts
+    started: int = 0  # wall time at which its first worker started
+    certain: bool = True  # false if it came as `Standing.UNCERTAIN`
+    workers: list[bytes] = field(default_factory=list)  # they run it, or did
+
+    def encode(self) -> list[Any]:
+        """Its part of the app's record."""
+        owners = [[name, *self.owners[name]] for name in sorted(self.owners)]
+        current = [self.current, self.started, self.certain, self.workers]
+        return [self.version, self.marks, self.releases, owners, *current]
+
+    @classmethod
+    def decode(cls, fields: list[Any]) -> Program:
+        """The reverse."""
+        version, marks, releases, owners, *current = fields
+        by_name = {name: Owner(*owner) for name, *owner in owners}
+        return cls(version, marks, [Release(*one) for one in releases], by_name, *current)
+
+    def release(self, release_id: bytes) -> Release | None:
+        """The release of this id, if it is remembered."""
+        return next((one for one in self.releases if one.id == release_id), None)
+
+    def resembles(self, marks: list[int]) -> bool:
+        """Whether it shares at least half of the smaller set of tasks and schedules. Of a
+        `DeclareSchedules` only the schedules are known, so one is enough."""
+        shared = len(set(marks).intersection(self.marks))
+        return 2 * shared >= min(len(marks), len(self.marks)) or bool(shared and not self.current)
+
+    def absorb(self, other: Program) -> None:
+        """Takes over a program that has turned out to be the same."""
+        self.owners |= other.owners
+        self.add_marks(other.marks)
+        earlier = [one for one in other.releases if self.release(one.id) is None]
+        self.releases = [*earlier, *self.releases][-RELEASE_COUNT_MAX:]
+
+    def add_marks(self, marks: list[int]) -> None:
+        """Remembers tasks and schedules."""
+        self.marks = list(dict.fromkeys([*marks, *self.marks]))[:MARK_COUNT_MAX]
+
+    def standing(self, state: State, command: DeclareRelease) -> Standing:
+        """Versions decide. If they do not, code that the cluster has not seen is the newest."""
+        order = 1 if command.force else compare(command.version, self.version)
+        if order:
+            return Standing.NEW if order > 0 else Standing.OLD
+        known, current = self.release(release_id(command)), self.release(self.current)
+        if current is None:
+            return Standing.UNCERTAIN if command.age_ms else Standing.NEW
+        if known is current:
+            return Standing.CURRENT
+        # A time in the future is from clocks that were corrected since, and says nothing.
+        if state.wall - command.age_ms < self.started <= state.wall:
+            return Standing.OLD
+        if known is None or self.releases.index(known) > self.releases.index(current):
+            return Standing.NEW
+        written = max(known.written_wall_ms, min(current.written_wall_ms, state.wall))
+        if command.written_wall_ms > written:
+            return Standing.NEW  # the same code in newer files: a change was reverted
+        has_ended = self.workers and not any(map(state.workers.find, self.workers))
+        return Standing.UNCERTAIN if has_ended and any(command.worker_id) else Standing.EARLIER
+
+    def note(self, state: State, command: DeclareRelease, standing: Standing) -> None:
+        """Remembers a declaration, whether it counts or not."""
+        this = release_id(command)
+        known = self.release(this) or Release(this, command.version)
+        place = self.releases.index(known) if known in self.releases else 0
+        self.releases = [one for one in self.releases if one.id != this][1 - RELEASE_COUNT_MAX :]
+        release = known._replace(
+            written_wall_ms=max(known.written_wall_ms, command.written_wall_ms),
+            queues=sorted({*known.queues, *map(mark, command.queues)})[:PART_COUNT_MAX],
+            modules=sorted({*known.modules, *map(mark, command.modules)})[:PART_COUNT_MAX],
+        )
+        self.releases.insert(len(self.releases) if standing is Standing.NEW else place, release)
+        if standing in (Standing.NEW, Standing.UNCERTAIN):
+            if this != self.current:
+                self.workers, self.started = [], state.wall - command.age_ms
+            self.current, self.version = this, command.version
+            self.certain = standing is Standing.NEW
+        if this == self.current and any(command.worker_id):
+            others = [one for one in self.workers if one != command.worker_id]
+            alive = [one for one in others if state.workers.find(one)]
+            self.workers = [*alive, command.worker_id][-WORKER_COUNT_MAX:]
+
+
+def release_id(command: DeclareRelease) -> bytes:
+    """The same for the same code with the same version."""
+    return sha256(command.fingerprint + b"\0" + command.version.encode()).digest()[:8]
+
+
+def mark(name: str) -> int:
+    """A name in four bytes."""
+    return crc32(name.encode())

@@ -1,0 +1,119 @@
+"""Deploys with real files, workers and a node."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import taskq
+from tests.integration.serving import serving_node
+
+pytestmark = pytest.mark.slow
+
+APP = "import taskq\napp = taskq.App()\n@app.task\ndef ping(): ...\n@app.task\ndef pong(): ...\n"
+
+
+def periodic(name, cron="@daily", queue="default"):
+    return f"@app.periodic(cron={cron!r})\n@app.task(queue={queue!r})\ndef {name}(): ...\n"
+
+
+class Site:
+    def __init__(self, folder, url, stack):
+        self.folder, self.url, self.stack = folder, url, stack
+        self.client = stack.enter_context(taskq.Client(url))
+        self.logs = []
+
+    def build(self, release, files, date=315_532_801):
+        for name, text in files.items():
+            path = self.folder / release / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+            os.utime(path, (date, date))
+
+    def start(self, release, target, until="chedules"):
+        """A worker that has declared."""
+        self.logs.append(self.folder / f"{len(self.logs)}.log")
+        with self.logs[-1].open("w") as log:
+            worker = subprocess.Popen(
+                [Path(sys.executable).with_name("taskq"), "worker", target, "--executor", "thread"],
+                cwd=self.folder / release,
+                env={**os.environ, "TASKQ_URL": self.url},
+                stdout=log,
+                stderr=log,
+            )
+        self.stack.callback(stop, worker)
+        self.wait_for(until)
+        return worker
+
+    def wait_for(self, text):
+        deadline = time.monotonic() + 30
+        while text not in self.log:
+            assert time.monotonic() < deadline, self.log
+            time.sleep(0.05)
+
+    @property
+    def log(self):
+        return self.logs[-1].read_text()
+
+    @property
+    def schedules(self):
+        return {one.name: one.cron for one in self.client.schedules.list()}
+
+
+def stop(worker):
+    worker.terminate()
+    worker.wait(30)
+
+
+@pytest.fixture
+def site(tmp_path):
+    with serving_node(tmp_path / "node") as node, ExitStack() as stack:
+        yield Site(tmp_path, node.url, stack)
+
+
+def test_older_dates_a_restart_and_a_rollback(site):
+    site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")}, date=10**9)
+    site.build("new", {"shop.py": APP + periodic("report", "*/90 * * * *")})
+    site.start("old", "shop:app")
+    new = site.start("new", "shop:app", until="deleted: tidy")
+    assert "WARNING Schedule report: */90 means minute 0" in site.log
+    site.start("old", "shop:app", until="from a later deploy")
+    assert site.schedules == {"report": "*/90 * * * *"}
+    stop(new)
+    site.wait_for("earlier release again")
+    assert site.schedules == {"report": "@daily", "tidy": "@daily"}
+
+
+@pytest.mark.parametrize("package", ["shop.", ""])
+def test_other_modules_and_a_removed_file(site, package):
+    def path(module):
+        return f"{package.replace('.', '/')}{module}.py"
+
+    files = {path("core"): APP}
+    for part in ("mails", "videos"):
+        files[path(part)] = f"from {package}core import app\n" + periodic(part, queue=part)
+    site.build("1", files)
+    site.build("2", {**files, path("core"): APP + "# changed"})
+    del files[path("videos")]
+    site.build("3", files)
+    for part in ("mails", "videos"):
+        site.start("1", f"{package}{part}:app")
+        assert "WARNING" not in site.log
+    site.start("2", f"{package}mails:app", until="does not import their modules: videos")
+    assert list(site.schedules) == ["mails", "videos"]
+    site.start("3", f"{package}mails:app", until="deleted: videos")
+    assert list(site.schedules) == ["mails"]
+
+
+def test_two_programs_with_one_module_name(site):
+    for name in ("blog", "shop"):
+        site.build(name, {"tasks.py": "import taskq\napp = taskq.App()\n" + periodic(name)})
+        site.start(name, "tasks:app")
+    assert "App(name=...)" in site.log
+    assert list(site.schedules) == ["blog", "shop"]
