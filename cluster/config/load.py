@@ -14,14 +14,15 @@ from pydantic import ValidationError
 from pydantic.fields import FieldInfo
 
 from cluster.config.checks import cross_check
-from cluster.config.fields import allowed
+from cluster.config.fields import allowed, unit
 from cluster.config.groups import ApiKey
 from cluster.config.layer import Given, Layer
 from cluster.config.mistakes import ConfigError, Mistake
 from cluster.config.model import LIST_PATHS, SECRET_PATHS, Config, groups, keys, shown
-from cluster.config.numbers import MISSPELT
+from cluster.config.numbers import MISSPELT, UNITS_MS
 from cluster.config.sources import ENV_PREFIX, read_environment, read_file, read_overrides
 from cluster.config.yaml_text import parse_members
+from taskq.duration import duration_warning
 from taskq.limits import NAME_PATTERN
 from taskq.spelling import plain, strange_signs
 
@@ -65,7 +66,8 @@ def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, Any
             else:
                 mistakes.append(_unknown(name, entry))
     config, invalid = _validate(given)
-    config.remember({name: entry.source for name, entry in given.items()}, _near_misses(env))
+    warnings = [*_near_misses(env), *_misread_times(given)]
+    config.remember({name: entry.source for name, entry in given.items()}, warnings)
     mistakes += invalid
     mistakes += _other_folder(config, given)
     wrong = {mistake.path.partition("[")[0] for mistake in mistakes}
@@ -77,6 +79,13 @@ def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, Any
     if mistakes:
         raise ConfigError(mistakes)
     return config
+
+
+def _misread_times(given: Mapping[str, Given]) -> list[str]:
+    known = keys()
+    times = {name: one.value for name, one in given.items() if unit(known[name]) in UNITS_MS}
+    found = {name: duration_warning(one) for name, one in times.items() if isinstance(one, str)}
+    return [f"{name}: {text}" for name, text in found.items() if text]
 
 
 def _known(layer: Layer) -> Layer:

@@ -65,6 +65,10 @@ def parse_time(text: str, unit: str) -> Fraction:
     if unit == "seconds" and (clock := _CLOCK.fullmatch(text)):
         hours = int((clock[1] or "0:")[:-1])
         return hours * 3600 + int(clock[2]) * 60 + Fraction(clock[3].rstrip("."))
-    if text[:1].isdigit() and text[-1:].isalpha() and not _WITH_BASE.fullmatch(text):
+    if (
+        re.match("[0-9]|PT?[0-9]", text, re.IGNORECASE)
+        and text[-1:].isalpha()
+        and not _WITH_BASE.fullmatch(text)
+    ):
         return parse_duration_ms(text) / UNITS_MS[unit]
     return parse_number(text)

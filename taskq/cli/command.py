@@ -17,7 +17,7 @@ from taskq.cli.terminal.output import DEBUG_VARIABLE, debugging, note, print_jso
 from taskq.client import Client
 from taskq.client.credential import KEY_VARIABLE
 from taskq.client.tls import VARIABLES
-from taskq.duration import parse_duration
+from taskq.duration import duration_warning, parse_duration
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -169,6 +169,12 @@ def sentence(error: BaseException) -> str:
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."
 
 
+def warn(text: str) -> None:
+    """Prints a warning on standard error. An empty text is ignored."""
+    if text:
+        note(f"Warning: {text}")
+
+
 class Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
     """Seconds, or a number with a unit."""
 
@@ -182,9 +188,11 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click
         if isinstance(value, int | float):
             return float(value)
         try:
-            return parse_duration(value)
+            seconds = parse_duration(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
+        warn(duration_warning(value))
+        return seconds
 
 
 DURATION = Duration()

@@ -20,13 +20,12 @@ from taskq.machine.claim import why_no_claim
 from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.maps.questions import awaited
-from taskq.machine.schedules.admission import uncomputable
+from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.settings import Settings
 from taskq.machine.state import CancelWanted
 from taskq.machine.view import MemoryView
 from taskq.messages.maps import GetKeys, ListKeys
-from taskq.messages.schedules import DeclareSchedules, PutSchedule
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
     Claimed,
@@ -117,8 +116,10 @@ class Engine:
             answer(refuse(ErrorCode.WRONG_STATE, "the broker in memory has no members to change"))
         elif MESSAGE_OF[shape].sort is Sort.READ:
             answer(self._read(command))
-        elif shape in (PutSchedule, DeclareSchedules) and (refusal := uncomputable(command)):
-            answer(refusal)
+        elif shape in WITH_TIMINGS and isinstance(
+            command := admitted(self.machine.state, command, self.wall_ms), Refusal
+        ):
+            answer(command)
         else:
             if shape is commands.DeregisterWorker:
                 self._withdraw(command.worker_id)

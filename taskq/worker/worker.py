@@ -278,8 +278,7 @@ class Worker:
 
     async def _declare(self) -> None:
         if self._schedules is not None:
-            await self._registered.wait()
-            await declare(self._link.declare, self._schedules)
+            await declare(self._link.declare, self._schedules, self._registered)
 
     def _connect(self) -> Link:
         from taskq.worker.broker.cluster_link import ClusterLink

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 # Every module that lies directly in taskq/, but for the facade and its command.
 SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py"}
-CORE_FOLDERS = ("taskq/machine/", "taskq/messages/", "taskq/protocol/")
+CORE_FOLDERS = ("taskq/cron/", "taskq/machine/", "taskq/messages/", "taskq/protocol/")
 # What would let the outside in: clocks, chance, the system, other loops.
 IMPURE = {
     *("asyncio", "threading", "time", "random", "uuid", "os", "socket", "logging"),

@@ -23,7 +23,7 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 # What a page of an allowed site may send and read.
 _CORS_HEADERS = "Authorization, Content-Type, Idempotency-Key, Last-Event-ID"
-_CORS_EXPOSED = "Location, Link, Retry-After"
+_CORS_EXPOSED = "Location, Link, Retry-After, Taskq-Warning"
 _CORS_SECS = 600
 
 

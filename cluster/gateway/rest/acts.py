@@ -127,6 +127,7 @@ ACTS = (
     Act("POST", "/v1/schedules/{name}/trigger", schedules.TriggerSchedule, "Submit its task now"),
     Act("POST", "/v1/schedules/{name}/backfill", schedules.BackfillSchedule, "Run past due times"),
     Act("PUT", "/v1/apps/{app}/schedules", schedules.DeclareSchedules, "Set an app's schedules"),
+    Act("PUT", "/v1/apps/{app}/release", schedules.DeclareRelease, "Declare a release's schedules"),
     Act("GET", "/v1/limits", flow.ListLimits, "List limits and how much of them is used"),
     Act("PUT", "/v1/limits/{name}", flow.PutLimit, "Make or change a limit"),
     Act("DELETE", "/v1/limits/{name}", flow.DeleteLimit, "Delete a limit"),

@@ -35,6 +35,7 @@ from cluster.gateway.rest.openapi import openapi
 from cluster.gateway.rest.requests import JSON_TYPE, bytes_wanted, read_body, read_query
 from cluster.gateway.rest.submits import id_of_key, read_batch, read_task, without_terms
 from cluster.gateway.rest.try_page import TRY_HEADERS, TRY_PAGE
+from cluster.gateway.rest.warnings import warning_headers
 from taskq.commands import ClaimTask, QueryStatus
 from taskq.errors import ErrorCode, NotFound, Refusal, as_exception
 from taskq.messages.flow import Enqueue, Enqueued
@@ -105,9 +106,12 @@ class _Answers:
     async def _plain(
         self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
+        rate = given.get("rate")
         command = read_command(act.command, given, _fixed(act, request.path_params))
         reply = await self._call(request, caller, _repeatable(request, command))
-        return _response(request, act, reply)
+        response = _response(request, act, reply)
+        response.headers.update(warning_headers(command, rate))
+        return response
 
     async def _one_key(
         self, act: Act, request: Request, caller: Caller, given: dict[str, Any]

@@ -11,7 +11,7 @@ from taskq.limits import ENTRY_SIZE_MAX
 from taskq.machine.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.messages.maps import ClearMap
-from taskq.messages.schedules import BackfillSchedule, DeclareSchedules, Fire
+from taskq.messages.schedules import BackfillSchedule, DeclareRelease, DeclareSchedules, Fire
 
 # About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
 # out while the next entry is applied. A single batch may be larger.
@@ -44,6 +44,7 @@ _WEIGHTS: dict[type, Callable[[Any], int]] = {
     Fire: lambda command: len(command.firings),
     BackfillSchedule: lambda command: len(command.due_wall_ms),
     DeclareSchedules: lambda command: 1 + len(command.schedules),
+    DeclareRelease: lambda command: 1 + len(command.schedules) + len(command.tasks) // 10,
     commands.Advance: lambda command: command.limit,
     commands.Retain: lambda command: command.limit,
     commands.RaiseLevel: lambda command: ENTRY_WEIGHT,  # an entry of its own

@@ -32,10 +32,9 @@ from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
 from taskq.machine.machine import QUESTIONS, Applied
-from taskq.machine.schedules.admission import puts_in, uncomputable
+from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
-from taskq.messages.schedules import DeclareSchedules, PutSchedule
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
@@ -108,7 +107,7 @@ class Dispatcher:
             commands.EndBackup: self.backups.end,
         }
         self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
-        self.handlers |= _by_code(dict.fromkeys((PutSchedule, DeclareSchedules), self._schedule))
+        self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
@@ -254,14 +253,16 @@ class Dispatcher:
 
     def _schedule(self, session: Requester, tag: Tag) -> None:
         """The leader checks, because its tables of time zones are those that count."""
-        command, refusal = tag[1].command, None
-        if self.replica.is_leader():
+        replica, command = self.replica, tag[1].command
+        if replica.is_leader():
             refusals = (self._may_not_notify(put.terms) for put in puts_in(command))
-            refusal = next(filter(None, refusals), None) or uncomputable(command)
-        if refusal is None:
-            self._command(session, tag)
+            command = next(filter(None, refusals), None) or admitted(
+                replica.machine.state, command, replica.wall_ms()
+            )
+        if type(command) is Refusal:
+            session.deliver(tag, command)
         else:
-            session.deliver(tag, refusal)
+            self.propose(session, tag, command)
 
     def _may_not_notify(self, terms: Mapping[str, str]) -> Refusal | None:
         url = terms.get("notify")

@@ -7,10 +7,10 @@ from datetime import UTC, datetime, time, timedelta
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected
+from taskq.cli.command import Command, cluster_options, connected, warn
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, date_text
-from taskq.duration import parse_duration_ms
+from taskq.duration import duration_warning, parse_duration_ms
 from taskq.spelling import plain
 from taskq.waiting_text import block_words
 
@@ -18,6 +18,7 @@ from taskq.waiting_text import block_words
 def end_of(text: str, now: datetime) -> datetime:
     """The moment that `--until` means: a time of day, a date, or a duration with a unit. Without a
     time zone, that of this machine counts. Raises click.BadParameter."""
+    warn(duration_warning(text))
     text = plain(text).upper()
     try:
         if re.match("[0-9]{1,2}:", text):

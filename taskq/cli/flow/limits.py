@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, date_text
-from taskq.duration import duration_text
+from taskq.duration import duration_text, duration_warning
 from taskq.limits import CONCURRENCY_MAX
 from taskq.rate import parse_rate, rate_text
 from taskq.spelling import plain
@@ -62,6 +62,7 @@ def put_limit(
     as_json: bool,
 ) -> None:
     """Make a limit, or set it anew. An option that is left out means no bound."""
+    warn(duration_warning(rate or ""))
     try:
         rate = None if rate is None else rate_text(*parse_rate(plain(rate)))
     except ValueError as error:

@@ -8,7 +8,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
+from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import Duration, datetime_of, duration_ms
+from taskq.client.warning import warn_caller
+from taskq.duration import duration_warning
 from taskq.messages.flow import (
     CloseLimit,
     DeleteLimit,
@@ -38,6 +41,14 @@ class LimitStatus:
     note: str
 
 
+def _put_command(name: str, rate: str | float | None, concurrency: int | None) -> PutLimit:
+    if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+        raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
+    count, period_ms = (0, 1_000) if rate is None else parse_rate(str(rate))
+    warn_caller(duration_warning(str(rate)))
+    return PutLimit(name, count, period_ms, concurrency or 0)
+
+
 class AsyncLimits:
     """`Limits` for asyncio code."""
 
@@ -47,15 +58,8 @@ class AsyncLimits:
     async def put(
         self, name: str, *, rate: str | float | None = None, concurrency: int | None = None
     ) -> None:
-        """Makes a limit, or sets both of its numbers anew; None means no bound.
-
-        `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
-        `concurrency`: how many may run at once. Raises ValueError.
-        """
-        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
-            raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
-        count, period_ms = (0, 1_000) if rate is None else parse_rate(str(rate))
-        await self._client.call(PutLimit(name, count, period_ms, concurrency or 0))
+        """See `Limits.put`."""
+        await self._client.call(_put_command(name, rate, concurrency))
 
     async def delete(self, name: str) -> None:
         """Deletes a limit. Its tasks go on; new ones that name it are refused. Raises NotFound."""
@@ -94,7 +98,17 @@ class Limits:
     def __init__(self, core: AsyncLimits) -> None:
         self.core = core
 
-    put = blocking(AsyncLimits.put)
+    def put(
+        self, name: str, *, rate: str | float | None = None, concurrency: int | None = None
+    ) -> None:
+        """Makes a limit, or sets both of its numbers anew; None means no bound.
+
+        `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
+        `concurrency`: how many may run at once. Raises ValueError.
+        """
+        # The command is made in the caller's thread, so that a warning names the caller's line.
+        loop_thread().run(self.core._client.call(_put_command(name, rate, concurrency)))
+
     delete = blocking(AsyncLimits.delete)
     close = blocking(AsyncLimits.close)
     open = blocking(AsyncLimits.open)

@@ -11,7 +11,7 @@ from taskq.client.batch import batch_answers
 from taskq.commands import CancelRequested, ExtendLease, Nack, Ping, TaskResult, TaskResults
 from taskq.errors import RequestRefused, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter
-from taskq.messages.schedules import Declared, DeclareSchedules
+from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 from taskq.worker.broker.held import HEARTBEAT_REPEAT_SECS
 
@@ -54,8 +54,10 @@ class ClusterLink:
         """See `Link`."""
         await self._session.register()
 
-    async def declare(self, schedules: DeclareSchedules) -> Declared:
+    async def declare(self, schedules: DeclareRelease | DeclareSchedules) -> Declared:
         """See `Link`."""
+        if isinstance(schedules, DeclareRelease):
+            schedules = schedules._replace(worker_id=self._session.worker_id)
         declared: Declared = await self._client.call(schedules)
         return declared
 

@@ -17,7 +17,7 @@ from taskq.errors import (
     Unavailable,
 )
 from taskq.messages.flow import PauseRun, RetryAfter
-from taskq.messages.schedules import Declared, DeclareSchedules
+from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
 # Errors after which the same request may well succeed.
@@ -40,7 +40,7 @@ class Link(Protocol):
     async def register(self) -> None:
         """Makes the worker known."""
 
-    async def declare(self, schedules: DeclareSchedules) -> Declared:
+    async def declare(self, schedules: DeclareRelease | DeclareSchedules) -> Declared:
         """Tells the cluster the schedules of the worker's app."""
 
     async def claim(

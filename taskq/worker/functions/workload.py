@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from taskq.messages.schedules import DeclareSchedules
+from taskq.messages.schedules import DeclareRelease
 from taskq.typed.signature import Types
 from taskq.worker.functions.batch import BatchCall
 from taskq.worker.functions.clean_context import CleanContext
@@ -45,7 +45,7 @@ class TaskSource(Protocol):
     def worker_hooks(self) -> Hooks:
         """The hooks of all tasks."""
 
-    def worker_schedules(self) -> DeclareSchedules:
+    def worker_schedules(self) -> DeclareRelease:
         """The schedules in code."""
 
     def worker_queues(self) -> list[str]:
@@ -134,7 +134,7 @@ class Workload:
             return self._add(self._source, name, self._source.worker_functions()[name])
         return found
 
-    def schedules(self) -> DeclareSchedules | None:
+    def schedules(self) -> DeclareRelease | None:
         """What the worker declares; None without an app."""
         return None if self._source is None else self._source.worker_schedules()
 

@@ -121,6 +121,21 @@ def test_past_due_times_are_filled_in(ask: Door) -> None:
     ask("DELETE schedules/night", 204)
 
 
+def test_lines_of_other_tools_and_warnings(ask: Door) -> None:
+    body = {"queue": "past", "cron": "CRON_TZ=Asia/Tokyo */90 9 ? * SAT-SUN"}
+    warning = ask.client.put("/v1/schedules/pasted", json=body).headers["Taskq-Warning"]
+    shown = ask("GET schedules/pasted")
+    assert (shown["cron"], shown["timezone"]) == ("*/90 9 * * SAT,SUN", "Asia/Tokyo")
+    assert shown["warnings"] == [warning]
+    ask("DELETE schedules/pasted", 204)
+    answer = ask.client.put("/v1/limits/monthly", json={"rate": "100/M"})
+    assert "not months" in answer.headers["Taskq-Warning"]
+    ask("DELETE limits/monthly", 204)
+    declared = ask("PUT apps/shop/release", schedules=[{"name": "a", **body}], modules=["shop"])
+    assert (declared["changed"], declared["warnings"]) == (["a"], [f"Schedule a: {warning}"])
+    assert ask("PUT apps/shop/release", schedules=[], version="2")["dropped"] == ["a"]
+
+
 @pytest.mark.parametrize("key", ["plain", "a/b ?#%2Fä\n"])
 def test_a_key_of_a_map(ask: Door, key: str) -> None:
     path = f"maps/kept/keys/{quote(key, safe='')}"
