@@ -26,6 +26,7 @@ from taskq.messages.schedules import (
     DeclareRelease,
     PutSchedule,
     older_form,
+    probe_of,
 )
 
 T = TypeVar("T", bound=TaskSpec | WithoutArguments)
@@ -145,6 +146,7 @@ def send_declaration(client: Client, command: DeclareRelease) -> Declared:
     """Declares once, in the form that the cluster knows."""
     declared: Declared
     try:
+        client.call(probe_of(command))
         declared = client.call(command)
     except RequestRefused as error:
         if error.code != ErrorCode.UNKNOWN_MESSAGE:

@@ -260,6 +260,13 @@ class DeclareRelease(NamedTuple):
     unloaded: Modules = []  # noqa: RUF012  # never changed
     worker_id: WorkerId = bytes(16)
     age_ms: Delay = 0
+    probe: Flag = False
+
+
+def probe_of(command: DeclareRelease) -> DeclareRelease:
+    """What is sent first, to learn whether the cluster knows the command. A node of version 0.2.0
+    closes the connection if a message that it does not know has a long list."""
+    return DeclareRelease(command.app, [], probe=True)
 
 
 def older_form(command: DeclareRelease) -> DeclareSchedules:
@@ -354,6 +361,7 @@ MEANINGS = {
     "DeclareRelease.fingerprint": "a hash of the code, the same in all processes of the release",
     "DeclareRelease.imported": "the imported modules that define the app, its tasks or schedules",
     "DeclareRelease.modules": "for each schedule, the module that declares it",
+    "DeclareRelease.probe": "true: changes nothing. Asks whether the cluster knows the command",
     "DeclareRelease.tasks": "for each task of the app, its queue, a space and its name",
     "DeclareRelease.unloaded": "modules and packages that exist but are not imported; *: any may",
     "DeclareRelease.worker_id": "the worker that runs this code; zeros: the sender is no worker",

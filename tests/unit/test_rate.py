@@ -17,6 +17,6 @@ def test_rates_as_people_write_them():
 
 
 def test_what_is_no_rate_names_the_setting():
-    for text in ("", "0/s", "-1/s", "5/", "5/0s", "5/week", "1,000/m", "True", "nan", "1/9999d"):
+    for text in ("", "0/s", "-1/s", "5/", "5/0s", "5/month", "1,000/m", "True", "nan", "1/9999d"):
         with pytest.raises(ValueError, match=r"^rate: "):
             parse_rate(text)

@@ -73,6 +73,8 @@ _SAME_CODE = (
 
 def declare_release(state: State, command: DeclareRelease) -> Declared | Refusal:
     """Refused as a put, and with WRONG_STATE if there are too many apps or schedules."""
+    if command.probe:
+        return Declared(False, command.version, [], [], [])
     known = load_app(state, command.app)
     if len(command.modules) != len(command.schedules):
         return refuse(ErrorCode.INVALID_REQUEST, "modules: give one for each schedule")

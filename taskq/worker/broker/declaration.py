@@ -9,7 +9,13 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from taskq.errors import RETRYABLE, ErrorCode, RequestRefused, TaskqError
-from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules, older_form
+from taskq.messages.schedules import (
+    Declared,
+    DeclareRelease,
+    DeclareSchedules,
+    older_form,
+    probe_of,
+)
 
 _log = logging.getLogger("taskq.worker")
 
@@ -51,6 +57,7 @@ class _Declaration:
     async def attempt(self, age_ms: int) -> bool:
         """Returns whether it was the last."""
         try:
+            await self._send(probe_of(self._command))
             answer = await self._send(self._command._replace(age_ms=age_ms))
         except TaskqError as error:
             if _code_of(error) != ErrorCode.UNKNOWN_MESSAGE:

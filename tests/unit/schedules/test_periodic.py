@@ -146,6 +146,11 @@ async def test_a_worker_declares_until_the_cluster_has_decided(
 
     async def send(command: Any) -> Declared:
         answer = answers[len(sent)]
+        if type(command) is DeclareRelease:
+            # Version 0.2.0 would close the connection.
+            assert command.probe or answer != UNKNOWN
+            if command.probe and answer != UNKNOWN:
+                return DONE
         sent.append({DeclareRelease: "R", DeclareSchedules: "S"}[type(command)])
         if isinstance(answer, str):
             raise taskq.RequestRefused(answer, "no")

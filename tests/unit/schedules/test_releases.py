@@ -10,7 +10,13 @@ from packaging.version import Version
 from cluster.server.access.scope import Scope, refusal_of
 from taskq.commands import DeregisterWorker, RegisterWorker
 from taskq.machine.schedules.versions import compare
-from taskq.messages.schedules import DeclareRelease, PauseSchedule, PutSchedule, older_form
+from taskq.messages.schedules import (
+    DeclareRelease,
+    PauseSchedule,
+    PutSchedule,
+    older_form,
+    probe_of,
+)
 from tests.unit.schedules.leader import Leader
 
 PEP_440 = [
@@ -239,6 +245,13 @@ def test_a_limited_key_declares_only_for_its_queues(cluster):
     cluster.start(code("1", "a"))
     refusal = refusal_of(Scope("mail.*"), cluster.machine, code("2", "", queue="mail.out"))
     assert refusal.code == "PERMISSION_DENIED"
+
+
+def test_a_probe_changes_nothing(cluster):
+    cluster.start(code("1", "a"))
+    before = cluster.view.values[b"Ushop"]
+    assert cluster.do(probe_of(code("2", "b"))).dropped == []
+    assert (cluster.names, cluster.view.values[b"Ushop"]) == ("a", before)
 
 
 def test_each_schedule_needs_its_module(cluster):
