@@ -376,6 +376,9 @@ class Handle:
 class SimDatabase(Database):
     """The real wrapper over a simulated handle; only the scrub reads files by itself."""
 
+    # No read is slow: a run must not depend on real time.
+    clock = work_clock = staticmethod(lambda: 0.0)
+
     def __init__(self, handle: Any, directory: Path, files: Files) -> None:
         super().__init__(handle, directory)
         self._files = files

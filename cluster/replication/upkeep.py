@@ -1,4 +1,5 @@
-"""Slow work on the disk beside the driver: gives back space, and searches for silent damage.
+"""Slow work on the disk beside the driver: gives back space, searches for silent damage and for
+deleted keys that slow scans down.
 
 It runs in a thread of its own at a low pace. LevelDB works outside the interpreter lock.
 """
@@ -23,6 +24,11 @@ SCRUB_INTERVAL_SECS = 86_400.0
 # The first scrub comes sooner, because a node that is restarted every day would never run one.
 SCRUB_FIRST_SECS = 3_600.0
 SCRUB_PAUSE_SECS = 0.05
+# How often the state is asked whether a scan was slow, and the pause between steps of a search.
+SEARCH_INTERVAL_SECS = 0.25
+SEARCH_PAUSE_SECS = 0.005
+# After a read that failed.
+SEARCH_RETRY_SECS = 60.0
 
 # Families whose keys are deleted from the front, because they are ordered by time, place or id.
 _DRAINED = (
@@ -62,7 +68,7 @@ def compact(core: Core) -> None:
 
 
 class Upkeep:
-    """Compacts every `compact_secs` (None: never) and scrubs once a day, until cancelled."""
+    """Compacts every `compact_secs` (None: never), scrubs once a day, and searches for gaps."""
 
     def __init__(self, core: Core, compact_secs: float | None) -> None:
         self._core = core
@@ -73,7 +79,7 @@ class Upkeep:
 
     async def run(self) -> None:
         """Until cancelled. Raises DataDamaged when the scrub finds damage."""
-        duties = [asyncio.create_task(self._scrub_daily())]
+        duties = [asyncio.create_task(self._scrub_daily()), asyncio.create_task(self._search())]
         if self._compact_secs is not None:
             duties.append(asyncio.create_task(self._compact_regularly(self._compact_secs)))
         try:
@@ -108,6 +114,24 @@ class Upkeep:
                 continue
             self.compactions += 1
             log.debug("compacted", secs=round(loop.time() - started, 3))
+
+    async def _search(self) -> None:
+        loop, state = asyncio.get_running_loop(), self._core.state
+        while True:
+            try:
+                while state.wants_search:
+                    await loop.run_in_executor(self._executor, state.search_gaps)
+                    await asyncio.sleep(SEARCH_PAUSE_SECS)
+            except DataDamaged:
+                raise
+            except StorageError as error:
+                log.warning(
+                    "the search for deleted keys stopped, because the disk could not be read. It is"
+                    " repeated in a minute. Check the disk",
+                    error=str(error),
+                )
+                await asyncio.sleep(SEARCH_RETRY_SECS)
+            await asyncio.sleep(SEARCH_INTERVAL_SECS)
 
     async def _scrub_daily(self) -> None:
         loop = asyncio.get_running_loop()

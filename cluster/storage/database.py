@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+import time
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -30,10 +31,6 @@ MAX_OPEN_FILES = 266
 WRITE_BUFFER_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default
 # A table in LevelDB's list: its number, its size, and its first and last key with escapes.
 _TABLE_LINE = re.compile(rb"^ (\d+):\d+\[", re.MULTILINE)
-# For at least this many keys an iterator is cheaper than single reads.
-ITERATED_COUNT = 8
-# Keys that share so many bytes are often neighbours: heads of tasks of one quarter of a second.
-NEAR_SIZE = 7
 BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; the page cache does the rest
 
 
@@ -48,7 +45,9 @@ class OrderedStore(Protocol):
     def fail(self, reason: str) -> None: ...
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None: ...
     def get(self, key: bytes) -> bytes | None: ...
-    def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]: ...
+    def reading(self) -> AbstractContextManager[Any]: ...
+    def clock(self) -> float: ...
+    def work_clock(self) -> float: ...
     def iterate(
         self, start: bytes | None = None, stop: bytes | None = None, *, fill_cache: bool = True
     ) -> Generator[tuple[bytes, bytes]]: ...
@@ -125,6 +124,10 @@ def _tables_of(handle: Any) -> set[int]:
 
 class Database:
     """An open LevelDB. Reads may come from any thread, writes from one at a time."""
+
+    # Seconds, to tell how slow a read is: those that pass, and those that the thread works.
+    clock = staticmethod(time.perf_counter)
+    work_clock = staticmethod(time.thread_time)
 
     def __init__(self, handle: Any, directory: Path, folder: HeldDatabase | None = None) -> None:
         """`folder` is checked after each write. A simulated disk has none."""
@@ -226,27 +229,6 @@ class Database:
             raise _translate(error, self.directory, "reading") from error
         return value
 
-    def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        """The values of several keys, like `get`. Many keys are read with one iterator. It costs as
-        much as single reads, but LevelDB counts each `get` that reads two tables against the first
-        one, and soon merges that table."""
-        if len(wanted) < ITERATED_COUNT:
-            return [self.get(key) for key in wanted]
-        found: dict[bytes, bytes | None] = {}
-        with self._reading() as pairs:
-            near = None  # how the key begins at which the iterator stands
-            for key in sorted(wanted):
-                there = False
-                if key[:NEAR_SIZE] == near:  # a step is cheaper than a search in every level
-                    pairs.next()
-                    there = pairs.valid() and pairs.key() == key
-                if not there:
-                    pairs.seek(key)
-                    there = pairs.valid() and pairs.key() == key
-                near = key[:NEAR_SIZE] if there else None
-                found[key] = pairs.value() if there else None
-        return [found[key] for key in wanted]
-
     def iterate(
         self, start: bytes | None = None, stop: bytes | None = None, *, fill_cache: bool = True
     ) -> Generator[tuple[bytes, bytes]]:
@@ -254,7 +236,7 @@ class Database:
 
         Raises DataDamaged and StorageFailed while iterating.
         """
-        with self._reading(fill_cache=fill_cache) as pairs:
+        with self.reading(fill_cache=fill_cache) as pairs:
             if start is None:
                 pairs.seek_to_first()
             else:
@@ -269,7 +251,7 @@ class Database:
 
     def iterate_back(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
         """Pairs with start <= key < stop in descending order. Raises like `iterate`."""
-        with self._reading() as pairs:
+        with self.reading() as pairs:
             pairs.seek(stop)
             if pairs.valid():
                 pairs.prev()
@@ -288,7 +270,7 @@ class Database:
             return next(pairs, None)
 
     @contextmanager
-    def _reading(self, *, fill_cache: bool = True) -> Iterator[Any]:
+    def reading(self, *, fill_cache: bool = True) -> Iterator[Any]:
         """A raw iterator: each move raises if LevelDB could not read a pair on the way.
 
         plyvel's other iterator must not be used. If it cannot read a pair, it ends without an

@@ -3,6 +3,7 @@
     d + key                the value, opaque
     b + number (8 bytes)   format (1), floor, index, term of the entry before it, its term (8 each),
                            digest (4)
+    g, h + key             where deleted keys are (`gaps/records.py`)
 
 Numbers are big-endian. Between nodes and in backups pairs are packed (`taskq/pairs.py`). The digest
 covers everything that the entries up to the index wrote (rule A14). Two states at one index are

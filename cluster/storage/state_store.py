@@ -10,12 +10,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 
 from cluster.storage.batches import FENCE, Batches, batch_key, check_batches, newest_batch
 from cluster.storage.database import OrderedStore
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.files import is_missing_or_empty
+from cluster.storage.gaps.keeper import GapKeeper
 from cluster.storage.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.state_export import StateExport
 from cluster.storage.state_records import DATA, after_prefix, decode_state_head, encode_state_head
@@ -60,6 +62,13 @@ class CheckedState:
         return self.number == 1
 
 
+def _stop_of(prefix: bytes) -> bytes:
+    """The key of the database at which the pairs with `prefix` end."""
+    stop = after_prefix(DATA + prefix)
+    assert stop is not None  # DATA is not 0xff
+    return stop
+
+
 class StateStore:
     """An open state.
 
@@ -77,6 +86,7 @@ class StateStore:
         self._exporting = threading.Lock()
         number, floor, self.index, self.terms, self.digest = read_state_head(database)
         self._batches = Batches(number, floor)
+        self._gaps = GapKeeper(database, number)
         self.torn = torn
 
     @classmethod
@@ -140,7 +150,7 @@ class StateStore:
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         """The values of several keys, like `get`."""
-        return self._db.get_many([DATA + key for key in wanted])
+        return self._gaps.get_many([DATA + key for key in wanted])
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """At most `limit` pairs whose keys begin with `prefix` and are greater than `after`, in
@@ -164,17 +174,16 @@ class StateStore:
         Raises DataDamaged and StorageFailed while iterating.
         """
         first = DATA + max(prefix, start or b"")
-        for key, value in self._db.iterate(first, after_prefix(DATA + prefix)):
+        for key, value in self._gaps.iterate(first, _stop_of(prefix)):
             yield key[1:], value
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Pairs with `prefix` whose keys are less than `before` (None: all), the greatest first.
         Raises like `iterate`."""
-        stop = after_prefix(DATA + prefix)
-        assert stop is not None  # DATA is not 0xff
+        stop = _stop_of(prefix)
         if before is not None:
             stop = min(stop, DATA + before)
-        for key, value in self._db.iterate_back(DATA + prefix, stop):
+        for key, value in self._gaps.iterate_back(DATA + prefix, stop):
             yield key[1:], value
 
     def write(
@@ -187,11 +196,11 @@ class StateStore:
         """Apply `changes` (None deletes) and move to `index`, in one synced batch.
 
         Raises ValueError if the index is lower than before. Raises StorageFailed if the write
-        failed; then no further write is accepted.
+        failed; then no further write is accepted. It reads, too, and raises like `iterate`.
         """
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
-        drops = self._batches.next_drops()
+        number, drops = self._batches.number + 1, self._batches.next_drops()
         floor = self._batches.floor + len(drops)
         deletes = [DATA + key for key, value in changes.items() if value is None]
         size = sum(map(len, deletes)) - len(deletes)
@@ -203,10 +212,13 @@ class StateStore:
                 if value is not None:
                     size += len(key) + len(value)
                     yield DATA + key, value
-            head = encode_state_head(floor, index, terms, digest)
-            yield batch_key(self._batches.number + 1), head
+            yield batch_key(number), encode_state_head(floor, index, terms, digest)
 
-        self._db.write(puts(), drops + deletes)
+        written = (DATA + key for key, value in changes.items() if value is not None)
+        with self._gaps.writing(number, written, deletes) as records:
+            kept = [(key, record) for key, record in records.items() if record is not None]
+            gone = [key for key, record in records.items() if record is None]
+            self._db.write(chain(puts(), kept), drops + deletes + gone)
         self._batches.written(len(drops), size)
         self.index, self.terms, self.digest = index, terms, digest
 
@@ -229,11 +241,19 @@ class StateStore:
         end = after_prefix(DATA) if stop is None else DATA + stop
         self._db.compact_range(DATA + start, end)
 
+    @property
+    def wants_search(self) -> bool:
+        """Whether `search_gaps` has work."""
+        return self._gaps.wants_search
+
+    def search_gaps(self) -> None:
+        """One step of the search for deleted keys that scans still pass. It blocks; call it from
+        one thread. Raises DataDamaged and StorageFailed."""
+        self._gaps.search()
+
     def size(self, prefix: bytes = b"") -> int:
         """Bytes of keys with `prefix` in table files, without data that is only in memory."""
-        stop = after_prefix(DATA + prefix)
-        assert stop is not None  # DATA is not 0xff
-        return self._db.approximate_size(DATA + prefix, stop)
+        return self._db.approximate_size(DATA + prefix, _stop_of(prefix))
 
     def scrub(self) -> Iterator[Path]:
         """Check every table file, one per step. Raises DataDamaged."""

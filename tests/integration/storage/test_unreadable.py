@@ -12,10 +12,11 @@ import pytest
 
 from cluster.storage.database import Database
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed
+from cluster.storage.gaps.keeper import GapKeeper
 from tests.integration.storage.damage import flip
 
 COUNT = 2_000
-PAIRS = [(b"t%05d" % number, b"x" * 50) for number in range(COUNT)]
+PAIRS = [(b"d%05d" % number, b"x" * 50) for number in range(COUNT)]
 
 
 def build(directory: Path) -> Path:
@@ -28,13 +29,13 @@ def build(directory: Path) -> Path:
 
 
 def many(database: Database) -> list[tuple[bytes, bytes]]:
-    values = database.get_many([key for key, _ in PAIRS])
+    values = GapKeeper(database, 1).get_many([key for key, _ in PAIRS])
     return [(key, value) for (key, _), value in zip(PAIRS, values, strict=True) if value]
 
 
 READS: dict[str, Callable[[Database], list[tuple[bytes, bytes]]]] = {
     "scan": lambda database: list(database.iterate()),
-    "range": lambda database: list(database.iterate(b"t", b"u")),
+    "range": lambda database: list(database.iterate(b"d", b"e")),
     "many": many,
     "gets": lambda database: [(key, database.get(key) or b"") for key, _ in PAIRS],
 }
@@ -55,7 +56,7 @@ def wrong_reads(directory: Path) -> list[str]:
             except StorageError:
                 continue
         try:
-            if database.last(b"t", b"u") != PAIRS[-1]:
+            if database.last(b"d", b"e") != PAIRS[-1]:
                 wrong.append("last")
         except StorageError:
             pass
@@ -85,13 +86,13 @@ def test_the_last_block(tmp_path: Path) -> None:
     table = build(tmp_path / "state")
     flip(table, table.read_bytes().rfind(b"x" * 50) + 10)
     database = Database.open(tmp_path / "state", create=False)
-    for start in (b"t", PAIRS[-1][0]):
+    for start in (b"d", PAIRS[-1][0]):
         with pytest.raises(DataDamaged, match="checksum"):
-            list(database.iterate(start, b"u"))
+            list(database.iterate(start, b"e"))
     with pytest.raises(DataDamaged, match="checksum"):
-        database.last(b"t", b"u")
+        database.last(b"d", b"e")
     with pytest.raises(DataDamaged, match="checksum"):
-        database.get_many([key for key, _ in PAIRS[-20:]])
+        GapKeeper(database, 1).get_many([key for key, _ in PAIRS[-20:]])
     database.close()
 
 

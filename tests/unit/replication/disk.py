@@ -108,6 +108,8 @@ class MemoryLog:
 class MemoryState:
     """An open state."""
 
+    wants_search = False
+
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._failed = False

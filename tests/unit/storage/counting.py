@@ -1,0 +1,100 @@
+"""LevelDB in memory, which keeps deleted keys and counts what a read pays for them.
+
+As in LevelDB, a move of an iterator passes every deleted key until it finds one that exists,
+whatever range the caller wants. Nothing is ever compacted.
+"""
+
+from bisect import bisect_left, insort
+from contextlib import nullcontext
+from pathlib import Path
+
+from cluster.storage.batches import FENCE, batch_key
+from cluster.storage.database import Database
+from cluster.storage.gaps.cursor import DELETED_KEY_SECS
+from cluster.storage.state_records import encode_state_head
+from cluster.storage.state_store import StateStore
+
+
+class CountingDisk:
+    """In the place of `plyvel.DB`. `read`: point reads and moves; `passed`: deleted keys."""
+
+    def __init__(self):
+        self.values = dict([(batch_key(1), encode_state_head(1, 0, (0, 0), 0)), FENCE])
+        self.order = sorted(self.values)  # with the deleted keys, whose value is None
+        self.read = self.passed = 0
+
+    def database(self):
+        """The real wrapper. By its clocks only deleted keys take time."""
+        database = Database(self, Path("counted"))
+        database.clock = database.work_clock = lambda: self.passed * DELETED_KEY_SECS
+        return database
+
+    def open(self):
+        """The state on this disk, as after a start."""
+        return StateStore(self.database(), torn=False)
+
+    def get(self, key, **_):
+        self.read += 1
+        return self.values.get(key)
+
+    def raw_iterator(self, **_):
+        return nullcontext(_Iterator(self))
+
+    def write_batch(self, **_):
+        return Batch(self)
+
+
+class Batch:
+    def __init__(self, disk):
+        self._disk, self._changes = disk, {}
+        self.put = self._changes.__setitem__
+
+    def delete(self, key):
+        self._changes[key] = None
+
+    def write(self):
+        disk = self._disk
+        new = [key for key in self._changes if key not in disk.values]
+        if len(new) > 200:
+            disk.order = sorted(disk.order + new)
+        else:
+            for key in new:
+                insort(disk.order, key)
+        disk.values.update(self._changes)
+
+
+class _Iterator:
+    def __init__(self, disk):
+        self._disk, self._at = disk, -1
+
+    def _move(self, at, step):
+        disk, self._at = self._disk, at
+        disk.read += 1
+        while self.valid() and self.value() is None:
+            disk.passed += 1
+            self._at += step
+
+    def seek(self, key):
+        self._move(bisect_left(self._disk.order, key), 1)
+
+    def seek_to_last(self):
+        self._move(len(self._disk.order) - 1, -1)
+
+    def next(self):
+        self._move(self._at + 1, 1)
+
+    def prev(self):
+        self._move(self._at - 1, -1)
+
+    def valid(self):
+        return 0 <= self._at < len(self._disk.order)
+
+    def key(self):
+        assert self.valid()
+        return self._disk.order[self._at]
+
+    def value(self):
+        return self._disk.values[self.key()]
+
+    def item(self):
+        return self.key(), self.value()
