@@ -11,8 +11,8 @@ _PACKAGES = {
     "taskq.machine": (
         "advance age bundle bundles claim counters deadline_heap draft due ending entry finished"
         " forgetting forgotten_ids id_records id_sets keys late_writes lease machine made_id"
-        " outcome queue ready record removal settings state state_counts submit task task_index"
-        " ttl worker young"
+        " outcome queue ready record removal settings sorted_keys state state_counts submit task"
+        " task_index ttl worker young"
     ),
     "taskq.machine.flow": "enqueue limit line memory ranking records traffic",
     "taskq.machine.schedules": "firing memory planner",

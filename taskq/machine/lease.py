@@ -23,6 +23,7 @@ from taskq.machine.deadline_heap import DeadlineHeap
 from taskq.machine.id_records import ID_SIZE
 from taskq.machine.late_writes import LateWrites
 from taskq.machine.record import pack, unpack
+from taskq.machine.sorted_keys import SortedKeys
 from taskq.machine.task import LEASED, RUNNING, Task, load_task, read_head, shown
 from taskq.machine.ttl import hold_ttl
 from taskq.results import Done, Extended
@@ -171,12 +172,13 @@ def begin_run(task: Task, lease: Lease) -> None:
 class Leases:
     """All leases."""
 
-    __slots__ = ("_changed", "_deadlines", "_holding", "_writes", "by_task", "by_token")
+    __slots__ = ("_changed", "_deadlines", "_holding", "_order", "_writes", "by_task", "by_token")
 
     def __init__(self, writes: LateWrites, workers: Workers) -> None:
         self._writes, view = writes, writes.view
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
+        self._order = SortedKeys()  # of `by_task`
         self._changed: dict[Claim, None] = {}  # in the order of the changes
         self._holding: dict[int, Claim] = {}  # claims with leases, by their `first_token`
         after = None
@@ -192,6 +194,9 @@ class Leases:
         for token, lease in claim.leases.items():
             self.by_token[token] = self.by_task[lease.task_id] = lease
             claim.first_token = claim.first_token or token
+        if self._order.is_kept:
+            for lease in claim.leases.values():
+                self._order.add(lease.task_id)
         if claim.leases:
             self._holding[claim.first_token] = claim
         claim.worker.hold(claim)
@@ -274,6 +279,11 @@ class Leases:
             task.state = LEASED
             begin_run(task, lease)
         return task
+
+    def task_ids(self) -> SortedKeys:
+        """The ids of running tasks, and of some that ran lately. For questions."""
+        self._order.update(self.by_task)
+        return self._order
 
     def oldest(self, worker: Worker, count: int) -> list[Lease]:
         """At most `count` leases of a worker, by token."""

@@ -9,6 +9,7 @@ so nothing is left below it.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -137,7 +138,7 @@ class Queues:
         self._view = view
         self._rooms = Rooms()
         self._changed: dict[str, Queue] = {}
-        self._names: list[str] | None = None  # sorted; None: to be made anew
+        self._names: list[str] = []  # sorted
         self.by_name: dict[str, Queue] = {}
         self._last: Queue | None = None  # that `find` returned: mostly it is asked for again
         self.spare = SpareQueues(self.by_name)
@@ -151,7 +152,7 @@ class Queues:
         queue = Queue(self._view, self._rooms, name, record, self._changed, self.spare)
         self.by_name[name] = queue
         self.spare.add(queue)
-        self._names = None
+        insort(self._names, name)
         return queue
 
     def find(self, name: str) -> Queue | None:
@@ -169,8 +170,6 @@ class Queues:
 
     def names(self) -> list[str]:
         """All names, sorted. Not to be changed."""
-        if self._names is None:
-            self._names = sorted(self.by_name)
         return self._names
 
     def make(self, name: str) -> Queue | Refusal:
@@ -186,7 +185,7 @@ class Queues:
         del self.by_name[queue.name]
         self._last = None
         self.spare.remove(queue)
-        self._names = None
+        del self._names[bisect_left(self._names, queue.name)]
         self._changed.pop(queue.name, None)
         self._rooms.leave(queue.window)
         self._view.delete(keys.QUEUE + queue.name.encode())

@@ -10,7 +10,7 @@ registered: that is remembered beside the state (`buried`), for the leader to re
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
 from taskq.commands import RegisterWorker
@@ -114,13 +114,14 @@ class Workers:
     part of the state: a restart forgets them, and `apply` never depends on them.
     """
 
-    __slots__ = ("_changed", "_deadlines", "_view", "_workers", "buried", "serving")
+    __slots__ = ("_changed", "_deadlines", "_ids", "_view", "_workers", "buried", "serving")
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._workers: dict[bytes, Worker] = {}
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
             self._workers[key[1:]] = Worker(key[1:], 0, 0).decode(record)
+        self._ids = list(self._workers)  # sorted
         self.buried: dict[bytes, RegisterWorker] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
@@ -133,9 +134,9 @@ class Workers:
         """The worker, or None."""
         return self._workers.get(worker_id)
 
-    def ids(self) -> Iterable[bytes]:
-        """All ids, in no order."""
-        return self._workers.keys()
+    def ids(self) -> list[bytes]:
+        """All ids, sorted. Not to be changed."""
+        return self._ids
 
     def contact(self, state: State, worker_id: bytes) -> Worker | Refusal:
         """The worker, made known if it is not, seen now. The caller calls `changed`.
@@ -147,6 +148,7 @@ class Workers:
                 text = f"{WORKER_COUNT_MAX} workers are known; no more can register"
                 return refuse(ErrorCode.TOO_MANY_WORKERS, text, 1_000)
             worker = self._workers[worker_id] = Worker(worker_id, state.elapsed, state.wall)
+            insort(self._ids, worker_id)
             self._deadlines.push(worker.id, worker.deadline)
         worker.seen_ms = state.elapsed
         return worker
@@ -185,7 +187,7 @@ class Workers:
         assert not worker.leased, worker.leased
         for number in sorted(worker.claims):
             state.leases.drop(worker.claims[number])
-        del self._workers[worker.id]
+        del self._workers[worker.id], self._ids[bisect_left(self._ids, worker.id)]
         self.serving.forget(worker.id)
         self._changed.pop(worker.id, None)
         self._view.delete(keys.WORKER + worker.id)

@@ -38,23 +38,23 @@ class Scope:
     """The queues whose names match a pattern, and the workers of the keys with that pattern.
 
     A pattern may have `*`, `?` and `[...]`; case counts. `only`: the queue, if the pattern is the
-    name of a single one."""
+    name of a single one. `mark`: what the ids of its workers begin with."""
 
-    __slots__ = ("_mark", "covers", "only", "pattern")
+    __slots__ = ("covers", "mark", "only", "pattern")
 
     def __init__(self, pattern: str) -> None:
         self.pattern = pattern
         self.only = None if set(pattern) & set("*?[") else pattern
         self.covers: Callable[[str], bool] = partial(fnmatchcase, pat=pattern)
-        self._mark = sha256(pattern.encode()).digest()[:_MARK_SIZE]
+        self.mark = sha256(pattern.encode()).digest()[:_MARK_SIZE]
 
     def holds(self, worker_id: bytes) -> bool:
         """Whether a worker belongs to this scope."""
-        return worker_id.startswith(self._mark)
+        return worker_id.startswith(self.mark)
 
     def known_as(self, worker_id: bytes) -> bytes:
         """The id in the cluster of the worker that a client of this scope calls `worker_id`."""
-        return self._mark + sha256(worker_id).digest()[: len(worker_id) - _MARK_SIZE]
+        return self.mark + sha256(worker_id).digest()[: len(worker_id) - _MARK_SIZE]
 
 
 def _anything(_scope: Scope, _machine: Machine, _command: Any) -> None:

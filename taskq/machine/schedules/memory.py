@@ -121,6 +121,8 @@ class Schedules:
         self.by_name = {one.name: one for one in found}
         # Sorted. Names are ASCII, so this is the order of their keys.
         self.names = list(self.by_name)
+        # (queue, name), sorted.
+        self.by_queue = sorted([(one.queue, one.name) for one in found])
         # Bytes of their tasks.
         self.size = sum(one.size for one in found)
         # Task -> the schedule that waits for its end. It may have stopped waiting since.
@@ -187,8 +189,12 @@ class Schedules:
 
     def revise(self, schedule: Schedule) -> None:
         """Saves a schedule that a client made or changed. Firings under way no longer count."""
-        if schedule.name not in self.by_name:
+        known = self.by_name.get(schedule.name)
+        if known is None:
             insort(self.names, schedule.name)
+        else:
+            del self.by_queue[bisect_left(self.by_queue, (known.queue, known.name))]
+        insort(self.by_queue, (schedule.queue, schedule.name))
         self.by_name[schedule.name] = schedule
         self.revision += 1
         schedule.revision = self.revision
@@ -214,6 +220,7 @@ class Schedules:
         self.size -= schedule.size
         self._of_deleted = self._totals([schedule])
         del self.names[bisect_left(self.names, name)]
+        del self.by_queue[bisect_left(self.by_queue, (schedule.queue, name))]
         self._leave_order(name)
         self._view.delete(SCHEDULE + name.encode())
         self._view.delete(TEMPLATE + name.encode())
