@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from taskq.limits import FAILURE_SCAN_MAX, MIB
 from taskq.machine import age, keys
 from taskq.machine.causes import last_error
+from taskq.machine.queries import has_dead
 from taskq.machine.task import DEAD, HEADS_AT_ONCE, RETRYING, Task, read_heads
 from taskq.machine.task_index import Wanted
 from taskq.results import FailureGroup, FailurePage
@@ -65,6 +66,8 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
     after = command.after or _IN_RETRYING
     if after[:1] == _IN_RETRYING:
         wanted, found = RETRYING, _retrying(state, queue, after[1:])
+    elif queue is not None and not has_dead(state, queue):
+        return page.end(None)
     else:
         wanted, found = DEAD, _dead(state, command.since_wall_ms, after[1:])
     for places in _by_heads(islice(found, FAILURE_SCAN_MAX)):

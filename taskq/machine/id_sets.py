@@ -11,7 +11,7 @@ An id stands in one place only. The caller never adds an id that the set has.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 
@@ -48,9 +48,6 @@ def _part_of_ms(task_id: bytes) -> bytes:
     """The time, the version, and 4 bits of what follows."""
     return task_id[:7]
 
-
-# Behind the beginning of an id: greater than any id that begins so.
-_BEHIND = b"\xff" * ID_SIZE
 
 # Where an id may stand together with others.
 _SHARED = (_quarter, _sixteen_ms, _part_of_ms)
@@ -149,21 +146,32 @@ def ids_before(view: View, name: bytes, before: bytes) -> Iterator[bytes]:
     """The ids of the set `name` that are less than `before` (empty: all), the greatest first. Reads
     as it is asked, and the view must not change meanwhile."""
     prefix = keys.LISTED + name
-    # All ids of a record begin as its place does, so those of a quarter of a second lie together.
-    edge = prefix + _quarter(before) + _BEHIND if before else None
+    # Ids of records that were read, sorted, and the shared records that were read ahead.
     known: list[bytes] = []
-    quarter, turn = b"", 0
+    read: set[bytes] = set()
+    edge, turn = prefix + before if before else None, 0
     while True:
         count = _SCAN_COUNTS[min(turn, len(_SCAN_COUNTS) - 1)]
         found = view.scan_back(prefix, edge, count)
-        for key, record in found:
-            place = key[len(prefix) :]
-            if _quarter(place) != quarter:
-                yield from sorted(known, reverse=True)
-                known, quarter = [], _quarter(place)
-            ids = split_ids(record) if record else (place,)
-            known += [one for one in ids if not before or one < before]
-        if len(found) < count:
-            break
-        edge, turn = found[-1][0], turn + 1
-    yield from sorted(known, reverse=True)
+        records = {key[len(prefix) :]: record for key, record in found}
+        last = b""
+        if len(found) == count:
+            edge, turn = found[-1][0], turn + 1
+            last = edge[len(prefix) :]
+            # These records begin before the last key, and may end behind it.
+            for place in {place_of(last) for place_of in _SHARED} - read:
+                if record := view.get(prefix + place):
+                    records[place] = record
+        for place, record in records.items():
+            if not record:
+                known.append(place)
+            elif place not in read:
+                read.add(place)
+                known += split_ids(record)
+        known.sort()
+        if before:
+            del known[bisect_left(known, before) :]
+        while known and known[-1] >= last:
+            yield known.pop()
+        if not last:
+            return

@@ -6,14 +6,15 @@ answered as what is not there.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import (
+    ATTEMPT_HISTORY_MAX,
     FRAME_SIZE_MAX,
     HIDE_ARGS_HEADER,
     LIST_SCAN_MAX,
@@ -24,6 +25,7 @@ from taskq.limits import (
 from taskq.machine import keys
 from taskq.machine.causes import causes_of, due_wall_ms
 from taskq.machine.id_records import ID_SIZE
+from taskq.machine.name_ranges import covered_names
 from taskq.machine.record import unpack, unpack_raw
 from taskq.machine.task import (
     COMPLETED,
@@ -78,6 +80,10 @@ class Limit(Protocol):
     @property
     def pattern(self) -> str: ...
 
+    @property
+    def mark(self) -> bytes:
+        """What the ids of its workers begin with."""
+
     def covers(self, queue: str, /) -> bool:
         """Whether of this queue and its tasks."""
 
@@ -89,6 +95,8 @@ class Limit(Protocol):
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
 # Records read at once: a node does nothing else meanwhile, and 32 headers make one 256 KiB.
 _SCAN_COUNT = 500
+# Ids that a listing passes without reading their tasks, in the time in which it reads one task.
+_PASSED_COUNT = 8
 # A listing hands back a cursor once it has looked at so much.
 _SCAN_SIZE_MAX = 8 * MIB
 # Tasks that are looked at for an id that was shortened, and that are named at most.
@@ -167,10 +175,11 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
 def _attempts(state: State, task: Task) -> list[Attempt]:
     attempts = []
     if task.attempt > 1 or task.state not in (COMPLETED, LEASED):
-        for key, record in state.view.scan(keys.ATTEMPT + task.id, None, 100):
-            worker, started, ended, outcome, error = unpack(record)
-            number = int.from_bytes(key[17:], "big")
-            attempts.append(Attempt(number, worker.hex(), started, ended, outcome, error))
+        for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
+            record = state.view.get(keys.attempt_key(task.id, number))
+            if record is not None:
+                worker, started, ended, outcome, error = unpack(record)
+                attempts.append(Attempt(number, worker.hex(), started, ended, outcome, error))
     if task.state == COMPLETED and task.outcome == DID_COMPLETE:
         times = (task.started_wall, task.ended_wall)
         attempts.append(Attempt(task.attempt, task.worker.hex(), *times, "completed", ""))
@@ -181,7 +190,7 @@ def _attempts(state: State, task: Task) -> list[Attempt]:
 
 
 def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> TaskPage:
-    """Tasks in the order of their ids, or the newest first."""
+    """Tasks in the order of their ids, or with `newest` the greatest id first."""
     queue = command.queue
     if queue is None and limit is not None:
         queue = limit.only
@@ -197,19 +206,29 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
     else:
         found = index.find(wanted, after)
     page = _Page(state, command.limit)
-    running = state.leases.by_task
-    room = _SCAN_SIZE_MAX
-    for count, task_id in enumerate(found, 1):
-        if command.state == READY and task_id in running:
-            continue
-        task = load_task(state, task_id)
-        assert task is not None, "an index with a task that is not there"
-        room -= task.head_size
-        if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
-            page.add(task)
-        if page.is_full or room < 0 or count == LIST_SCAN_MAX:
+    room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
+    for task_id in found:
+        if _is_ruled_out(state, wanted, task_id):
+            steps -= 1
+        else:
+            task = load_task(state, task_id)
+            assert task is not None, "an index with a task that is not there"
+            room, steps = room - task.head_size, steps - _PASSED_COUNT
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
+                page.add(task)
+        if page.is_full or room < 0 or steps <= 0:
             return TaskPage(page.tasks, task_id)
     return TaskPage(page.tasks, None)
+
+
+def _is_ruled_out(state: State, wanted: Wanted, task_id: bytes) -> bool:
+    """Whether the leases show that a task is not wanted. Most of them have their task."""
+    lease = state.leases.by_task.get(task_id)
+    if lease is None:
+        return wanted.state == LEASED
+    if lease.task is None:
+        return wanted.state == READY
+    return not wanted.fits(Kind(LEASED, lease.task.queue, lease.task.name))
 
 
 def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
@@ -218,12 +237,12 @@ def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> 
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
     index = state.index
     if index is not None and index.complete:
-        found = list(islice(index.find(EVERYTHING, after), _FIND_SCAN_COUNT))
+        found: Iterable[bytes] = index.find(EVERYTHING, after)
     else:
         heads = state.view.scan(keys.TASK, keys.TASK + after, _FIND_SCAN_COUNT)
         found = [key[1:] for key, _ in heads]
     ids: list[bytes] = []
-    for task_id in found:
+    for count, task_id in enumerate(found, 1):
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:
@@ -231,23 +250,19 @@ def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> 
         task = load_task(state, task_id)
         if task is not None and _covers(limit, task.queue):
             ids.append(task_id)
-    return FoundTasks(ids, len(found) == _FIND_SCAN_COUNT)
+        if count == _FIND_SCAN_COUNT:
+            return FoundTasks(ids, True)
+    return FoundTasks(ids, False)
 
 
-def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> list[bytes]:
-    """Ids of running tasks, in order, without those of which it is known that they are not wanted.
-    All leases are in memory, and most of them with their task."""
+def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> Iterable[bytes]:
+    """Ids of running tasks, in order, and maybe of a few others."""
     if wanted.queue is not None:
         queue = state.queues.find(wanted.queue)
         if queue is None or not queue.leased:
-            return []
-    found = []
-    for task_id, lease in state.leases.by_task.items():
-        task = lease.task
-        comes = not after or task_id < after if newest else task_id > after
-        if comes and (task is None or wanted.fits(Kind(LEASED, task.queue, task.name))):
-            found.append(task_id)
-    return sorted(found, reverse=newest)
+            return ()
+    ids = state.leases.task_ids()
+    return ids.descending(after or None) if newest else ids.ascending(after + b"\0")
 
 
 def _look_through(
@@ -304,27 +319,46 @@ def _covers(limit: Limit | None, queue: str) -> bool:
 
 def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> TaskPage:
     """Dead tasks, those that died first first."""
-    after = None if command.after is None else keys.DEAD + command.after
-    found = state.view.scan(keys.DEAD, after, LIST_SCAN_MAX)
+    name = command.queue
+    if name is None and limit is not None:
+        name = limit.only
+    if name is not None and not has_dead(state, name):
+        return TaskPage([], None)
     page = _Page(state, command.limit)
-    for key, _ in found:
-        task = load_task(state, key[9:])
+    room = _SCAN_SIZE_MAX
+    for count, place in enumerate(_dead_after(state, command.after or b"", command.limit), 1):
+        task = load_task(state, place[-ID_SIZE:])
         assert task is not None, "a retention index without a task"
-        if command.queue in (None, task.queue) and _covers(limit, task.queue):
+        room -= task.head_size
+        if name in (None, task.queue) and _covers(limit, task.queue):
             page.add(task)
-            if page.is_full:
-                return TaskPage(page.tasks, key[1:])
-    return TaskPage(page.tasks, found[-1][0][1:] if len(found) == LIST_SCAN_MAX else None)
+        if page.is_full or room < 0 or count == LIST_SCAN_MAX:
+            return TaskPage(page.tasks, place)
+    return TaskPage(page.tasks, None)
+
+
+def has_dead(state: State, name: str) -> bool:
+    """Whether there is a queue of this name with dead tasks."""
+    queue = state.queues.find(name)
+    return queue is not None and queue.by_state.dead > 0
+
+
+def _dead_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
+    """The ends of the keys of dead tasks. It reads `count` at first, then more at once."""
+    while True:
+        count = min(count, _SCAN_COUNT)
+        found = [key[1:] for key, _ in state.view.scan(keys.DEAD, keys.DEAD + after, count)]
+        yield from found
+        if len(found) < count:
+            return
+        after, count = found[-1], 2 * count
 
 
 def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -> QueuePage:
     """Queues in the order of their names."""
     # Names are ASCII: sorted as text and as bytes alike.
     after = "" if command.after is None else command.after.decode("utf-8", "replace")
-    names = state.queues.names()
-    found = islice(names, bisect_right(names, after), None)
-    covered = found if limit is None else filter(limit.covers, found)
-    names = list(islice(covered, command.limit + 1))
+    names = list(islice(covered_names(state.queues.names(), after, limit), command.limit + 1))
     views = []
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
@@ -336,11 +370,10 @@ def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -
 
 def list_workers(state: State, command: ListWorkers, limit: Limit | None = None) -> WorkerPage:
     """Workers in the order of their ids."""
-    start = b"" if command.after is None else command.after
     known = state.workers.ids()
-    if limit is not None:
-        known = filter(limit.holds, known)
-    ids = nsmallest(command.limit + 1, [one for one in known if one > start])
+    start, stop = _workers_of(state, limit)
+    start = max(start, bisect_right(known, command.after or b""))
+    ids = known[start : min(start + command.limit + 1, stop)]
     views = []
     for worker_id in ids[: command.limit]:
         worker = state.workers.find(worker_id)
@@ -362,6 +395,12 @@ def list_workers(state: State, command: ListWorkers, limit: Limit | None = None)
         views.append(view)
     more = len(ids) > command.limit
     return WorkerPage(views, views[-1].worker_id if more else None)
+
+
+def _workers_of(state: State, limit: Limit | None) -> tuple[int, int]:
+    """Where the workers that the asker may know of begin and end among all."""
+    known, mark = state.workers.ids(), b"" if limit is None else limit.mark
+    return bisect_left(known, mark), bisect_right(known, mark.ljust(ID_SIZE, b"\xff"))
 
 
 def _tasks_of(state: State, worker: Worker) -> list[WorkerTask]:
@@ -387,8 +426,8 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
 
 
 def _stats_of(state: State, limit: Limit) -> Stats:
-    covered = [queue for name, queue in state.queues.by_name.items() if limit.covers(name)]
-    queues = [queue.counts for queue in covered]
+    names = covered_names(state.queues.names(), "", limit)
+    queues = [state.queues.by_name[name].counts for name in names]
     high, normal, low, scheduled, retrying, leased, dead = map(
         sum, zip([0] * 7, *queues, strict=True)
     )
@@ -400,6 +439,6 @@ def _stats_of(state: State, limit: Limit) -> Stats:
         TaskState.DEAD: dead,
     }
     named = {known.name.lower(): count for known, count in states.items()}
-    workers = sum(map(limit.holds, state.workers.ids()))
-    known = (len(queues), workers, state.elapsed, state.wall)
+    start, stop = _workers_of(state, limit)
+    known = (len(queues), stop - start, state.elapsed, state.wall)
     return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0)

@@ -15,11 +15,12 @@ of their ids; those behind `built_to` are in no set, and nothing is noted of the
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
 from heapq import merge
-from itertools import filterfalse
+from itertools import compress, filterfalse
 from typing import NamedTuple
 
 from taskq.machine import id_sets, keys
@@ -77,7 +78,11 @@ class Wanted(NamedTuple):
 
     def fits(self, kind: Kind) -> bool:
         """Whether a task of this kind is asked for."""
-        return all(want is None or want == has for want, has in zip(self, kind, strict=True))
+        return (
+            (self.state is None or self.state == kind.state)
+            and (self.queue is None or self.queue == kind.queue)
+            and (self.name is None or self.name == kind.name)
+        )
 
 
 EVERYTHING = Wanted(None, None, None)
@@ -330,25 +335,33 @@ class TaskIndex:
     def find(self, wanted: Wanted, after: bytes) -> Iterator[bytes]:
         """Ids greater than `after`, in order, of all tasks that are wanted, and maybe of a few
         others. Running tasks are among the ready ones. Between entries, once it is `complete`."""
-        noted, fitting = self._noted(wanted)
-        changed = sorted(task_id for task_id in fitting if task_id > after)
+        noted = self._noted(wanted)
         sets = [id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted)]
-        return merge(changed, filterfalse(noted.__contains__, merge(*sets)))
+        return merge(noted[bisect_right(noted, after) :], self._not_noted(merge(*sets)))
 
     def find_back(self, wanted: Wanted, before: bytes) -> Iterator[bytes]:
         """As `find`: ids less than `before` (empty: all), the greatest first."""
-        noted, fitting = self._noted(wanted)
-        changed = sorted((one for one in fitting if not before or one < before), reverse=True)
+        noted = self._noted(wanted)
+        if before:
+            del noted[bisect_left(noted, before) :]
         sets = [id_sets.ids_before(self._view, name, before) for name in _sets_for(wanted)]
-        there = filterfalse(noted.__contains__, merge(*sets, reverse=True))
-        return merge(changed, there, reverse=True)
+        return merge(reversed(noted), self._not_noted(merge(*sets, reverse=True)), reverse=True)
 
-    def _noted(self, wanted: Wanted) -> tuple[dict[bytes, Kind], list[bytes]]:
-        """What is noted of tasks, and the ids of those among them that are wanted."""
-        noted = {**self._last.kinds, **self._now.kinds}
-        # There are few kinds: each is looked at once.
-        kinds = {kind for kind in set(noted.values()) if wanted.fits(kind)}
-        return noted, [task_id for task_id, kind in noted.items() if kind in kinds]
+    def _noted(self, wanted: Wanted) -> list[bytes]:
+        """The ids of the noted tasks that are wanted, sorted. It reads two generations, however
+        many tasks there are."""
+        found: list[bytes] = []
+        for kinds in (self._last.kinds, self._now.kinds):
+            # There are few kinds: each is looked at once.
+            fitting = set(filter(wanted.fits, set(kinds.values())))
+            if fitting:
+                found += compress(kinds, map(fitting.__contains__, kinds.values()))
+        found.sort()
+        return found
+
+    def _not_noted(self, ids: Iterator[bytes]) -> Iterator[bytes]:
+        rest = filterfalse(self._last.kinds.__contains__, ids)
+        return filterfalse(self._now.kinds.__contains__, rest)
 
 
 def _sets_for(wanted: Wanted) -> list[bytes]:

@@ -19,7 +19,9 @@ from zlib import crc32
 
 from cluster.replication.state.frozen_layer import FrozenLayer
 from cluster.replication.state.newest_id import NewestId
+from cluster.storage.state_records import after_prefix
 from taskq.machine import keys
+from taskq.machine.sorted_keys import SortedKeys
 
 # Memory of a changed key, roughly: the key, a small value, the dictionary slot and the objects.
 ENTRY_SIZE: Final = 256
@@ -55,20 +57,40 @@ _QUEUE: Final[int] = -keys.PLACE_SIZE  # the end of the queue's name in a key of
 
 
 class _Family:
-    """The layers of the keys with one first byte. A scan reads a whole family. So ready tasks are a
-    family for each queue: the windows of many queues are refilled often."""
+    """The layers of the keys with one first byte. A scan needs its family in order. So ready tasks
+    are a family for each queue: the windows of many queues are refilled often."""
 
-    __slots__ = ("changed", "made", "newest", "writing")
+    __slots__ = ("changed", "made", "newest", "order", "writing")
 
     def __init__(self) -> None:
         self.made: dict[bytes, Value] = {}
         self.changed: dict[bytes, Value] = {}
         self.writing: dict[bytes, Value] = {}
         self.newest: NewestId | None = None
+        self.order = SortedKeys()
 
     def note(self, key: bytes) -> None:
         if self.newest is not None:
             self.newest.note(key)
+        if self.order.is_kept:
+            self.order.add(key)
+
+    def has(self, key: bytes) -> bool:
+        """Whether a layer hides what the store has for a key."""
+        return key in self.made or key in self.changed or key in self.writing
+
+    def first(self, found: Iterator[bytes], prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """The first `limit` pairs of these keys that are not deleted, while they have `prefix`."""
+        pairs: list[tuple[bytes, bytes]] = []
+        for key in found:
+            if len(pairs) == limit or not key.startswith(prefix):
+                break
+            value = self.made.get(key)
+            if value is None:
+                value = self.changed[key] if key in self.changed else self.writing.get(key)
+            if value is not None:
+                pairs.append((key, value))
+        return pairs
 
     def freeze(self) -> None:
         assert not self.writing, "one write at a time"
@@ -134,16 +156,12 @@ class Overlay:
         return family.writing[key] if key in family.writing else self._store.get(key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        below = [key for key in wanted if not self._has(key)]
+        below = [key for key in wanted if not self._family_of(key).has(key)]
         values = self._store.get_many(below)
         if len(below) == len(wanted):
             return values
         found = dict(zip(below, values, strict=True))
         return [found[key] if key in found else self.get(key) for key in wanted]
-
-    def _has(self, key: bytes) -> bool:
-        family = self._family_of(key)
-        return key in family.made or key in family.changed or key in family.writing
 
     def put(self, key: bytes, value: bytes) -> None:
         self._say(key, value)
@@ -197,27 +215,26 @@ class Overlay:
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         if limit <= 0:
             return []
-        layers = self._parts(prefix)
-        made, changed, writing = layers
-        mine = self._smallest(layers, prefix, after, limit)
+        family = self._in_order(prefix)
         start = prefix if after is None or after < prefix else after + b"\0"
-        found: list[tuple[bytes, bytes]] = []
-        position = 0
-        for key, value in self._store.iterate(prefix, start):
-            if key in changed or key in writing or key in made:
-                continue
-            while position < len(mine) and mine[position][0] < key and len(found) < limit:
-                found.append(mine[position])
-                position += 1
-            if len(found) >= limit:
-                return found
-            found.append((key, value))
-            if len(found) >= limit:
-                return found
-        return found + mine[position : position + limit - len(found)]
+        mine = family.first(family.order.ascending(start), prefix, limit)
+        return _merged(family, mine, self._store.iterate(prefix, start), limit, is_ascending=True)
 
-    def _parts(self, prefix: bytes) -> list[dict[bytes, Value]]:
-        """The three layers of all keys that may begin with the prefix."""
+    def scan_back(
+        self, prefix: bytes, before: bytes | None, limit: int
+    ) -> list[tuple[bytes, bytes]]:
+        if limit <= 0:
+            return []
+        family = self._in_order(prefix)
+        stop = after_prefix(prefix)
+        if before is not None and (stop is None or before < stop):
+            stop = before
+        mine = family.first(family.order.descending(stop), prefix, limit)
+        stored = self._store.iterate_back(prefix, before)
+        return _merged(family, mine, stored, limit, is_ascending=False)
+
+    def _in_order(self, prefix: bytes) -> _Family:
+        """The layers of all keys that may begin with the prefix, ready to be read in order."""
         self._write_out(prefix[:1])
         queue, end, _ = prefix.partition(b"\0")
         if prefix[0] != _READY:
@@ -231,62 +248,8 @@ class Overlay:
                     family.made.update(one.made)
                     family.changed.update(one.changed)
                     family.writing.update(one.writing)
-        return [family.made, family.changed, family.writing]
-
-    def _smallest(
-        self,
-        layers: list[dict[bytes, Value]],
-        prefix: bytes,
-        after: bytes | None,
-        limit: int,
-    ) -> list[tuple[bytes, bytes]]:
-        """The first `limit` live pairs of the layers, in order."""
-        made, changed, writing = layers
-        low = prefix if after is None or after < prefix else after + b"\0"
-        keys = [k for k in made if k >= low and k.startswith(prefix)]
-        keys += [
-            k for k, v in changed.items() if v is not None and k >= low and k.startswith(prefix)
-        ]
-        keys += [
-            k
-            for k, v in writing.items()
-            if v is not None and k >= low and k not in changed and k.startswith(prefix)
-        ]
-        keys.sort()  # most were made in their order
-        return [(key, self.get(key) or b"") for key in keys[:limit]]
-
-    def scan_back(
-        self, prefix: bytes, before: bytes | None, limit: int
-    ) -> list[tuple[bytes, bytes]]:
-        if limit <= 0:
-            return []
-        made, changed, writing = self._parts(prefix)
-        known = {key for layer in (made, changed, writing) for key in layer}
-        mine = sorted(
-            key for key in known if key.startswith(prefix) and (before is None or key < before)
-        )
-        found: list[tuple[bytes, bytes]] = []
-        for key, value in self._store.iterate_back(prefix, before):
-            self._take_back(mine, key, limit, found)
-            if len(found) >= limit:
-                return found
-            if key not in known:
-                found.append((key, value))
-                if len(found) >= limit:
-                    return found
-        self._take_back(mine, b"", limit, found)
-        return found
-
-    def _take_back(
-        self, mine: list[bytes], until: bytes, limit: int, found: list[tuple[bytes, bytes]]
-    ) -> None:
-        """Moves keys of the layers from the end of `mine` to `found`, unless they were deleted, as
-        long as they are greater than `until`."""
-        while mine and mine[-1] > until and len(found) < limit:
-            key = mine.pop()
-            value = self.get(key)
-            if value is not None:
-                found.append((key, value))
+        family.order.update(family.made, family.changed, family.writing)
+        return family
 
     def begin_write(self) -> FrozenLayer:
         """Freezes what has changed and hands it out; a new layer takes what changes from now on."""
@@ -312,11 +275,35 @@ class Overlay:
     def end_write(self) -> None:
         """The store holds what `begin_write` handed out."""
         for family in (*self._by_byte, *self._by_queue.values()):
-            family.writing = {}
+            if family.writing:
+                family.writing = {}
+                family.order.drop()
         self._by_queue = {
             key: one for key, one in self._by_queue.items() if one.made or one.changed
         }
         self._writing_size = 0
+
+
+def _merged(
+    family: _Family,
+    mine: list[tuple[bytes, bytes]],
+    stored: Iterator[tuple[bytes, bytes]],
+    limit: int,
+    *,
+    is_ascending: bool,
+) -> list[tuple[bytes, bytes]]:
+    """The first `limit` pairs of the layers (`mine`) and of the store together."""
+    found: list[tuple[bytes, bytes]] = []
+    position = 0
+    for key, value in stored:
+        while position < len(mine) and (mine[position][0] < key) == is_ascending:
+            found.append(mine[position])
+            position += 1
+        if not family.has(key):
+            found.append((key, value))
+        if len(found) >= limit:
+            return found[:limit]
+    return found + mine[position : position + limit - len(found)]
 
 
 def _extra_size(value: bytes) -> int:

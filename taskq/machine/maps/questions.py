@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ENTRY_SIZE_MAX, LIST_SCAN_MAX
 from taskq.machine.maps.memory import HEAD, place_of, size_of
+from taskq.machine.name_ranges import prefix_of
 from taskq.machine.record import unpack
 from taskq.messages.maps import (
     FoundKeys,
@@ -68,8 +68,9 @@ def list_keys(state: State, question: ListKeys, _limit: Limit | None = None) -> 
 def list_maps(state: State, question: ListMaps, limit: Limit | None = None) -> MapPage | Refusal:
     """A page of maps. Refused: PERMISSION_DENIED, if the page could only end with the name of a
     map that a limited key may not see."""
-    prefix = "" if limit is None else re.split(r"[*?\[]", limit.pattern)[0]
-    count_max = question.limit + 1 if limit is None else LIST_SCAN_MAX
+    prefix = prefix_of(limit)
+    covers_all = limit is None or limit.pattern == prefix + "*"
+    count_max = question.limit + 1 if covers_all else LIST_SCAN_MAX
     after = HEAD + (question.after or "").encode()
     found = state.view.scan(HEAD + prefix.encode(), after, count_max)
     views = [MapView(key[1:].decode(), *unpack(record)) for key, record in found]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
+from heapq import nsmallest
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine import keys
+from taskq.machine.name_ranges import BEHIND, prefix_of
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule
 from taskq.machine.task import load_task
@@ -30,21 +32,34 @@ LISTED_TIME_COUNT = 3
 
 def list_schedules(state: State, command: ListSchedules, limit: Limit | None) -> SchedulePage:
     """Schedules in the order of their names."""
-    names, by_name = state.schedules.names, state.schedules.by_name
     after = (command.after or b"").decode("utf-8", "replace")
-    queues: dict[str, bool] = {}
-
-    def is_wanted(schedule: Schedule) -> bool:
-        queue = schedule.queue
-        if queue not in queues:
-            queues[queue] = command.queue in (None, queue) and (not limit or limit.covers(queue))
-        return queues[queue]
-
-    rest = (by_name[name] for name in islice(names, bisect_right(names, after), None))
     count = min(command.limit, PAGE_COUNT_MAX)
-    found = list(islice(filter(is_wanted, rest), count + 1))
-    views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT)) for one in found[:count]]
-    return SchedulePage(views, views[-1].name.encode() if len(found) > count else None)
+    names = _names_after(state, command.queue, after, limit, count + 1)
+    found = [state.schedules.by_name[name] for name in names[:count]]
+    views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT)) for one in found]
+    return SchedulePage(views, views[-1].name.encode() if len(names) > count else None)
+
+
+def _names_after(
+    state: State, queue: str | None, after: str, limit: Limit | None, count: int
+) -> list[str]:
+    """The first `count` names of schedules of a queue, or of all that the asker may know of."""
+    names, by_queue = state.schedules.names, state.schedules.by_queue
+    if queue is None and limit is None:
+        start = bisect_right(names, after)
+        return names[start : start + count]
+    if queue is None and limit is not None:
+        queue = limit.only
+    first, last = (prefix_of(limit), prefix_of(limit) + BEHIND) if queue is None else (queue, queue)
+    found: list[str] = []
+    position = bisect_left(by_queue, (first, ""))
+    while position < len(by_queue) and by_queue[position][0] <= last:
+        one = by_queue[position][0]
+        start = bisect_right(by_queue, (one, after), position)
+        position = bisect_right(by_queue, (one, BEHIND), position)
+        if limit is None or limit.covers(one):
+            found += [name for _, name in by_queue[start : min(start + count, position)]]
+    return nsmallest(count, found)
 
 
 def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> ScheduleView | Refusal:
