@@ -9,6 +9,7 @@ removed meanwhile is in `_gone` until it comes up.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
@@ -91,6 +92,18 @@ class DueIndex:
             taken.append(first)
         self.low = max(self.low, taken[-1].when if len(taken) == limit else until)
         return taken
+
+    def count_until(self, until: int, is_enough: Callable[[Due], bool]) -> int:
+        """Shows the deadlines not later than `until` to `is_enough`, earliest first, until it
+        returns true. Returns how many it has shown. Nothing is removed."""
+        shown: list[Due] = []
+        while (first := self._first()) is not None and first.when <= until:
+            shown.append(heappop(self._heap))
+            if is_enough(first):
+                break
+        for due in shown:
+            heappush(self._heap, due)
+        return len(shown)
 
     def _first(self) -> Due | None:
         heap, gone = self._heap, self._gone

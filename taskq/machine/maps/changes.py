@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
-from taskq.machine.maps.memory import Stored, place_of, size_of
+from taskq.machine.maps.memory import OVERHEAD_SIZE, Stored, place_of, size_of
 from taskq.machine.record import pack, unpack
 from taskq.messages.maps import (
     Added,
@@ -33,6 +33,12 @@ if TYPE_CHECKING:
     from taskq.machine.state import State
 
 RETRY_AFTER_MS = 1_000
+# The feature level from which on a write that is refused evicts nothing.
+ALL_OR_NOTHING_LEVEL = 3
+# A write that adds no bytes still leaves a receipt. Receipts may pass the limit by this part of it.
+_RECEIPTS_DIVISOR = 16
+# What a receipt has at most beyond the place of its pair: the id of the change, and the answer.
+_RECEIPT_SIZE = 32
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
 
@@ -127,13 +133,41 @@ def _deadline(state: State, ttl_ms: int | None) -> int:
 def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | None:
     """Stores a pair under the next version, if there is room or evictable pairs give way."""
     maps, size_max = state.maps, state.settings.retention_size_max
-    size, evicted = size_of(place, pair.value), 0
-    while maps.size + size > size_max:
-        if size > size_max or evicted == ADVANCE_LIMIT or not maps.evict():
-            text = f"maps hold {maps.size} bytes, and may hold {size_max} (retention_max_bytes)"
-            return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-        evicted += 1
+    make_room = _make_room if state.runs(ALL_OR_NOTHING_LEVEL) else _evict_one_by_one
+    if not make_room(state, place, size_of(place, pair.value)):
+        text = f"maps hold {maps.size} bytes, and may hold {size_max} (retention_max_bytes)"
+        return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     state.token += 1
     maps.store(place, pair._replace(version=state.token))
     state.written.update((place, place_of(name)))
     return None
+
+
+def _make_room(state: State, place: bytes, size: int) -> bool:
+    """Makes room for a pair of `size` bytes, or changes nothing and returns False."""
+    maps, size_max = state.maps, state.settings.retention_size_max
+    if maps.size + size <= size_max:
+        return True
+    old = maps.find(place)
+    growth = size - (0 if old is None else size_of(place, old.value))
+    excess = maps.size + growth - size_max
+    if excess <= 0:
+        return True
+    # Maps may be above the limit already: by receipts, or because the limit was lowered. Then a
+    # write is accepted if they do not grow by it.
+    receipt_size = OVERHEAD_SIZE + len(place) + _RECEIPT_SIZE
+    least = min(excess, growth + receipt_size)
+    if growth <= 0 and excess <= size_max // _RECEIPTS_DIVISOR:
+        least = 0
+    return size <= size_max and maps.make_room(state.elapsed, place, least, excess)
+
+
+def _evict_one_by_one(state: State, _place: bytes, size: int) -> bool:
+    """As `_make_room` before its feature level: what it has evicted stays evicted."""
+    maps, size_max = state.maps, state.settings.retention_size_max
+    evicted = 0
+    while maps.size + size > size_max:
+        if size > size_max or evicted == ADVANCE_LIMIT or not maps.evict():
+            return False
+        evicted += 1
+    return True

@@ -16,7 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from taskq.machine.due import NEVER, DueIndex
+from taskq.limits import ADVANCE_LIMIT
+from taskq.machine.due import NEVER, Due, DueIndex
 from taskq.machine.keys import u64
 from taskq.machine.record import pack, unpack
 from taskq.machine.view import View
@@ -26,6 +27,8 @@ END = b"\x01"
 
 # Counted for each pair beside its place and value: the rest of its record, and its deadline.
 OVERHEAD_SIZE = 64
+# Pairs that one write removes at most: enough for a value of a mebibyte among the smallest pairs.
+EVICTED_COUNT_MAX = 16_384
 # Pairs that are read at once. Each may have a mebibyte.
 _SCAN_COUNT = 16
 
@@ -56,6 +59,27 @@ def name_in(place: bytes) -> bytes:
 def size_of(place: bytes, value: bytes) -> int:
     """What a pair counts against the limit."""
     return OVERHEAD_SIZE + len(place) + len(value)
+
+
+class _Search:
+    """Adds up pairs that could be removed; see `Maps.make_room`."""
+
+    def __init__(self, kept: bytes, least: int, wanted: int) -> None:
+        self._kept, self._least, self._wanted = kept, least, wanted
+        self._count = self.size = 0
+
+    def take(self, due: Due) -> bool:
+        """Counts the pair of a deadline. Returns `is_over`."""
+        place, size = unpack(due.value)
+        self._count += 1
+        self.size += 0 if place == self._kept else size
+        return self.is_over
+
+    @property
+    def is_over(self) -> bool:
+        """Whether no further pair is needed, or may be removed."""
+        count_max = EVICTED_COUNT_MAX if self.size < self._least else ADVANCE_LIMIT
+        return self.size >= self._wanted or self._count >= count_max
 
 
 class Maps:
@@ -121,6 +145,20 @@ class Maps:
     def evict(self) -> bool:
         """Removes the evictable pair whose TTL ends first. False if there is none."""
         return self._take(self._due[True], NEVER - 1, 1) > 0
+
+    def make_room(self, elapsed: int, kept: bytes, least: int, wanted: int) -> bool:
+        """Removes pairs whose TTL has ended, then evictable ones, until `wanted` bytes are free.
+        If that would not free `least` bytes, it removes nothing and returns False.
+
+        The pair at the place `kept` is about to be replaced, so its bytes do not count."""
+        search = _Search(kept, least, wanted)
+        expired_count = self._due[False].count_until(elapsed, search.take)
+        evicted_count = 0 if search.is_over else self._due[True].count_until(NEVER - 1, search.take)
+        if search.size < least:
+            return False
+        self._take(self._due[False], elapsed, expired_count)
+        self._take(self._due[True], NEVER - 1, evicted_count)
+        return True
 
     def save(self) -> None:
         """Writes the total, if the entry changed anything."""
