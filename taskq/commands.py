@@ -255,7 +255,8 @@ class GetStats(NamedTuple):
 @message(0x22, Sort.READ, role=Role.PRODUCER, reply=TaskPage, field_count=5)
 class ListTasks(NamedTuple):
     """Tasks in the order of their ids, filtered by queue, state and name (nil: all). It costs what
-    it finds, however many tasks are kept. With `newest` the greatest ids first: those made last."""
+    it finds, however many tasks are kept. With `newest` the greatest ids first. These are the
+    tasks made last if all ids are UUIDv7, as those that taskq makes."""
 
     queue: MaybeQueue = None
     state: Annotated[int | None, Maybe(Int(1, 8))] = None

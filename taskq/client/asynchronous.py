@@ -421,8 +421,12 @@ class AsyncClient:
         limit: int | None = None,
         newest: bool = False,
     ) -> AsyncIterator[TaskStatus]:
-        """Tasks in the order of their ids, at most `limit`; with `newest` those made last first.
-        `queue`, `state` and `name` leave out all other tasks."""
+        """Tasks in the order of their ids, at most `limit`; with `newest` the greatest id first.
+        `queue`, `state` and `name` leave out all other tasks.
+
+        The ids that taskq makes are UUIDv7, which begin with the time on the submitter's clock. So
+        their order is that of the submits. A `task_id` of another kind is sorted by its value,
+        whenever it was submitted: nearly every uuid4 is greater than all UUIDv7."""
         number = None if state is None else int(state_of(state))
         wanted = ListTasks(queue, number, name=name, newest=newest)
         async for page in self.pages(wanted, limit):

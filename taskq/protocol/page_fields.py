@@ -15,7 +15,7 @@ def meaning_of(shape: type, field: str) -> str:
 
 MEANINGS = {
     **OF_FEATURES,
-    "newest": "true: the greatest ids first",
+    "newest": "true: the greatest ids first; the newest, if all ids are UUIDv7",
     "FindTasks.first": "the least id",
     "FindTasks.last": "the greatest id",
     "queue_count": "how many queues the worker serves",

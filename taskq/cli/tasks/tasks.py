@@ -18,7 +18,11 @@ STATES = [state.name.lower() for state in TaskState]
 @click.option("--queue", help="Only tasks of this queue.", shell_complete=queue_names)
 @click.option("--state", type=click.Choice(STATES), help="Only tasks in this state.")
 @click.option("--name", help="Only tasks with this name.")
-@click.option("--newest", is_flag=True, help="Newest first.")
+@click.option(
+    "--newest",
+    is_flag=True,
+    help="Greatest id first: the newest, if all ids are UUIDv7 (the default).",
+)
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
 @cluster_options
 def tasks_command(
@@ -66,4 +70,4 @@ def tasks_command(
     if more:
         note(f"There are more tasks: --limit {limit * 10} shows up to {limit * 10}.")
         if not newest:
-            note("These are the oldest; --newest shows the newest.")
+            note("These have the lowest ids (of UUIDv7, the oldest); --newest shows the greatest.")

@@ -20,7 +20,7 @@ export const workers = {
                 one.running.length > 0 && h("small", { class: "narrow" }, `Runs ${one.running.map((task) => task.name || task.id).join(", ")}`)),
               h("td", { class: "wide" }, running(one, page.head.now)),
               h("td", { class: "num" }, `${one.leased} of ${one.concurrency}`),
-              h("td", { class: "num", title: "Of the newest dead and retrying tasks, those that it ran last" }, figure(one.failed)),
+              h("td", { class: "num", title: "Of the dead and retrying tasks with the greatest ids (of UUIDv7, the newest), those that it ran last" }, figure(one.failed)),
               h("td", { class: "num wide" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
               h("td", { class: "num" }, one.memory === null ? figure(0) : size(one.memory)),
               h("td", { class: "num wide" }, `${duration(one.seen)} ago`),
