@@ -149,7 +149,8 @@ class GapKeeper:
             low = cursor.previous(high)
             secs = self._db.work_clock() - began
         if secs > SLOW_SECS:
-            gap = Gap(low, high, int(secs / DELETED_KEY_SECS), low, high)
+            half = int(secs / DELETED_KEY_SECS) // 2
+            gap = Gap(low, high, ((low + b"\0", half), (high, half)))
             gaps = moment.gaps.copy()
             gaps.put(gap)
             moment.gaps = gaps

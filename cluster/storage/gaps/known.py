@@ -15,15 +15,21 @@ from cluster.storage.state_records import DATA
 START, END = bytes((DATA[0] - 1,)), bytes((DATA[0] + 1,))
 
 
+# A key, and about how many deleted keys are near it.
+Mark = tuple[bytes, int]
+
+
 class Gap(NamedTuple):
-    """No key exists between `low` and `high`. That is exact; the other fields are estimates."""
+    """No key exists between `low` and `high`. That is exact; `marks`, sorted, are an estimate."""
 
     low: bytes
     high: bytes
-    deleted_count: int
-    # The deleted keys are between these two.
-    first: bytes
-    last: bytes
+    marks: tuple[Mark, ...]
+
+    @property
+    def deleted_count(self) -> int:
+        """About how many deleted keys it has."""
+        return sum(count for _, count in self.marks)
 
 
 class Gaps:

@@ -1,7 +1,7 @@
 """The records of gaps. They are in the batch that changes the state, but no part of the state.
 
     g         number of the last batch (8 bytes), series (8), whether all gaps were searched for (1)
-    h + low   series (8), deleted keys (8), sizes of `high` and `first` (4 each), high, first, last
+    h + low   series (8), then msgpack [high, [[key, deleted keys], ...]]
 
 A version that does not know these records writes batches without them. Then `g` has an old number,
 and no record is valid: a new series begins, named after the present batch.
@@ -15,10 +15,10 @@ from collections.abc import Iterator, Mapping
 from cluster.storage.database import OrderedStore
 from cluster.storage.errors import DataDamaged
 from cluster.storage.gaps.known import Gap, Gaps
+from taskq.packing import pack_array, unpack_array
 
 HEAD, GAP, STOP = b"g", b"h", b"i"
 _HEAD = struct.Struct(">QQ?")
-_GAP = struct.Struct(">QQII")
 
 
 class GapRecords:
@@ -65,12 +65,9 @@ class GapRecords:
 
 
 def _encode(series: int, gap: Gap) -> bytes:
-    numbers = _GAP.pack(series, gap.deleted_count, len(gap.high), len(gap.first))
-    return numbers + gap.high + gap.first + gap.last
+    return series.to_bytes(8) + pack_array((gap.high, gap.marks))
 
 
 def _decode(low: bytes, record: bytes) -> Gap:
-    _, count, high_size, first_size = _GAP.unpack_from(record)
-    first_at = _GAP.size + high_size
-    last_at = first_at + first_size
-    return Gap(low, record[_GAP.size : first_at], count, record[first_at:last_at], record[last_at:])
+    high, marks = unpack_array(record[8:])
+    return Gap(low, high, tuple(map(tuple, marks)))

@@ -8,23 +8,24 @@ that are written into it.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import pairwise
 from operator import attrgetter
 from zlib import crc32
 
 from cluster.storage.gaps.cursor import Cursor
-from cluster.storage.gaps.known import END, START, Gap
+from cluster.storage.gaps.known import Gap, Mark
 
 SAMPLE_COUNT = 64
-# A part of a split gap with fewer deleted keys is forgotten.
-DELETED_COUNT_MIN = SAMPLE_COUNT // 2
-# About 6 MiB. With more gaps, the half with the fewest deleted keys is forgotten.
+# A part of a split gap is forgotten if it has no mark, and probably fewer deleted keys than this.
+DELETED_COUNT_MIN = SAMPLE_COUNT
+# Marks of one gap. If it gets more, neighbouring marks are joined.
+GAP_MARK_COUNT_MAX = 128
+# Together about 12 MiB. Beyond either, the half of the gaps with the fewest deleted keys goes.
 GAP_COUNT_MAX = 16_384
+MARK_COUNT_MAX = 65_536
 # Keys that are sorted at once. It holds the interpreter lock for about a millisecond.
 _SORTED_COUNT = 4_096
-# The bytes of a key that count for its distance from another.
-_DISTANCE_SIZE = 256
 
 
 def samples_of(deleted: Sequence[bytes], number: int) -> Iterator[bytes]:
@@ -58,14 +59,17 @@ class Revision:
             for key in sorted(deleted.intersection(map(attrgetter("high"), known))):
                 self._gap_at(key)
         for key in samples:
-            self._count(self._gap_at(key), SAMPLE_COUNT, key, key)
+            self._mark(self._gap_at(key), [(key, SAMPLE_COUNT)])
         for old in found:
             gap = self._gap_at(old.low + b"\0")
-            self._count(gap, max(old.deleted_count - gap.deleted_count, 0), gap.low, gap.high)
+            if not gap.marks or gap.deleted_count < old.deleted_count:
+                marks = [(min(key, gap.high), count) for key, count in old.marks]
+                self._mark(gap, marks)
+            else:
+                self._put(gap)  # it has no record yet
 
-    def _count(self, gap: Gap, count: int, first: bytes, last: bytes) -> None:
-        first, last = min(gap.first, first), max(gap.last, last)
-        self._put(Gap(gap.low, gap.high, gap.deleted_count + count, first, last))
+    def _mark(self, gap: Gap, marks: list[Mark]) -> None:
+        self._put(Gap(gap.low, gap.high, _few(sorted([*gap.marks, *marks]))))
 
     def _gap_at(self, key: bytes) -> Gap:
         """The gap with low < key <= high after the deletions. It replaces those that it covers."""
@@ -82,10 +86,7 @@ class Revision:
         covered = self.gaps.within(low, high)
         for one in covered:
             self._remove(one)
-        count = sum(one.deleted_count for one in covered)
-        first = min((one.first for one in covered), default=END)
-        last = max((one.last for one in covered), default=START)
-        gap = Gap(low, high, count, first, last)
+        gap = Gap(low, high, _few([mark for one in covered for mark in one.marks]))
         self._put(gap)
         return gap
 
@@ -105,9 +106,10 @@ class Revision:
 
     def trim(self) -> None:
         """Keeps the number of gaps within its limit."""
-        if len(self.gaps.by_low) > GAP_COUNT_MAX:
-            by_count = sorted(self.gaps.by_low.values(), key=attrgetter("deleted_count"))
-            for gap in by_count[: -GAP_COUNT_MAX // 2]:
+        known = self.gaps.by_low.values()
+        mark_count = sum(map(len, map(attrgetter("marks"), known)))
+        if len(known) > GAP_COUNT_MAX or mark_count > MARK_COUNT_MAX:
+            for gap in sorted(known, key=attrgetter("deleted_count"))[: len(known) // 2]:
                 self._remove(gap)
 
     def _put(self, gap: Gap) -> None:
@@ -119,24 +121,34 @@ class Revision:
         self.changed[gap.low] = None
 
 
-def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
-    """The parts of a gap that are worth knowing after keys were written into it.
+def _few(marks: list[Mark]) -> tuple[Mark, ...]:
+    """Sorted marks; if they are too many, about half as many for the same deleted keys."""
+    if len(marks) <= GAP_MARK_COUNT_MAX:
+        return tuple(marks)
+    least = 2 * sum(count for _, count in marks) // GAP_MARK_COUNT_MAX
+    joined, waiting = [marks[0]], 0
+    for key, count in marks[1:-1]:
+        waiting += count
+        if waiting >= least:
+            joined.append((key, waiting))
+            waiting = 0
+    return (*joined, (marks[-1][0], marks[-1][1] + waiting))
 
-    The deleted keys may be spread like the new ones, or evenly over all possible keys. Each part
-    gets the greater of both estimates."""
-    low = max((key for key in keys if key <= gap.first), default=gap.low)
-    high = min((key for key in keys if key > gap.last), default=gap.high)
-    among = sorted(key for key in keys if gap.first < key <= gap.last)
-    if not among:
-        return [gap._replace(low=low, high=high)]
-    ends, edges = [low, *among, high], [gap.first, *among, gap.last]
-    numbers = [int.from_bytes(key[:_DISTANCE_SIZE].ljust(_DISTANCE_SIZE, b"\0")) for key in edges]
-    # The distance for each deleted key.
-    step = max((numbers[-1] - numbers[0]) // max(gap.deleted_count, 1), 1)
-    share = gap.deleted_count // (len(among) + 1)
-    counts = (max((right - left) // step, share) for left, right in pairwise(numbers))
-    return [
-        Gap(ends[at], ends[at + 1], count, edges[at], edges[at + 1])
-        for at, count in enumerate(counts)
-        if count >= DELETED_COUNT_MIN
-    ]
+
+def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
+    """The parts of a gap that are worth knowing after keys were written into it: those with marks.
+    Between the first mark and the last, deleted keys may be spread like the new ones. If each part
+    has enough of them then, all are kept."""
+    first, last = gap.marks[0][0], gap.marks[-1][0]
+    low = max((key for key in keys if key < first), default=gap.low)
+    high = min((key for key in keys if key >= last), default=gap.high)
+    ends = [low, *sorted(key for key in keys if first <= key < last), high]
+    parts: dict[int, list[Mark]] = {}  # by the position of their `high`
+    for mark in gap.marks:
+        parts.setdefault(bisect_left(ends, mark[0], 1, len(ends) - 1), []).append(mark)
+    share = gap.deleted_count // (len(ends) - 1)
+    if share >= DELETED_COUNT_MIN:
+        for at in range(1, len(ends)):
+            if at not in parts:
+                parts[at] = [(ends[at - 1] + b"\0", share // 2), (ends[at], share // 2)]
+    return [Gap(ends[at - 1], ends[at], tuple(marks)) for at, marks in parts.items()]

@@ -88,6 +88,7 @@ def know_many_gaps(patch):
     patch.setattr(revision, "SAMPLE_COUNT", 3)
     patch.setattr(revision, "DELETED_COUNT_MIN", 1)
     patch.setattr(revision, "GAP_COUNT_MAX", 30)
+    patch.setattr(revision, "GAP_MARK_COUNT_MAX", 4)
     patch.setattr(keeper, "SURVEY_COUNT", 20)
     patch.setattr(keeper, "SLOW_SECS", 0.0)
     patch.setattr("cluster.storage.gaps.cursor.SLOW_SECS", 1e-6)
@@ -155,6 +156,15 @@ def test_keys_that_are_written_among_deleted_ones_leave_the_rest_known():
     before = disk.passed
     assert len(store.scan(b"m", None, 100)) == 53
     assert disk.passed - before < FEW
+
+
+def test_a_dense_run_stays_known_when_many_keys_are_written_around_it():
+    disk = CountingDisk()
+    store = disk.open()
+    write(store, dict.fromkeys([*numbered(b"a", range(99)), *numbered(b"z", range(99))]))
+    write(store, dict.fromkeys(numbered(b"m", range(3_000))))
+    write(store, dict.fromkeys(numbered(b"k", range(900)) + numbered(b"n", range(900)), b""))
+    assert passed_by_reads(disk, store, b"m") == 0
 
 
 def test_gaps_of_an_older_version_are_found_and_kept():
