@@ -1,0 +1,251 @@
+"""States with a given number of everything, on a disk that counts what a request costs."""
+
+import random
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import cluster
+import taskq
+from cluster.replication.state.overlay import Overlay
+from taskq import commands as c
+from taskq.errors import Refusal
+from taskq.machine.entry import encode_entry
+from taskq.machine.machine import QUESTIONS, Machine
+from taskq.machine.schedules.planner import Planner
+from taskq.messages import flow, maps, schedules
+from tests.unit.storage.counting import CountingDisk
+
+WALL, DAY = 1_800_000_000_000, 86_400_000
+# Of each kind so many are left after the deletion.
+LEFT_COUNT = 10
+WORKER = b"w" * 16
+SOURCES = tuple(str(Path(package.__file__).parent) for package in (taskq, cluster))
+
+
+def uuid7(number, chance):
+    """Ten in a millisecond."""
+    return (WALL + number // 10).to_bytes(6) + b"\x70" + number.to_bytes(3) + chance.randbytes(6)
+
+
+def uuid4(_, chance):
+    return chance.randbytes(6) + b"\x40" + chance.randbytes(9)
+
+
+def counted(number, _):
+    return number.to_bytes(16)
+
+
+class Cost(NamedTuple):
+    keys: int  # that were read from the disk
+    deleted: int  # that the disk passed
+    lines: int
+
+
+class World:
+    """`things`: kind -> the ids or names that it has left."""
+
+    def __init__(self, count, make_id, level):
+        self._make_id, self._level, self._chance = make_id, level, random.Random(1)
+        self._number = self._index = self._elapsed = self._claims = 0
+        self.disk = CountingDisk()
+        self.things = {}
+        self._planner = Planner()
+        self.restart()
+        room = {"queue_depth_threshold": 10**9, "max_batch_claim": 1000, "lease_ms": DAY}
+        self.do(c.RaiseLevel(level), c.Configure(room), c.RegisterWorker(WORKER, "", 9, DAY))
+        self._fill(count)
+
+    def restart(self):
+        """Returns the number of deleted keys that loading the machine passes."""
+        if self._index:
+            self.write()
+        self.store = self.disk.open()
+        before = self.disk.passed
+        self._overlay = Overlay(self.store)
+        self.machine = Machine(self._overlay)
+        return self.disk.passed - before
+
+    def write(self):
+        self._index += 1
+        self.store.write(self._overlay.begin_write(), self._index, (1, 1), 0)
+        self._overlay.end_write()
+
+    def apply(self, *commands):
+        self._elapsed += 1
+        entry = encode_entry(self._elapsed, self.wall, commands, self._level)
+        results = [self.machine.reply(one) for one in self.machine.apply(entry).results]
+        self.machine.next_due(), self.machine.next_retention()  # as the leader does
+        assert not any(isinstance(result, Refusal) for result in results), results
+        return results
+
+    def do(self, *commands):
+        """Applies commands, and writes the state now and then."""
+        results = []
+        for first in range(0, len(commands), 700):
+            results += self.apply(*commands[first : first + 700])
+            self.write()
+        return results
+
+    def cost(self, request, scope=None):
+        """Of a command or question, which must not be refused."""
+        self.write()
+        disk, lines, tracer = self.disk, 0, sys.gettrace()
+        read, passed = disk.read, disk.passed
+
+        def count(_frame, event, _):
+            nonlocal lines
+            lines += event == "line"
+            return count
+
+        sys.settrace(
+            lambda frame, *_: count if frame.f_code.co_filename.startswith(SOURCES) else None
+        )
+        try:
+            if type(request) in QUESTIONS:
+                assert not isinstance(self.machine.ask(request, scope), Refusal), request
+            else:
+                self.apply(request)
+        finally:
+            sys.settrace(tracer)
+        return Cost(disk.read - read, disk.passed - passed, lines)
+
+    # --- for rows ---------------------------------------------------------------------------------
+
+    @property
+    def wall(self):
+        return WALL + self._elapsed
+
+    def new_id(self):
+        self._number += 1
+        return self._make_id(self._number, self._chance)
+
+    def new_name(self):
+        return f"new{self.new_id().hex()}"
+
+    def one(self, kind):
+        """The last thing of a kind."""
+        return self.things[kind][-1]
+
+    def take(self, kind):
+        """The same, for a request that removes it."""
+        return self.things[kind].pop()
+
+    def task(self, queue, terms=None, **fields):
+        """A member of `SubmitTasks`, or with terms of `Enqueue`."""
+        task = list(c.SubmitTask(self.new_id(), queue, "f", **fields))
+        return task if terms is None else [*task, terms]
+
+    def claim(self, queue, count=1, worker=WORKER):
+        self._claims += 1
+        return c.ClaimTask(worker, self._claims, self._claims, [queue], count)
+
+    def lease(self, queue="extra", terms=None, worker=WORKER):
+        """Id and token of a new task that runs."""
+        task = self.task(queue, terms)
+        submit = c.SubmitTask(*task) if terms is None else flow.Enqueue([task])
+        (claimed,) = self.apply(submit, self.claim(queue, 1, worker))[1].tasks
+        return claimed[:2]
+
+    def after(self, *commands, then):
+        """`then`, after commands that prepare it."""
+        self.apply(*commands)
+        return then
+
+    def full_maps(self):
+        return c.Configure({"retention_size_max": self.machine.state.maps.size})
+
+    def firing(self):
+        self.apply(schedules.PutSchedule(self.new_name(), "extra", every_ms=DAY))
+        return self._planner.plan(self.machine.state, self.wall)
+
+    # --- filling and emptying ---------------------------------------------------------------------
+
+    def _submit(self, kind, tasks):
+        self.things[kind] = [task[0] for task in tasks]
+        batch = c.SubmitTasks if len(tasks[0]) == len(c.SubmitTask._fields) else flow.Enqueue
+        replies = self.do(*[batch(tasks[at : at + 10]) for at in range(0, len(tasks), 10)])
+        assert all(is_ok for reply in replies for is_ok, _ in reply[0]), replies[0]
+
+    def _run(self, queue, *, ok):
+        while tasks := self.do(self.claim(queue, 500))[0].tasks:
+            self.do(*[c.TaskResult(task[0], task[1], ok, None, "OSError: no") for task in tasks])
+
+    def _fill(self, count):
+        names = {kind: [f"{kind}{n:05}" for n in range(count)] for kind in _NAMED}
+        self.things |= names
+        self.things["worker"] = workers = [self._chance.randbytes(16) for _ in range(count)]
+        self.do(*[c.RegisterWorker(one, "", 1, DAY) for one in workers])
+        for kind, fields in _TASKS.items():
+            self._submit(kind, [self.task(kind, **fields) for _ in range(count)])
+        self._run("done", ok=True)
+        self._run("dead", ok=False)
+        self._run("retrying", ok=False)
+        self.do(*[self.claim("busy", 1, one) for one in workers])
+        self._submit("behind", [self.task("busy") for _ in range(count)])
+        self.do(*[flow.PutLimit(name, concurrency=5) for name in [*names["limit"], "all"]])
+        self.do(*[flow.WeighLane(name, 2) for name in names["lane"]])
+        self.do(*[flow.BlockTasks(name) for name in names["block"]])
+        lanes = [{"lane": name, "unique": name} for name in names["lane"]]
+        self._submit("in lane", [self.task("lanes", terms) for terms in lanes])
+        self._submit("limited", [self.task("limits", {"limits": one}) for one in names["limit"]])
+        self._submit("in queue", [self.task(one, {"limits": "all"}) for one in names["queue"]])
+        timed = zip(names["schedule"], names["queue"], strict=True)
+        self.do(*[schedules.PutSchedule(name, queue, every_ms=DAY) for name, queue in timed])
+        self.do(*[maps.SetKey("big", one, b"1", DAY, None, True) for one in names["key"]])
+        self.do(*[maps.SetKey(one, "k", b"1", DAY) for one in names["map"]])
+        # What a limited key sees comes after all that it does not.
+        self.do(c.SubmitTask(*self.task("tenant.a")), maps.SetKey("tenant.a", "k", b""))
+        self.do(schedules.PutSchedule("tenant", "tenant.a", every_ms=DAY))
+        while self._planner.next_wake(self.machine.state, self.wall) <= self.wall:
+            self.do(*filter(None, [self._planner.plan(self.machine.state, self.wall)]))
+
+    def delete_most(self):
+        """Leaves a few of each kind, spread evenly. Retention removes what has ended."""
+        self.settle()
+        for kind, delete in _DELETIONS.items():
+            things = self.things[kind]
+            step = max(len(things) // LEFT_COUNT, 1)
+            left = self.things[kind] = things[step - 1 :: step]
+            self.do(*[delete(one) for one in things if one not in left])
+        self.do(c.Configure({"retention_ms": 0, "dedup_window_ms": 0}))
+        state = self.machine.state
+        while state.counters.finished_size or self.machine.next_retention()[1]:
+            self.do(c.Retain())
+
+    def settle(self):
+        """Prepares for the rows, also after earlier ones. The last entries are small: the index of
+        tasks notes a fixed number of tasks, and those of one entry."""
+        self.do(c.Configure(dict.fromkeys(("retention_ms", "dead_retention_ms"), DAY)))
+        for _ in range(2):
+            self._submit("done", [self.task("done") for _ in range(LEFT_COUNT)])
+        self._run("done", ok=True)
+        for kind in (*_TASKS, *_WAITING):
+            self.things[kind] = list(filter(self.machine.queue_of, self.things[kind]))
+
+
+_NAMED = ("queue", "lane", "limit", "block", "schedule", "key", "map")
+# Each kind of task has a queue of its name.
+_TASKS = {
+    "ready": {},
+    "later": {"delay_ms": DAY, "ttl_ms": DAY},
+    "dated": {"run_at_wall_ms": WALL + DAY},
+    "done": {},
+    "dead": {"max_retries": 0},
+    "retrying": {"backoff_ms": DAY, "backoff_max_ms": DAY},
+    "busy": {},
+}
+_WAITING = ("ready", "later", "dated", "retrying", "behind", "in lane", "limited", "in queue")
+_DELETIONS = {
+    **dict.fromkeys(_WAITING, c.CancelTask),
+    "busy": lambda one: c.CancelTask(one, force=True),
+    "dead": lambda one: c.DeleteDead([one]),
+    "worker": c.DeregisterWorker,
+    "schedule": schedules.DeleteSchedule,
+    "queue": c.DeleteQueue,
+    "lane": flow.WeighLane,
+    "limit": flow.DeleteLimit,
+    "block": flow.UnblockTasks,
+    "key": lambda one: maps.DeleteKey("big", one),
+    "map": maps.ClearMap,
+}

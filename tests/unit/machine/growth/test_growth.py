@@ -1,0 +1,257 @@
+"""Every command and question costs the same in a small state and in one 100 times as large.
+
+Keys and lines are counted, never timed. Work that must grow is cut into pieces of a fixed size.
+These sizes are made small here (`PIECES`), so that the small state fills a piece, too.
+"""
+
+import sys
+
+import pytest
+
+from cluster.server.access.scope import Scope
+from taskq import commands as c
+from taskq.levels import LEVEL_MAX
+from taskq.machine import task_index
+from taskq.machine.machine import HANDLERS, QUESTIONS
+from taskq.messages import flow, maps, schedules
+from taskq.results import TaskState
+from tests.unit.machine.growth.states import DAY, WORKER, Cost, World, counted, uuid4, uuid7
+
+pytestmark = pytest.mark.pure
+
+SMALL, LARGE = 20, 2_000
+TENANT = Scope("tenant.*")
+STATES = [None, *(state.value for state in TaskState)]
+LAST_ID = b"\xff" * 16
+
+# A name -> what makes the request of a world; or that, and the scope of a limited key.
+# The rows run in this order on the same world.
+ROWS = {
+    "QueryStatus": lambda w: c.QueryStatus(w.one("later")),
+    "QueryStatus dead": lambda w: c.QueryStatus(w.one("dead")),
+    "QueryStatus done": lambda w: c.QueryStatus(w.one("done")),
+    "DescribeTask": lambda w: c.DescribeTask(w.one("ready"), 100),
+    "GetStats": lambda w: c.GetStats(),
+    "GetStats limited": lambda w: (c.GetStats(), TENANT),
+    **{
+        f"ListTasks {state} {newest}": lambda w, state=state, newest=newest: c.ListTasks(
+            None, state, limit=5, newest=newest
+        )
+        for state in STATES
+        for newest in (False, True)
+    },
+    "ListTasks queue": lambda w: c.ListTasks("later", limit=5),
+    "ListTasks queue newest": lambda w: c.ListTasks("dead", limit=5, newest=True),
+    "ListTasks nothing": lambda w: c.ListTasks(name="nothing", limit=5),
+    "ListTasks nothing newest": lambda w: c.ListTasks(name="nothing", limit=5, newest=True),
+    "ListTasks next page": lambda w: c.ListTasks(after=w.one("ready"), limit=5, newest=True),
+    "ListTasks ready among running": lambda w: c.ListTasks("busy", TaskState.READY.value, limit=5),
+    "ListTasks running of a name": lambda w: c.ListTasks(None, TaskState.LEASED.value, name="g"),
+    "ListTasks limited": lambda w: (c.ListTasks(limit=5), TENANT),
+    "FindTasks": lambda w: c.FindTasks(w.one("dead"), w.one("dead")),
+    "FindTasks limited": lambda w: (c.FindTasks(bytes(16), LAST_ID), TENANT),
+    "ListDead": lambda w: c.ListDead(limit=5),
+    "ListDead queue": lambda w: c.ListDead("ready", limit=5),
+    "ListDead limited": lambda w: (c.ListDead(limit=5), TENANT),
+    "ListFailures": lambda w: c.ListFailures(),
+    "ListFailures dead": lambda w: c.ListFailures(after=b"d"),
+    "ListQueues": lambda w: c.ListQueues(w.one("queue").encode(), 5),
+    "ListQueues limited": lambda w: (c.ListQueues(limit=5), TENANT),
+    "ListWorkers": lambda w: c.ListWorkers(limit=5),
+    "ListWorkers limited": lambda w: (c.ListWorkers(limit=5), TENANT),
+    "ExplainTasks": lambda w: c.ExplainTasks([w.one(kind) for kind in ("ready", "later", "busy")]),
+    "ExplainTasks flow": lambda w: c.ExplainTasks([w.one("in lane"), w.one("in queue")]),
+    "ExplainQueues": lambda w: c.ExplainQueues(["ready", "later", "done", "busy"]),
+    "ExplainQueues lanes": lambda w: c.ExplainQueues(["lanes"]),
+    "ExplainQueues limits": lambda w: c.ExplainQueues(["limits"]),
+    "ListLimits": lambda w: flow.ListLimits(limit=5),
+    "ListLanes": lambda w: flow.ListLanes(limit=5),
+    "ListLanes queue": lambda w: flow.ListLanes("lanes", limit=5),
+    "ListBlocks": lambda w: flow.ListBlocks(limit=5),
+    "GetKeys": lambda w: maps.GetKeys("big", [w.one("key"), "none"]),
+    "ListKeys": lambda w: maps.ListKeys("big", limit=5),
+    "ListKeys prefix": lambda w: maps.ListKeys("big", "a", limit=5),
+    "ListMaps": lambda w: maps.ListMaps(limit=5),
+    "ListMaps limited": lambda w: (maps.ListMaps(limit=5), TENANT),
+    "ListSchedules": lambda w: schedules.ListSchedules(limit=5),
+    "ListSchedules queue": lambda w: schedules.ListSchedules("tenant.a", limit=5),
+    "ListSchedules limited": lambda w: (schedules.ListSchedules(limit=5), TENANT),
+    "GetSchedule": lambda w: schedules.GetSchedule(w.one("schedule")),
+    "SubmitTask": lambda w: c.SubmitTask(*w.task("ready")),
+    "SubmitTask new queue": lambda w: c.SubmitTask(*w.task(w.new_name())),
+    "SubmitTasks": lambda w: c.SubmitTasks([w.task("ready"), w.task("later", delay_ms=DAY)]),
+    "Enqueue lane": lambda w: flow.Enqueue([w.task("lanes", {"lane": w.new_name()})]),
+    "Enqueue limit": lambda w: flow.Enqueue([w.task("limits", {"limits": "all"})]),
+    "Enqueue unique": lambda w: flow.Enqueue([w.task("lanes", {"unique": w.one("lane")})]),
+    "ClaimTask": lambda w: w.claim("ready"),
+    "ClaimTask drained": lambda w: w.claim("done"),
+    "ClaimTask lanes": lambda w: w.claim("lanes"),
+    "ClaimTask limits": lambda w: w.claim("limits"),
+    "TaskResult": lambda w: c.TaskResult(*w.lease(), False),
+    "TaskResult lane": lambda w: c.TaskResult(*w.lease("extra", {"lane": w.one("lane")}), True),
+    "TaskResult limit": lambda w: c.TaskResult(*w.lease("extra", {"limits": "all"}), True),
+    "TaskResults": lambda w: c.TaskResults([list(c.TaskResult(*w.lease(), True))]),
+    "Ack": lambda w: c.Ack(*w.lease()),
+    "Nack": lambda w: c.Nack(*w.lease(), DAY),
+    "RetryAfter": lambda w: flow.RetryAfter(*w.lease(), "later", DAY),
+    "PauseRun": lambda w: flow.PauseRun(
+        *w.lease(w.new_name(), {"limits": w.one("limit")}), w.one("limit"), 1
+    ),
+    "ExtendLease": lambda w: c.ExtendLease(*w.lease()),
+    "Heartbeat": lambda w: c.Heartbeat(WORKER, [w.lease()[1]]),
+    "RegisterWorker": lambda w: c.RegisterWorker(w.new_id(), "", 1, DAY),
+    "DeregisterWorker": lambda w: c.DeregisterWorker(w.take("worker")),
+    "CancelTask": lambda w: c.CancelTask(w.take("later")),
+    "CancelTask lane": lambda w: c.CancelTask(w.take("in lane")),
+    "CancelTask limit": lambda w: c.CancelTask(w.take("in queue")),
+    "CreateQueue": lambda w: c.CreateQueue(w.new_name()),
+    "PauseQueue": lambda w: c.PauseQueue("lanes"),
+    "ResumeQueue": lambda w: c.ResumeQueue("lanes"),
+    "PurgeQueue": lambda w: c.PurgeQueue("ready", 2),
+    "PurgeQueue scheduled": lambda w: c.PurgeQueue("dated", 2),
+    "PurgeQueue drained": lambda w: c.PurgeQueue("done", 2),
+    "PurgeQueue lanes": lambda w: c.PurgeQueue("lanes", 1),
+    "DeleteQueue": lambda w: c.DeleteQueue(w.take("queue")),
+    "RedriveDead": lambda w: c.RedriveDead([w.take("dead")]),
+    "DeleteDead": lambda w: c.DeleteDead([w.take("dead")]),
+    "Advance": lambda w: w.after(c.SubmitTask(*w.task("ready", delay_ms=1)), then=c.Advance(5)),
+    "PutLimit": lambda w: flow.PutLimit(w.new_name(), 5),
+    "PutLimit shared": lambda w: flow.PutLimit("all", concurrency=6),
+    "CloseLimit": lambda w: flow.CloseLimit(w.one("limit"), 1),
+    "CloseLimit shared": lambda w: flow.CloseLimit("all", 1),
+    "Advance shared limit opens": lambda w: c.Advance(),
+    "DeleteLimit": lambda w: flow.DeleteLimit(w.take("limit")),
+    "WeighLane": lambda w: flow.WeighLane(w.one("lane"), 3),
+    "BlockTasks": lambda w: flow.BlockTasks("f"),
+    "UnblockTasks": lambda w: flow.UnblockTasks("f"),
+    "BlockTasks lane": lambda w: flow.BlockTasks(lane=w.one("lane")),
+    "UnblockTasks lane": lambda w: flow.UnblockTasks(lane=w.one("lane")),
+    "SetKey": lambda w: maps.SetKey("big", w.new_name(), b"1", DAY, None, True, w.new_id()),
+    "SetKey full": lambda w: w.after(w.full_maps(), then=maps.SetKey("big", w.new_name(), b"")),
+    "Configure": lambda w: c.Configure({"retention_size_max": 1 << 30}),
+    "AddToKey": lambda w: maps.AddToKey("big", w.one("key")),
+    "DeleteKey": lambda w: maps.DeleteKey("big", w.take("key")),
+    "ClearMap": lambda w: maps.ClearMap(w.take("map")),
+    "PutSchedule": lambda w: schedules.PutSchedule(w.new_name(), "ready", every_ms=DAY),
+    "PauseSchedule": lambda w: schedules.PauseSchedule(w.one("schedule")),
+    "ResumeSchedule": lambda w: schedules.ResumeSchedule(w.one("schedule")),
+    "Fire": lambda w: w.firing(),
+    "TriggerSchedule": lambda w: schedules.TriggerSchedule("tenant", w.new_id()),
+    "BackfillSchedule": lambda w: schedules.BackfillSchedule([w.wall - DAY], "tenant"),
+    "DeleteSchedule": lambda w: schedules.DeleteSchedule(w.take("schedule")),
+    "DeclareSchedules": lambda w: schedules.DeclareSchedules(
+        "app", [list(schedules.PutSchedule(w.new_name(), "ready", every_ms=DAY))]
+    ),
+    "Retain": lambda w: w.after(c.Configure({"retention_ms": 0}), then=c.Retain(2)),
+    "Retain dead": lambda w: w.after(c.Configure({"dead_retention_ms": 0}), then=c.Retain(1)),
+    "SkipTokens": lambda w: c.SkipTokens(1),
+    "RaiseLevel": lambda w: c.RaiseLevel(w.machine.level),
+}
+
+# Rows whose cost still grows, with the number of lanes, limits or blocks.
+GROWS_IN_FLOW = {
+    *("ListLimits", "ListLanes", "ListLanes queue", "ListBlocks", "PurgeQueue lanes"),
+    *("CloseLimit shared", "Advance shared limit opens"),
+    *("BlockTasks", "UnblockTasks", "BlockTasks lane", "UnblockTasks lane"),
+}
+
+# Constants of the machine that bound a piece of work.
+PIECES = {
+    "LIST_SCAN_MAX": 8,
+    "_PASSED_COUNT": 1,
+    "FAILURE_SCAN_MAX": 8,
+    "HEADS_AT_ONCE": 8,
+    "_FIND_SCAN_COUNT": 8,
+    "AHEAD_COUNT_MAX": 10,
+    "_AHEAD_COUNT_MAX": 10,
+    "DELAYED_SEEN_MAX": 8,
+    "_LINES_SEEN": 8,
+    "REFILL_COUNT": 8,
+    "RECORD_COUNT_MAX": 16,
+    "GENERATION_COUNT": 8,
+}
+# Runs of deleted keys that are not known yet are short, but a request may pass several.
+DELETED_SPARE = 600
+
+
+def make_pieces_small(patch):
+    modules = [one for name, one in sys.modules.items() if name.startswith("taskq.machine.")]
+    for name, value in PIECES.items():
+        having = [module for module in modules if hasattr(module, name)]
+        assert having, name
+        for module in having:
+            patch.setattr(module, name, value)
+
+
+def costs(world):
+    """Row -> its cost."""
+    found = {}
+    for name, row in ROWS.items():
+        made = row(world)
+        request, scope = made if type(made) is tuple else (made, None)
+        assert type(request).__name__ == name.split()[0]
+        found[name] = world.cost(request, scope)
+    return found
+
+
+def measure(count, make_id, level, patch):
+    """Moment -> row -> its cost. A start reads all queues, workers and schedules, so only the
+    deleted keys that it passes count."""
+    world, found = World(count, make_id, level), {}
+    for moment in ("fresh", "fresh, restarted", "emptied", "emptied, restarted"):
+        if moment == "emptied":
+            world.delete_most()
+        world.settle()
+        start = Cost(0, world.restart() if moment.endswith("restarted") else 0, 0)
+        with patch.context() as inner:
+            # Else the row that happens to fill a generation pays for it.
+            inner.setattr(task_index, "GENERATION_COUNT", 1_000)
+            found[moment] = {"start": start, **costs(world)}
+    return found
+
+
+def growing(make_id, level, patch):
+    """(moment, row) -> both costs, if the cost is higher in the large state."""
+    make_pieces_small(patch)
+    small, large = (measure(count, make_id, level, patch) for count in (SMALL, LARGE))
+    both = {
+        (when, row): (small[when][row], large[when][row]) for when in small for row in small[when]
+    }
+    return {
+        place: (low, high)
+        for place, (low, high) in both.items()
+        if high.keys > 2 * low.keys + 100
+        or high.deleted > low.deleted + DELETED_SPARE
+        or high.lines > 2 * low.lines + 1_000
+    }
+
+
+@pytest.mark.parametrize(
+    ("make_id", "level"),
+    [
+        (uuid7, LEVEL_MAX),
+        pytest.param(uuid4, LEVEL_MAX, marks=pytest.mark.slow),
+        pytest.param(counted, LEVEL_MAX, marks=pytest.mark.slow),
+        pytest.param(uuid7, 2, marks=pytest.mark.slow),
+    ],
+)
+def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
+    found = growing(make_id, level, monkeypatch)
+    lines = [
+        f"{when}: {row}: {both}" for (when, row), both in found.items() if row not in GROWS_IN_FLOW
+    ]
+    assert not lines, "\n".join(lines)
+
+
+def test_every_command_and_question_has_a_row():
+    assert {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)} == {n.split()[0] for n in ROWS}
+    assert ROWS.keys() >= GROWS_IN_FLOW
+
+
+@pytest.mark.slow
+def test_the_table_finds_a_store_that_knows_no_gaps(monkeypatch):
+    monkeypatch.setattr("cluster.storage.gaps.keeper.samples_of", lambda *_: ())
+    found = {
+        row for when, row in growing(uuid4, LEVEL_MAX, monkeypatch) if when.startswith("emptied")
+    }
+    assert {"ListTasks nothing", "ListDead", "ListKeys", "start"} <= found
