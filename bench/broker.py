@@ -43,6 +43,7 @@ class Broker:
             "monitoring.log_level": "warning",
             "api.enable_rest": "false",
             "api.enable_grpc": "false",
+            **({"api.rest_port": free_port()} if settings.get("api.enable_rest") else {}),
             "persistence.data_dir": self.folder,
             **settings,
         }

@@ -20,6 +20,7 @@ IDLE_GOAL = 0.97
 LANES_GOAL = 0.7
 HELD_GOAL = 1.2
 BURST_GOAL_SECS = 1
+STALL_GOAL_MS = 250
 _LANES = {"taskq_lanes": "Tasks in lanes", "taskq_lanes_ahead": "In lanes with `--prefetch 512`"}
 
 
@@ -29,6 +30,7 @@ def page(found: Mapping[str, str]) -> str:
     lines = [
         *_peers(rows.get("peers", ())),
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
+        *map(_stalls, rows.get("stalls", ())),
         *map(_before, rows.get("before", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
@@ -170,6 +172,18 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
             rest["commit"],
         ),
     ]
+
+
+def _stalls(row: Row) -> str:
+    wait_ms, elections = max(row["waits_ms"].values()), row["elections"]
+    return line(
+        f"`python -m bench.stalls --ids {row['ids']}`",
+        f"three nodes run {row['rate']:,} tasks/s with full retention while {row['dead']:,} dead"
+        " letters are deleted, every listing and view is asked for, and a follower restarts:"
+        f" {elections} elections, and a submit waits {wait_ms} ms at most",
+        goal(f"no election, {STALL_GOAL_MS} ms", not elections and wait_ms <= STALL_GOAL_MS),
+        row["commit"],
+    )
 
 
 def _flow(row: Row) -> list[str]:

@@ -1,0 +1,260 @@
+"""Whether any request stalls a cluster: `python -m bench.stalls [--dead 100000] [--ids uuid4]`.
+
+Three nodes run tasks all the time, and retention removes as many as end. Dead letters are made and
+deleted. Then every listing and every view of the web page is asked for, a follower is restarted,
+and all is asked of that node. Meanwhile it counts elections and times each submit.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import time
+from collections.abc import Callable, Iterator
+from multiprocessing import Pipe, get_context
+from multiprocessing.connection import Connection
+from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
+from uuid import UUID, uuid4
+
+from bench.broker import RESTART_SECS, Broker, Cluster
+from bench.record import circumstances, save
+from cluster.gateway.page.session import HEADER
+from cluster.gateway.page.views import VIEWS
+from taskq import AsyncClient, Client, commands
+from taskq.client.identifier import IdSource
+from taskq.levels import LEVEL_MAX
+from taskq.machine.machine import QUESTIONS
+from taskq.messages import flow, maps, schedules
+from taskq.results import TaskState
+
+BATCH_COUNT = 1_000
+WAITING_COUNT = 2_000
+# The load: so many tasks in a batch, and a batch so often. Another process times single submits.
+LOAD_COUNT, LOAD_SECS = 50, 0.025
+PROBE_SECS = 0.01
+SETTINGS = {
+    "broker.max_batch_claim": BATCH_COUNT,
+    "persistence.retention_max_bytes": "2MiB",
+    "persistence.dedup_window_secs": 5,
+    "api.enable_rest": "true",
+}
+STATES = [None, *TaskState]
+
+
+class Run:
+    """`slowest`: seconds and name of the slowest answer. `run_count`: tasks that completed."""
+
+    def __init__(self, client: AsyncClient, ids: str) -> None:
+        self._client = client
+        self._new_id = IdSource().next if ids == "uuid7" else lambda: uuid4().bytes
+        self.slowest = (0.0, "")
+        self.run_count = 0
+
+    async def submit(self, queue: str, count: int, **fields: Any) -> list[bytes]:
+        """Submits tasks in one request. Returns their ids."""
+        tasks = [commands.SubmitTask(self._new_id(), queue, "f", **fields) for _ in range(count)]
+        answers = (await self._client.call(commands.SubmitTasks(tasks)))[0]
+        assert all(is_ok for is_ok, _ in answers), answers[0]
+        return [task.id or b"" for task in tasks]
+
+    async def keep_submitting(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(self.submit("load", LOAD_COUNT))
+                await asyncio.sleep(LOAD_SECS)
+
+    async def work(self, queue: str, count: float, *, is_ok: bool) -> None:
+        """Claims and ends so many tasks."""
+        worker_id, number = uuid4().bytes, 0
+        while count > 0:
+            number += 1
+            claim = commands.ClaimTask(worker_id, number, number, [queue], BATCH_COUNT, 1_000)
+            tasks = (await self._client.call(claim)).tasks
+            error = "" if is_ok else "OSError: no route"
+            outcomes = [commands.TaskResult(task[0], task[1], is_ok, None, error) for task in tasks]
+            if outcomes:
+                await self._client.call(commands.TaskResults(outcomes))
+            count -= len(tasks)
+            self.run_count += len(tasks) * is_ok
+
+    async def fill(self, dead_count: int) -> tuple[bytes, list[bytes]]:
+        """Returns the id of a task that waits, and those of the dead letters."""
+        client, waiting, dead = self._client, [], []
+        for _ in range(WAITING_COUNT // BATCH_COUNT):
+            waiting += await self.submit("later", BATCH_COUNT, delay_ms=3_600_000)
+            await self.submit("unserved", BATCH_COUNT)
+        await client.call(schedules.PutSchedule("tick", "load", "f", every_ms=1_000))
+        await client.call(flow.PutLimit("api", concurrency=5))
+        await client.call(maps.SetKey("cache", "key", b"value"))
+        for _ in range(dead_count // BATCH_COUNT + 1):  # the last ones stay
+            dead += await self.submit("broken", BATCH_COUNT, max_retries=0)
+            await self.work("broken", BATCH_COUNT, is_ok=False)
+        return waiting[0], dead[:-BATCH_COUNT]
+
+    async def ask_everything(self, broker: Broker, task_id: bytes) -> None:
+        """Every question of a node's own state, and every view of its page."""
+        async with AsyncClient(f"taskq://{broker.address}") as client:
+            for question in questions(task_id):
+                began = time.perf_counter()
+                await client.call(question._replace(stale=True))
+                self._note(began, type(question).__name__)
+        for path in views(task_id):
+            began = time.perf_counter()
+            await asyncio.to_thread(_get, f"http://{broker.rest}/page/view/{path}")
+            self._note(began, f"the view {path.partition('?')[0]}")
+
+    def _note(self, began: float, name: str) -> None:
+        self.slowest = max(self.slowest, (time.perf_counter() - began, name))
+
+    async def restart(self, follower: Broker) -> None:
+        """SIGKILL, and a start; until the node has caught up."""
+        follower.kill()
+        follower.start()
+        await asyncio.to_thread(follower.wait, RESTART_SECS)
+        index = (await self._client.stats()).applied_index
+        async with AsyncClient(f"taskq://{follower.address}") as client:
+            await _until(client, commands.GetStats(True), lambda one: one.applied_index >= index)
+        await asyncio.to_thread(_wait_for_page, follower.rest)
+
+
+async def _until(client: AsyncClient, question: Any, holds: Callable[[Any], bool]) -> Any:
+    """Asks until the answer is as wanted, and returns that answer."""
+    async with asyncio.timeout(RESTART_SECS):
+        while True:
+            if holds(answer := await client.call(question)):
+                return answer
+            await asyncio.sleep(0.1)
+
+
+def probe(url: str, pipe: Connection) -> None:
+    """Times submits. It answers each message with the longest wait since the one before, in ms."""
+    with Client(url) as client:
+        longest = 0.0
+        while True:
+            began = time.perf_counter()
+            client.submit("load", name="f")
+            longest = max(longest, time.perf_counter() - began)
+            if pipe.poll(PROBE_SECS):
+                pipe.recv()
+                pipe.send(round(longest * 1000))
+                longest = 0.0
+
+
+def questions(task_id: bytes) -> list[Any]:
+    """Each question that the machine answers, with the largest pages."""
+    most = BATCH_COUNT
+    found: list[Any] = [
+        commands.ListTasks(queue, state and state.value, limit=most, newest=newest)
+        for queue in (None, "broken")
+        for state in STATES
+        for newest in (False, True)
+    ]
+    found += [
+        *(commands.QueryStatus(task_id), commands.DescribeTask(task_id), commands.GetStats()),
+        *(commands.ExplainTasks([task_id]), commands.ExplainQueues(["later", "broken", "load"])),
+        *(commands.FindTasks(bytes(16), b"\xff" * 16), commands.ListDead(limit=most)),
+        *(commands.ListFailures(), commands.ListFailures(after=b"d")),
+        *(commands.ListQueues(limit=most), commands.ListWorkers(limit=most)),
+        *(flow.ListLimits(), flow.ListLanes(), flow.ListBlocks()),
+        *(maps.ListMaps(), maps.ListKeys("cache"), maps.GetKeys("cache", ["key"])),
+        *(schedules.ListSchedules(), schedules.GetSchedule("tick")),
+    ]
+    assert set(map(type, found)) == QUESTIONS.keys(), "a question is missing"
+    return found
+
+
+def views(task_id: bytes) -> Iterator[str]:
+    """The path and query of each view of the page."""
+    for name in VIEWS:
+        if name == "queue":
+            for queue in ("later", "broken", "load"):
+                yield from (f"queue?queue={queue}&state={one.name.lower()}" for one in TaskState)
+        else:
+            yield f"task?id={UUID(bytes=task_id)}" if name == "task" else name
+
+
+def _get(url: str) -> None:
+    with build_opener(ProxyHandler({})).open(
+        Request(url, headers={HEADER: "1"}), timeout=30
+    ) as response:
+        response.read()
+
+
+def _wait_for_page(address: str) -> None:
+    for _ in range(300):
+        try:
+            return _get(f"http://{address}/page/view/cluster")
+        except OSError:
+            time.sleep(0.1)
+    raise RuntimeError("the gateway did not start")
+
+
+async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str) -> dict[str, Any]:
+    """See the module. `pipe` leads to `probe`."""
+    leader, follower = cluster.brokers[cluster.leader], cluster.followers[0]
+
+    async def longest_wait_ms() -> int:
+        pipe.send(None)
+        return int(await asyncio.to_thread(pipe.recv))
+
+    async with AsyncClient(f"taskq://{leader.address}") as client:
+        await _until(client, commands.GetCluster(), lambda one: one.level == LEVEL_MAX)
+        run, waits = Run(client, ids), {}
+        task_id, dead = await run.fill(dead_count)
+        async with asyncio.TaskGroup() as group:
+            works = (run.keep_submitting(), run.work("load", float("inf"), is_ok=True))
+            load = [group.create_task(one) for one in works]
+            await longest_wait_ms()
+            before = await _until(client, commands.GetStats(), lambda one: one.totals["removed"])
+            waits["load alone"] = await longest_wait_ms()
+            began, run.run_count = time.perf_counter(), 0
+            for first in range(0, len(dead), BATCH_COUNT):
+                await client.call(commands.DeleteDead(dead[first : first + BATCH_COUNT]))
+            waits["deleting"] = await longest_wait_ms()
+            await run.ask_everything(leader, task_id)
+            waits["asking"] = await longest_wait_ms()
+            await run.restart(follower)
+            await run.ask_everything(follower, task_id)
+            waits["restarting and asking"] = await longest_wait_ms()
+            after, secs = await client.stats(), time.perf_counter() - began
+            for task in load:
+                task.cancel()
+    return {
+        "dead": len(dead),
+        "ids": ids,
+        "secs": round(secs),
+        "rate": round(run.run_count / secs),
+        "retention_removed": after.totals["removed"] - before.totals["removed"] - len(dead),
+        "elections": after.term - before.term,
+        "waits_ms": waits,
+        "slowest": [run.slowest[1], round(run.slowest[0] * 1000)],
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--dead", type=int, default=100_000)
+    parser.add_argument("--ids", choices=("uuid7", "uuid4"), default="uuid7")
+    parser.add_argument("--no-keep", action="store_true", help="do not add it to the results")
+    given = parser.parse_args()
+    with Cluster(3, SETTINGS) as cluster:
+        pipe, other_end = Pipe()
+        prober = get_context("spawn").Process(target=probe, args=(cluster.url, other_end))
+        prober.start()
+        other_end.close()
+        try:
+            found = asyncio.run(measure(cluster, pipe, given.dead, given.ids))
+        finally:
+            prober.kill()
+            prober.join()
+    row = {**found, **circumstances()}
+    print(json.dumps(row))
+    if not given.no_keep:
+        save("stalls", row)
+
+
+if __name__ == "__main__":
+    main()
