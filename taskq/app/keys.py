@@ -15,6 +15,7 @@ from typing import Any
 from uuid import UUID
 
 from taskq.app.arguments import Arguments
+from taskq.exact import exact
 from taskq.limits import UNIQUE_SIZE_MAX
 from taskq.typed.shape import kind_of
 from taskq.worker.functions.codec import json_data
@@ -67,7 +68,7 @@ class Keys:
             return None
         else:
             data = self.arguments.by_name(self.args, self.kwargs)
-            names = sorted(data if unique is True else unique)
+            names = sorted(data if unique is True else map(exact, unique))
             text = ", ".join(f"{name}={_text(data.get(name))}" for name in names)
         if hidden or len(f"{self.name}({text})".encode()) > UNIQUE_SIZE_MAX:
             text = hashlib.sha256(text.encode()).hexdigest()

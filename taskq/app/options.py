@@ -13,6 +13,7 @@ from taskq.app.keys import Keys, Lane, Named, Unique, check_keys
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
+from taskq.exact import exact
 from taskq.limits import BATCH_COUNT_MAX, HIDE_ARGS_HEADER
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER
 from taskq.worker.functions.rules import Rules, exceptions
@@ -196,7 +197,7 @@ def submit_options(given: Mapping[str, Any]) -> SubmitOptions:
 
 def run_rules(given: Mapping[str, Any]) -> Rules:
     """Those that the worker heeds. Raises TypeError or ValueError, naming the argument."""
-    retry_on, batch, wait = given["retry_on"], given["batch"], given["batch_wait"]
+    retry_on, batch, wait = given["retry_on"], exact(given["batch"]), given["batch_wait"]
     if batch is None:
         if wait is not None:
             raise ValueError("batch_wait: give batch as well")

@@ -15,6 +15,7 @@ from taskq.client.features.schedule_options import (
     spec_of,
 )
 from taskq.client.submission import TaskSpec
+from taskq.exact import exact
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX
 from taskq.messages.schedules import DeclareSchedules, PutSchedule
 from taskq.worker.functions.main_module import main_name
@@ -27,7 +28,7 @@ class Periodic:
 
     def __init__(self, name: str | None, version: str | int | None, home: str | None) -> None:
         self._name = name
-        self._version = "" if version is None else str(version)
+        self._version = "" if version is None else str(exact(version))
         self._home = home or "__main__"
         self._puts: dict[str, PutSchedule] = {}
         # Schedule -> the code that made it. A notebook makes it again with other code.

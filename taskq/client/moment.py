@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from datetime import UTC, datetime, timedelta
 
+from taskq.exact import exact
 from taskq.limits import DURATION_MS_MAX, WALL_MS_MAX
 
 # A duration in the public interface: seconds, or a timedelta.
@@ -18,7 +19,7 @@ def seconds_of(value: Duration, name: str) -> float:
     """Seconds of a duration. Raises TypeError or ValueError naming the argument `name`."""
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
-    elif type(value) in (int, float):
+    elif type(exact(value)) in (int, float):
         seconds = float(value)
     else:
         raise TypeError(f"{name}: seconds or a timedelta, not {type(value).__name__}")

@@ -15,6 +15,7 @@ from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
 from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
+from taskq.exact import all_exact, exact
 from taskq.messages.flow import NewTask
 from taskq.registry import MESSAGE_OF
 
@@ -144,7 +145,7 @@ def submit_command(
         queue,
         name,
         payload,
-        priority if type(priority) is int else _priority(priority),
+        priority if type(priority) is int else _priority(exact(priority)),
         0 if delay is None else duration_ms(delay, "delay"),
         None if run_at is None else wall_ms(run_at, "run_at"),
         None if ttl is None else duration_ms(ttl, "ttl"),
@@ -159,7 +160,7 @@ def submit_command(
     ]
     # Checked before it is sent: a node refuses the whole frame if one of its tasks is invalid.
     try:
-        command: SubmitTask = _row.make(*fields) or _row.parse(fields)
+        command: SubmitTask = _row.make(*fields) or _row.parse(all_exact(fields))
     except ValueError as error:
         raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
     return command
@@ -172,6 +173,8 @@ def _as_bytes(payload: object) -> bytes:
 
 
 def _priority(value: object) -> int:
+    if type(value) is int:
+        return value
     if isinstance(value, str) and value in PRIORITIES:
         return PRIORITIES[value]
     raise ValueError(f"priority: 0..255 or one of {', '.join(PRIORITIES)}, not {value!r}")

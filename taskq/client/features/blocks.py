@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
 from taskq.client.moment import datetime_of, wall_ms
+from taskq.exact import exact
 from taskq.messages.flow import (
     BlockTasks,
     ListBlocks,
@@ -46,11 +47,11 @@ class AsyncBlocks:
     ) -> None:
         """Tasks of this name, this lane, or both do not start, in any queue. Runs go on."""
         until_wall_ms = 0 if until is None else wall_ms(until, "until")
-        await self._client.call(BlockTasks(name, str(lane), until_wall_ms, note))
+        await self._client.call(BlockTasks(name, str(exact(lane)), until_wall_ms, note))
 
     async def lift(self, name: str = "", *, lane: str | int = "") -> None:
         """Lifts the block of exactly this name and lane. Raises NotFound."""
-        await self._client.call(UnblockTasks(name, str(lane)))
+        await self._client.call(UnblockTasks(name, str(exact(lane))))
 
     async def list(self) -> list[BlockStatus]:
         """All blocks, by name and lane."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
+from taskq.exact import exact
 from taskq.messages.flow import (
     ListLanes,
     WeighLane,
@@ -37,7 +38,7 @@ class AsyncLanes:
 
     async def weight(self, lane: str | int, weight: int) -> None:
         """Gives a lane `weight` times the share of others, in all queues: 1 to 1,000."""
-        await self._client.call(WeighLane(str(lane), weight))
+        await self._client.call(WeighLane(str(exact(lane)), weight))
 
     async def list(self, *, queue: str | None = None, limit: int | None = None) -> list[LaneStatus]:
         """Lanes that have tasks or a weight, by queue and name; at most `limit`."""

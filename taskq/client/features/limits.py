@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
 from taskq.client.moment import Duration, datetime_of, duration_ms
+from taskq.exact import exact
 from taskq.messages.flow import (
     CloseLimit,
     DeleteLimit,
@@ -52,9 +53,9 @@ class AsyncLimits:
         `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
         `concurrency`: how many may run at once. Raises ValueError.
         """
-        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+        if concurrency is not None and (type(exact(concurrency)) is not int or concurrency < 1):
             raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
-        count, period_ms = (0, 1_000) if rate is None else parse_rate(str(rate))
+        count, period_ms = (0, 1_000) if rate is None else parse_rate(str(exact(rate)))
         await self._client.call(PutLimit(name, count, period_ms, concurrency or 0))
 
     async def delete(self, name: str) -> None:

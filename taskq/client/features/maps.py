@@ -92,7 +92,7 @@ class AsyncMap:
         - `evictable`: if maps are full, the key may be deleted before its `ttl` ends.
         - `retry_full`: wait for room within `timeout` instead of raising QueueFull.
         """
-        if type(key) is not str:
+        if not isinstance(key, str):
             raise TypeError(f"key: text, not {type(key).__name__}")
         command = SetKey(
             map=self.name,

@@ -9,6 +9,7 @@ from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
 from taskq.due_times import check_cron, zone_of
 from taskq.duration import parse_duration
+from taskq.exact import all_exact, exact
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
 from taskq.registry import MESSAGE_OF
 from taskq.spelling import plain
@@ -49,7 +50,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
     task."""
     try:
         command = _with_options(_with_task(name, spec), options)
-        MESSAGE_OF[PutSchedule].parse(list(command))
+        MESSAGE_OF[PutSchedule].parse(all_exact(list(command)))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
     except TypeError as error:
@@ -99,7 +100,7 @@ def _ms(value: Duration | str, name: str) -> int:
 
 def zone_name(zone: str | tzinfo) -> str:
     """The name as the tables spell it: "america/new york" is America/New_York."""
-    name = plain(str(zone)).replace(" ", "_")
+    name = plain(str(exact(zone))).replace(" ", "_")
     try:
         zone_of(name)
     except ValueError:

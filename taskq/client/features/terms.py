@@ -8,6 +8,7 @@ from typing import Any
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.moment import duration_ms
 from taskq.commands import SubmitTask
+from taskq.exact import exact
 from taskq.messages.flow import NewTask
 from taskq.terms import read_terms
 
@@ -38,6 +39,7 @@ def with_terms(command: SubmitTask, arguments: Mapping[str, Any]) -> SubmitTask 
 
 
 def _text(name: str, value: Any) -> str:
+    value = exact(value)
     if name == "lane_concurrency":
         if type(value) is not int or value < 1:
             raise ValueError(f"{name}: a whole number from 1, or None, not {value!r}")

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from taskq.client.moment import Duration, duration_ms, seconds_of
+from taskq.exact import exact
 from taskq.limits import QUEUE_NAME_PATTERN
 from taskq.typed.signature import Types
 from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
@@ -62,6 +63,7 @@ class Pause(Retry):
     __module__ = "taskq"
 
     def __init__(self, limit: str, duration: Duration | str) -> None:
+        limit = exact(limit)
         if type(limit) is not str or not re.fullmatch(QUEUE_NAME_PATTERN, limit):
             raise ValueError(f"limit: the name of a limit, not {limit!r}")
         super().__init__(after=_seconds(duration, "duration"))
