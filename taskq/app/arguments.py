@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter
 from typing import Any
 
-from taskq.typed.shape import Mismatch, Shape
-from taskq.typed.signature import Call, Types
+from taskq.typed.shape import Mismatch, Shape, kind_of
+from taskq.typed.signature import Call, Types, is_plain
 from taskq.typed.untyped import UNTYPED
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 
@@ -46,6 +46,8 @@ class Arguments:
             return bytes(payload)
         if not (args or kwargs):
             return b""
+        if self._types.doubt:
+            self._check_places(args)
         args, kwargs = self.data(args, kwargs)
         body: dict[str, Any] = {}
         if args:
@@ -64,12 +66,32 @@ class Arguments:
             try:
                 data = call.write(place, shape, value)
             except Mismatch as mismatch:
-                raise TypeError(f"{self._title}: argument {mismatch}") from None
+                raise TypeError(f"{self._title}: argument {mismatch}{self._hint()}") from None
             if flaw := self.codec.flaw(data, place):
                 raise TypeError(f"{self._title}: argument {flaw}")
             return data
 
         return call.each(write, args, kwargs)
+
+    def _check_places(self, args: Sequence[Any]) -> None:
+        """Refuses a value that would lose its type if a decorator moves it to a later parameter."""
+        places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
+        call = self._types.shape(self.codec.key_types)
+        for index, value in enumerate(args if len(args) < len(places) else ()):
+            is_bare = places[index].annotation is Parameter.empty
+            if is_bare and call.converts_later(index) and not is_plain(value):
+                raise TypeError(
+                    f"{self._title}: argument {places[index].name} is {kind_of(value)}, but has no "
+                    f"annotation{self._hint()}"
+                )
+
+    def _hint(self) -> str:
+        if not self._types.doubt:
+            return ""
+        return (
+            f". If the decorator {self._types.doubt} changes the arguments, make a task of an "
+            "undecorated function that calls this one"
+        )
 
     def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """The plain data of each argument that `pack` has taken, and of the defaults."""
@@ -128,6 +150,7 @@ class Arguments:
         except TypeError as error:
             raise TypeError(
                 f"{self._title}: {error} (delay, priority and the like go into .options(...))"
+                f"{self._hint()}"
             ) from None
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import sys
 import typing
 from collections import Counter, OrderedDict, abc, defaultdict, deque
@@ -13,11 +12,12 @@ from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, get_args, get_origin
 
 from taskq.typed.containers import Either, Many, Nullable, Row, Table
+from taskq.typed.declarations import declared_annotations
 from taskq.typed.models import is_model, model
-from taskq.typed.records import Dataclass, KeyedDict, NamedRow, Record
-from taskq.typed.scalars import Base64, Choice, Plain, Scalar, enumeration, textual
+from taskq.typed.records import Attrs, Dataclass, KeyedDict, NamedRow, Record
+from taskq.typed.scalars import Base64, Choice, Derived, Plain, Scalar, enumeration, textual
 from taskq.typed.shape import Shape
-from taskq.typed.untyped import UNTYPED, Unresolved
+from taskq.typed.untyped import UNTYPED, Opaque, Unresolved
 
 # What is annotated -> what the function gets.
 _COLLECTIONS: dict[type, type] = {
@@ -48,40 +48,56 @@ def evaluate(annotation: Any, names: dict[str, Any], inner: dict[str, Any] | Non
 
 class Shapes:
     """Makes shapes for a codec whose dicts have keys of `key_types`. If `bytes` is among them, the
-    codec carries bytes as they are."""
+    codec carries bytes as they are.
 
-    def __init__(self, key_types: tuple[type, ...]) -> None:
+    With `any_sequence`, a tuple or a set is accepted for `Sequence` and the like, and arrives as a
+    list.
+    """
+
+    def __init__(self, key_types: tuple[type, ...], *, any_sequence: bool = False) -> None:
+        self._any_sequence = any_sequence
         self._key_types = key_types
         # Classes and aliases by their type arguments, also unfinished ones: they may hold
         # themselves.
         self._named: dict[tuple[Any, ...], Shape] = {}
 
     def of(self, annotation: Any, variables: _Variables | None = None) -> Shape:
-        """The shape of an evaluated annotation. One that is not known counts as none."""
+        """The shape of an evaluated annotation."""
         variables = variables or {}
         if isinstance(annotation, Shape):
             return annotation
         if isinstance(annotation, typing.TypeVar):
-            return variables.get(annotation) or self.of(annotation.__bound__ or Any)
+            if annotation in variables:
+                return variables[annotation]
+            return self._union(annotation.__constraints__ or (annotation.__bound__ or Any,), {})
         if hasattr(annotation, "__supertype__"):  # NewType
-            return self.of(annotation.__supertype__)
+            return self.of(evaluate(annotation.__supertype__, _names_of(annotation)))
         kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
         if arguments and getattr(kind, "__name__", "") in _WRAPPERS:
             return self.of(arguments[0], variables)
+        if arguments and getattr(kind, "__name__", "") == "Mapped":  # a column of SQLAlchemy
+            return Nullable(self.of(arguments[0], variables))  # None until the row is flushed
         if kind is typing.Literal:
             return Choice(arguments, UNTYPED.write)
         if kind in (typing.Union, UnionType):
-            members = [self.of(one, variables) for one in arguments if one is not NoneType]
-            shape = members[0] if len(members) == 1 else Either(members)
-            return Nullable(shape) if NoneType in arguments else shape
+            return self._union(arguments, variables)
         members = [self.of(one, variables) for one in arguments if one is not ...]
         if type(kind).__name__ == "TypeAliasType":
             return self._alias(kind, members)
-        if not isinstance(kind, type):
+        if kind is Any or kind is object:
             return UNTYPED
+        if not isinstance(kind, type):
+            return Opaque(str(getattr(kind, "__name__", kind)))
         if is_model(kind):
             return model(kind, annotation)
         return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
+
+    def _union(self, alternatives: tuple[Any, ...], variables: _Variables) -> Shape:
+        # The results of a batch may be exceptions, which do not travel as values.
+        values = [one for one in alternatives if one is not NoneType and not _is_exception(one)]
+        members = [self.of(one, variables) for one in values] or [UNTYPED]
+        shape = members[0] if len(members) == 1 else Either(members)
+        return Nullable(shape) if NoneType in alternatives else shape
 
     def _scalar(self, kind: type) -> Shape | None:
         if kind in (NoneType, bool, int, float, str):
@@ -90,7 +106,10 @@ class Shapes:
             if bytes not in self._key_types:
                 return Base64(kind)
             return Plain(kind) if kind is bytes else Scalar(kind, bytes, kind, (bytes,))
-        return enumeration(kind, UNTYPED.write) if issubclass(kind, Enum) else textual(kind)
+        if issubclass(kind, Enum):
+            return enumeration(kind, UNTYPED.write)
+        base = next((one for one in (str, int, float) if issubclass(kind, one)), None)
+        return Derived(kind, base) if base else textual(kind)
 
     def _container(self, kind: type, members: list[Shape]) -> Shape | None:
         first, second, *_ = *members, UNTYPED, UNTYPED
@@ -98,7 +117,9 @@ class Shapes:
         if kind is tuple and len(members) > 1:
             return Row(members)
         if kind in _COLLECTIONS:
-            return Many(_COLLECTIONS[kind], first)
+            made = _COLLECTIONS[kind]
+            is_abstract = made is list and kind is not list and not self._any_sequence
+            return Many(made, first, kind if is_abstract else None)
         return Table(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
 
     def _alias(self, alias: Any, members: list[Shape]) -> Shape:
@@ -119,7 +140,7 @@ class Shapes:
             return self._named[key]
         record = _empty_record(kind)
         if record is None:
-            return UNTYPED
+            return Opaque(kind.__name__)
         self._named[key] = record
         variables = dict(zip(getattr(kind, "__parameters__", ()), members, strict=False))
         for owner in kind.__mro__:
@@ -140,6 +161,9 @@ class _Itself(Shape):
 
     shape: Shape
 
+    def owns(self, value: Any) -> bool:
+        return self.shape.owns(value)
+
     def write(self, value: Any) -> Any:
         return self.shape.write(value)
 
@@ -158,7 +182,13 @@ def _empty_record(kind: Any) -> Record | None:
         return KeyedDict(kind, kind.__required_keys__ - optional)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return NamedRow(kind)
+    if hasattr(kind, "__attrs_attrs__"):
+        return Attrs(kind)
     return Dataclass(kind) if dataclasses.is_dataclass(kind) else None
+
+
+def _is_exception(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, BaseException) and not _empty_record(kind)
 
 
 def _fields_of(kind: type) -> dict[str, Any]:
@@ -167,7 +197,9 @@ def _fields_of(kind: type) -> dict[str, Any]:
     for owner in reversed(kind.__mro__):
         inner = {name: one for name, one in vars(owner).items() if isinstance(one, type)}
         inner |= {one.__name__: one for one in (owner, *getattr(owner, "__type_params__", ()))}
-        for name, annotation in inspect.get_annotations(owner).items():
+        typed = (one for one in vars(owner).get("__attrs_attrs__", ()) if not one.inherited)
+        declared = {one.name: one.type for one in typed if one.type} | declared_annotations(owner)
+        for name, annotation in declared.items():
             found[name] = evaluate(annotation, _names_of(owner), inner)
     return found
 

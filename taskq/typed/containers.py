@@ -7,16 +7,22 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesView
 from typing import Any
 
-from taskq.typed.shape import Mismatch, Shape, at, kind_of
-from taskq.typed.untyped import Untyped
+from taskq.exact import exact
+from taskq.typed.difference import difference
+from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
+from taskq.typed.untyped import Opaque, Untyped
 
 _COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
 
 
 class Many(Shape):
-    """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
+    """Any number of members of one shape, in a `kind` of collection. It travels as a list.
 
-    def __init__(self, kind: type, member: Shape) -> None:
+    `abstract` is an annotated class such as `Sequence`, whose other kinds are refused.
+    """
+
+    def __init__(self, kind: type, member: Shape, abstract: type | None = None) -> None:
+        self._abstract = abstract
         self.title = kind.__name__
         self.converts = kind is not list or member.converts
         self._kind = kind
@@ -27,6 +33,11 @@ class Many(Shape):
 
     def write(self, value: Any) -> Any:
         data = self._each(self._member.write, value)
+        if self._abstract and isinstance(value, self._abstract) and not self.owns(value):
+            raise Changed(
+                f"is {kind_of(value)}, but {self._abstract.__name__} arrives as a list",
+                "pass a list, or annotate its own class",
+            )
         # Sorted, so that equal sets are equal data in every process.
         return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
 
@@ -38,6 +49,9 @@ class Many(Shape):
             return self._kind(map(_hashable, members))
         except TypeError as error:
             raise Mismatch(f"is not a valid {self.title}: {error}") from None
+
+    def member(self) -> Shape:
+        return self._member
 
     def _each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
         if not isinstance(members, _COLLECTIONS):
@@ -94,7 +108,10 @@ class Table(Shape):
         return isinstance(value, Mapping)
 
     def write(self, value: Any) -> Any:
-        return self._each(self._write_key, self._member.write, value)
+        data = self._each(self._write_key, self._member.write, value)
+        if len(data) != len(value):
+            raise Changed("has two keys that would arrive as one", "give keys of one type")
+        return data
 
     def read(self, data: Any) -> Any:
         return self._kind(self._each(self._read_key, self._member.read, data))
@@ -112,13 +129,24 @@ class Table(Shape):
     def _write_key(self, key: Any) -> Any:
         if self._keeps_keys:
             return key
-        data = self._key.write(self._read_key(key) if type(key) is str else key)
+        data = self._key.write(self._as_key(key))
         if isinstance(data, self._key_types) and not isinstance(data, bool):
             return data
         text = json.dumps(data, default=repr)
-        if self._read_key(text) != self._key.read(data):
-            raise Mismatch(f"is {kind_of(key)}, and would arrive as text")
+        if difference(self._key.read(data), self._read_key(text)):
+            raise Changed(f"is {kind_of(key)}, and would arrive as text", "give keys of one type")
         return text
+
+    def _as_key(self, key: Any) -> Any:
+        """A key that is given as JSON text, such as "7" for an int, is read first."""
+        try:
+            self._key.write(key)
+        except Changed:
+            raise
+        except Mismatch:
+            if isinstance(key, str):
+                return self._read_key(exact(key))
+        return key
 
     def _read_key(self, data: Any) -> Any:
         try:
@@ -138,8 +166,20 @@ class Nullable(Shape):
         self.converts = shape.converts
         self._shape = shape
 
+    def owns(self, value: Any) -> bool:
+        return value is None or self._shape.owns(value)
+
+    def member(self) -> Shape | None:
+        return self._shape.member()
+
     def write(self, value: Any) -> Any:
-        return None if value is None else self._shape.write(value)
+        if value is None:
+            return None
+        data = self._shape.write(value)
+        if data is None:
+            problem = f"is {kind_of(value)}, but would arrive as None"
+            raise Changed(problem, "take None out of the annotation, and out of the default")
+        return data
 
     def read(self, data: Any) -> Any:
         return None if data is None else self._shape.read(data)
@@ -148,48 +188,74 @@ class Nullable(Shape):
 class Either(Shape):
     """A union. The data does not say which member it is of, so the first that fits reads it.
 
-    A value that would come back as another one is refused. The exception is text: with
-    `UUID | str` a function says that it takes an id as text, too.
+    A value that would come back as another one is refused.
     """
 
     def __init__(self, members: Sequence[Shape]) -> None:
         self.title = " or ".join(member.title for member in members)
         self.converts = any(member.converts for member in members)
         # Data that fits as it is stays so. A datetime would also read the text of a date.
-        self._members = sorted(members, key=lambda one: (one.converts, one.title != "date"))
+        self._members = sorted(members, key=_rank)
+
+    def owns(self, value: Any) -> bool:
+        return any(member.owns(value) for member in self._members)
+
+    def member(self) -> Shape | None:
+        found = [inner for member in self._members if (inner := member.member())]
+        return Either(found) if len(found) > 1 else next(iter(found), None)
 
     def write(self, value: Any) -> Any:
         owners = [member for member in self._members if member.owns(value)]
-        others = [member for member in self._members if member not in owners]
-        writer, data = self._first(owners, others, value, lambda member: member.write(value))
-        if writer.converts and writer in owners:
-            reader, back = self._reading(data)
-            as_text = type(back) is str and not isinstance(value, bytes | bytearray)
-            as_list = type(back) is list and isinstance(value, tuple) and back == list(value)
-            if reader is not writer and back != value and not (as_text or as_list):
-                raise Mismatch(
-                    f"is {kind_of(value)}, but would arrive as {kind_of(back)}: their data looks "
-                    "the same (classes can differ by a field with a Literal)"
+        # Data of members that convert the value: it is given in its plain form, or a part of it has
+        # no annotation. That is sent only if the value is not exactly one of another member.
+        converted: list[Any] = []
+        changes: list[Mismatch] = []
+        mismatches: list[Mismatch] = []
+        for member in (*owners, *(one for one in self._members if one not in owners)):
+            try:
+                data = member.write(value)
+                back = self.read(data)
+            except Mismatch as mismatch:
+                counts = isinstance(mismatch, Changed) and not converted
+                (changes if counts and not isinstance(member, Opaque) else mismatches).append(
+                    mismatch
                 )
-        return data
+                continue
+            if difference(value, back) is None:
+                return data
+            meant = member.read(data)
+            confusion = difference(meant, back)
+            if confusion is None:
+                converted.append(data)
+            elif not converted or difference(value, meant) is None:
+                changes.append(_confused(meant, back, confusion))
+        if converted and not changes:
+            return converted[0]
+        raise next(iter(changes or (mismatches if owners else ())), self.other(value))
 
     def read(self, data: Any) -> Any:
-        return self._reading(data)[1]
-
-    def _reading(self, data: Any) -> tuple[Shape, Any]:
         is_dict = isinstance(data, dict)
         likely = [member for member in self._members if is_dict and member.keys == data.keys()]
-        others = [member for member in self._members if member not in likely]
-        return self._first(likely, others, data, lambda member: member.read(data))
-
-    def _first(
-        self, likely: list[Shape], others: list[Shape], value: Any, convert: Callable[[Shape], Any]
-    ) -> tuple[Shape, Any]:
-        """The first member that converts the value, and what it made."""
         mismatches = []
-        for member in (*likely, *others):
+        for member in (*likely, *(one for one in self._members if one not in likely)):
             try:
-                return member, convert(member)
+                return member.read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
-        raise mismatches[0] if likely else self.other(value)
+        raise mismatches[0] if likely else self.other(data)
+
+
+def _rank(member: Shape) -> tuple[bool, bool]:
+    return member.converts and not isinstance(member, Opaque), member.title != "date"
+
+
+def _confused(meant: Any, back: Any, confusion: Changed) -> Changed:
+    """The error for a value that another member of its union would read."""
+    if type(meant) is type(back):
+        return confusion
+    remedy = (
+        "take str out of the union, or pass text"
+        if isinstance(back, str)
+        else "their data looks the same (classes can differ by a field with a Literal)"
+    )
+    return Changed(f"is {kind_of(meant)}, but would arrive as {kind_of(back)}", remedy)

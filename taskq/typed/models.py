@@ -5,14 +5,17 @@ Neither library is imported unless the program uses it.
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import importlib
 import inspect
 import json
 import sys
 from typing import Any
 
+from taskq.typed.difference import difference
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Mismatch, Shape, kind_of
+from taskq.typed.shape import Changed, Mismatch, Shape, as_base, unreadable
 
 # What pydantic writes in place of a secret.
 _MASK = "**********"
@@ -25,7 +28,10 @@ def is_model(kind: type) -> bool:
 
 def model(kind: type, annotation: Any) -> Shape:
     """The shape of such a class. `annotation` is the class with its type arguments, if any."""
-    return (_Struct if _is_struct(kind) else _Pydantic)(kind, annotation)
+    if _is_struct(kind):
+        return _Struct(kind, annotation)
+    is_table = getattr(kind, "model_config", {}).get("table")
+    return (_TableRow if is_table else _Pydantic)(kind, annotation)
 
 
 def _is_struct(kind: type) -> bool:
@@ -48,8 +54,7 @@ class _Model(Shape):
     def write(self, value: Any) -> Any:
         if not self.owns(value):
             if isinstance(value, self._kind):
-                text = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
-                raise Mismatch(text)
+                raise as_base(value, self.title)
             # Not every class has objects of its own: an AwareDatetime is a datetime.
             form = textual(type(value))
             value = self.read(form.write(value) if form else value)
@@ -57,6 +62,10 @@ class _Model(Shape):
             return self._dump(value)
         except (TypeError, ValueError) as error:
             raise Mismatch(f"cannot be written: {error}") from None
+        except (Mismatch, RecursionError):
+            raise
+        except Exception as error:
+            raise unreadable(self.title, error) from error
 
     def read(self, data: Any) -> Any:
         # By way of JSON: a strict model takes a date as text only from there.
@@ -67,7 +76,7 @@ class _Model(Shape):
         return self._load(text)
 
     def _dump(self, value: Any) -> Any:
-        """The data of a value, checked by reading it."""
+        """The data of a value, checked by reading it and comparing the two."""
         raise NotImplementedError
 
     def _load(self, text: str) -> Any:
@@ -79,11 +88,19 @@ class _Struct(_Model):
         super().__init__(kind)
         self.keys = frozenset(kind.__struct_encode_fields__)
         self._msgspec = importlib.import_module("msgspec")
-        self._decoder = self._msgspec.json.Decoder(annotation)
+        self._annotation = annotation
+
+    @functools.cached_property
+    def _decoder(self) -> Any:
+        try:
+            return self._msgspec.json.Decoder(self._annotation)
+        except (TypeError, NameError) as error:
+            raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
 
     def _dump(self, value: Any) -> Any:
         text = self._msgspec.json.encode(value)
-        self._load(text)
+        if changed := difference(value, self._load(text)):
+            raise changed
         return json.loads(text)
 
     def _load(self, text: str) -> Any:
@@ -112,7 +129,8 @@ class _Pydantic(_Model):
         # The first form that comes back equal. If possible, fields that were not set stay so. An
         # alias may be for writing only.
         forms = ((True, True), (True, False), (False, False))
-        readable, mismatches = [], []
+        changes: list[Mismatch] = []
+        mismatches: list[Mismatch] = []
         for by_alias, exclude_unset in forms:
             if exclude_unset and not _is_patch(value):
                 continue
@@ -125,16 +143,17 @@ class _Pydantic(_Model):
                 warnings=False,
             )
             try:
-                if self.read(data) == value:
-                    return data
-                readable.append(data)
+                changed = difference(value, self.read(data))
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
-        if not readable:
-            raise mismatches[0]
-        if _MASK in json.dumps(readable[-1]):
-            raise Mismatch("holds a secret, which pydantic writes as stars")
-        return readable[-1]
+                continue
+            if changed is None:
+                return data
+            if _MASK in json.dumps(data):
+                remedy = "pass a key by which the task can look it up"
+                changed = Changed("holds a secret, which pydantic writes as stars", remedy)
+            changes.append(changed)
+        raise changes[-1] if changes else mismatches[0]
 
     def _load(self, text: str) -> Any:
         try:
@@ -143,6 +162,34 @@ class _Pydantic(_Model):
             first = error.errors()[0]
             place = "".join(f"[{one}]" if type(one) is int else f".{one}" for one in first["loc"])
             raise Mismatch(f"is not valid for {self.title}: {first['msg']}", place) from None
+
+
+class _TableRow(_Pydantic):
+    """A class of SQLModel with `table=True`. It validates nothing: a date would stay text."""
+
+    def __init__(self, kind: Any, annotation: Any) -> None:
+        super().__init__(kind, annotation)
+        self._columns = {}
+        for name, field in kind.model_fields.items():
+            with contextlib.suppress(self._pydantic.PydanticUserError):  # an arbitrary class
+                self._columns[name] = self._pydantic.TypeAdapter(field.annotation)
+
+    def _dump(self, value: Any) -> Any:
+        for name in self._columns:
+            try:
+                getattr(value, name, None)  # loads a column that a commit has expired
+            except Exception as error:
+                remedy = "refresh the row while its session is open, or pass its primary key"
+                raise Changed("is not loaded", remedy, f".{name}") from error
+        return super()._dump(value)
+
+    def _load(self, text: str) -> Any:
+        row = super()._load(text)
+        for name, adapter in self._columns.items():
+            # Data that does not fit stays, as in the class itself: an id may still be None.
+            with contextlib.suppress(KeyError, TypeError, ValueError):
+                setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
+        return row
 
 
 def _is_patch(value: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Shapes of classes with named fields: dataclasses, named tuples and TypedDict.
+"""Shapes of classes with named fields: dataclasses, classes of attrs, named tuples and TypedDict.
 
 Fields that a reader does not know are no error: the writer may be a newer version of the program.
 """
@@ -6,11 +6,14 @@ Fields that a reader does not know are no error: the writer may be a newer versi
 from __future__ import annotations
 
 import dataclasses
-import inspect
 from collections.abc import Mapping
+from types import MemberDescriptorType
 from typing import Any
 
-from taskq.typed.shape import Mismatch, Shape, at, kind_of
+from taskq.exact import all_exact
+from taskq.typed.declarations import declared_annotations, declared_signature
+from taskq.typed.difference import difference, field_names
+from taskq.typed.shape import Mismatch, Shape, as_base, at, unreadable
 from taskq.typed.untyped import UNTYPED
 
 
@@ -41,6 +44,23 @@ class Record(Shape):
             if hasattr(value, name)
         }
 
+    def _check(self, value: Any, data: Any, fields: Mapping[str, Any]) -> None:
+        """Makes an object from its `data`, as the worker will. Raises Changed if the class's own
+        code changes one of the `fields`, which are given as data, too."""
+        try:
+            made = self.read(data)
+        except Mismatch:
+            raise
+        except Exception as error:
+            raise unreadable(self.title, error) from error
+        for name, written in fields.items():
+            came = getattr(made, name, None)
+            found = difference(getattr(value, name), came)
+            # The shape of a field may convert it: a tuple without an annotation, for example.
+            if found and difference(self._fields[name].read(written), came):
+                found.place = f".{name}{found.place}"
+                raise found
+
     def _read_fields(self, data: Mapping[str, Any]) -> dict[str, Any]:
         return {
             name: at(f".{name}", shape.read, data[name])
@@ -60,28 +80,38 @@ class Dataclass(Record):
 
     def __init__(self, kind: Any) -> None:
         super().__init__(kind)
-        # Fields that `__init__` does not take.
-        self._late = [field.name for field in dataclasses.fields(kind) if not field.init]
+        # By field: its name in `__init__`, or None if that does not take it.
+        self._parameters = self._parameters_of(kind)
         # What `__init__` needs, and an object does not keep.
         self._lost = [
             name
-            for name, one in inspect.signature(kind).parameters.items()
-            if name not in self.names() and one.default is one.empty and "*" not in str(one)
+            for name, one in declared_signature(kind).parameters.items()
+            if name not in self._parameters.values() and name not in self._parameters
+            if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
         ]
+        self._is_passive = _is_passive(kind)
+
+    def _parameters_of(self, kind: Any) -> dict[str, str | None]:
+        return {one.name: one.name if one.init else None for one in dataclasses.fields(kind)}
 
     def names(self) -> list[str]:
-        return [field.name for field in dataclasses.fields(self._kind)]
+        return list(self._parameters)
 
     def write(self, value: Any) -> Any:
         if self._lost:
-            raise Mismatch(f"is needed to make {self.title}, but is no field", f".{self._lost[0]}")
-        if self.owns(value) or self._is_twin(type(value)):
-            return self._write_fields(value)
-        if isinstance(value, self._kind):
-            raise Mismatch(f"is {kind_of(value)}, but would arrive as its base class {self.title}")
-        if isinstance(value, dict) and (unknown := value.keys() - self._fields.keys()):
-            raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
-        return self._write_fields(self.read(value))
+            problem = f"is needed to make {self.title}, but is no field; give it a default"
+            raise Mismatch(problem, f".{self._lost[0]}")
+        if not (self.owns(value) or self._is_twin(type(value))):
+            if isinstance(value, self._kind):
+                raise as_base(value, self.title)
+            if isinstance(value, dict) and (unknown := value.keys() - self._fields.keys()):
+                raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
+            value = self.read(all_exact(value))
+        data = self._write_fields(value)
+        if not self._is_passive:
+            compared = field_names(value) or ()
+            self._check(value, data, {name: data[name] for name in compared if name in data})
+        return data
 
     def _is_twin(self, kind: type) -> bool:
         """Whether it is the same class defined again: by a notebook, or in an imported script."""
@@ -92,11 +122,42 @@ class Dataclass(Record):
         if not isinstance(data, dict):
             raise self.other(data)
         fields = self._read_fields(data)
-        late = {name: fields.pop(name) for name in self._late if name in fields}
-        made = self._make(fields)
-        for name, value in late.items():
-            object.__setattr__(made, name, value)  # it may be frozen
+        made = self._make(
+            {key: one for name, one in fields.items() if (key := self._parameters[name])}
+        )
+        for name, value in fields.items():
+            if self._parameters[name] is None:
+                object.__setattr__(made, name, value)  # it may be frozen
         return made
+
+
+def _is_passive(kind: Any) -> bool:
+    """Whether it is a dataclass that only stores what it is given."""
+    if not dataclasses.is_dataclass(kind) or hasattr(kind, "__post_init__"):
+        return False
+    owners = [vars(owner) for owner in kind.__mro__[:-1]]  # type: ignore[union-attr]
+    methods = [
+        own[name]
+        for own in owners
+        for name in ("__init__", "__new__", "__setattr__")
+        if name in own
+    ]
+    attributes = [own.get(one.name) for own in owners for one in dataclasses.fields(kind)]
+    # The methods that `dataclass` writes have no file.
+    files = {getattr(getattr(one, "__code__", None), "co_filename", "") for one in methods}
+    return files == {"<string>"} and not any(
+        hasattr(one, "__set__") and not isinstance(one, MemberDescriptorType) for one in attributes
+    )
+
+
+class Attrs(Dataclass):
+    """A class of the library attrs. It travels as a dict."""
+
+    def _parameters_of(self, kind: Any) -> dict[str, str | None]:
+        return {
+            one.name: getattr(one, "alias", one.name.lstrip("_")) if one.init else None
+            for one in kind.__attrs_attrs__
+        }
 
 
 class NamedRow(Record):
@@ -108,8 +169,14 @@ class NamedRow(Record):
     def write(self, value: Any) -> Any:
         if not isinstance(value, list | tuple) or len(value) > len(self._fields):
             raise self.other(value)
-        row = self._make(dict(zip(self._fields, value, strict=False)))
-        return list(self._write_fields(row).values())
+        row = (
+            value if self.owns(value) else self._make(dict(zip(self._fields, value, strict=False)))
+        )
+        fields = self._write_fields(row)
+        data = list(fields.values())
+        if "_fields" not in vars(self._kind):  # a subclass, which may have its own `__new__`
+            self._check(row, data, fields)
+        return data
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, list):
@@ -125,7 +192,7 @@ class KeyedDict(Record):
         self._required = required
 
     def names(self) -> list[str]:
-        return list(self._kind.__annotations__)
+        return list(declared_annotations(self._kind))
 
     def define(self, fields: Mapping[str, Shape]) -> None:
         super().define(fields)

@@ -12,10 +12,14 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from taskq.typed.shape import Mismatch, Shape, kind_of
+from taskq.exact import exact
+from taskq.typed.difference import difference
+from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
 
 # ISO 8601, without months and years, which have no fixed length.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
+# Their text always reads as an equal value. That of a subclass may not.
+_LOSSLESS = frozenset({date, datetime, time, timedelta, Decimal, UUID, bytes})
 
 
 class Plain(Shape):
@@ -28,7 +32,7 @@ class Plain(Shape):
         self._kinds = (int, float) if kind is float else (kind,)
 
     def owns(self, value: Any) -> bool:
-        return type(value) in self._kinds
+        return type(exact(value)) in self._kinds
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, self._kinds):
@@ -36,7 +40,30 @@ class Plain(Shape):
         return data
 
     def write(self, value: Any) -> Any:
-        return self.read(value)
+        return value if type(value) in self._kinds else exact(self.read(value))
+
+
+class Derived(Plain):
+    """A subclass of str, int or float. Data that the class refuses or changes arrives as it is."""
+
+    converts = True
+
+    def __init__(self, kind: type, base: type) -> None:
+        super().__init__(base)
+        self.title = kind.__name__
+        self._kind = kind
+
+    def read(self, data: Any) -> Any:
+        if data is None:
+            return None
+        try:
+            made = self._kind(super().read(data))
+        except (TypeError, ValueError):
+            return data
+        return made if made == data else data
+
+    def write(self, value: Any) -> Any:
+        return None if value is None else exact(super().read(value))
 
 
 class Scalar(Shape):
@@ -56,12 +83,22 @@ class Scalar(Shape):
         self._forms = forms
 
     def owns(self, value: Any) -> bool:
-        # For Python a datetime is a date. Here it would lose its time.
-        loses = self._kind is date and isinstance(value, datetime)
-        return isinstance(value, self._kind) and not loses
+        return isinstance(value, self._kind)
 
     def write(self, value: Any) -> Any:
-        return self._show(value if self.owns(value) else self.read(value))
+        if not self.owns(value):
+            return self._show(self.read(exact(value)))
+        if self._kind is date and isinstance(value, datetime):
+            raise Changed("is a datetime, not a date", "pass its .date(), or annotate datetime")
+        data = self._show(value)
+        if type(value) not in _LOSSLESS:
+            back = self.read(data)
+            if back is not value and difference(value, back):
+                raise Changed(
+                    f"is {kind_of(value)} that would arrive as another {self.title}",
+                    "annotate it with a class that tells the two apart",
+                )
+        return data
 
     def read(self, data: Any) -> Any:
         if type(data) not in self._forms:
@@ -101,7 +138,12 @@ class Choice(Shape):
         self._show = show
 
     def write(self, value: Any) -> Any:
-        return self._show(self.read(self._show(value)))
+        data = self._show(value)
+        back = self.read(data)
+        if back != value and any(one is value or one == value for _, one in self._pairs):
+            problem = f"is {kind_of(value)}, but would arrive as {kind_of(back)}"
+            raise Changed(problem, "the values of a Literal must differ in their data")
+        return data
 
     def read(self, data: Any) -> Any:
         for form, value in self._pairs:

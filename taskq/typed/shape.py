@@ -19,6 +19,13 @@ class Mismatch(Exception):
         return f"{self.place} {self.problem}"
 
 
+class Changed(Mismatch):
+    """A value fits its annotation, but would not arrive equal. It is never sent."""
+
+    def __init__(self, problem: str, remedy: str, place: str = "") -> None:
+        super().__init__(f"{problem}; {remedy}", place)
+
+
 class Shape:
     """The values of one annotation. Both methods raise Mismatch."""
 
@@ -41,6 +48,10 @@ class Shape:
         """The value of plain data."""
         raise NotImplementedError
 
+    def member(self) -> Shape | None:
+        """The shape of the members, if the values are lists or the like."""
+        return None
+
     def other(self, value: Any) -> Mismatch:
         """The error for a value of another type."""
         return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
@@ -53,6 +64,18 @@ def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
     except Mismatch as mismatch:
         mismatch.place = place + mismatch.place
         raise
+
+
+def as_base(value: Any, base: str) -> Changed:
+    """The error for an object of a subclass."""
+    problem = f"is {kind_of(value)}, but would arrive as its base class {base}"
+    return Changed(problem, f"name {type(value).__name__} in the annotation")
+
+
+def unreadable(title: str, error: Exception) -> Changed:
+    """The error for a value whose class raises an exception when it is made again."""
+    problem = f"cannot be made again: {title} raises {type(error).__name__}"
+    return Changed(problem, "a validator or __post_init__ must also accept a finished value")
 
 
 def kind_of(value: Any) -> str:

@@ -6,18 +6,20 @@ does not fit, unless the app is strict: Python enforces no annotations, and prog
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import logging
-import typing
 from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter, Signature
-from types import NoneType, UnionType
-from typing import Any, get_args, get_origin
+from types import NoneType
+from typing import Any
 
 from taskq.typed.annotations import Shapes, evaluate
 from taskq.typed.containers import Nullable
-from taskq.typed.shape import Mismatch, Shape, at
+from taskq.typed.decorators import callee_of, innermost
+from taskq.typed.difference import difference
+from taskq.typed.shape import Changed, Mismatch, Shape, at
 from taskq.typed.untyped import UNTYPED, ByClass
 
 _log = logging.getLogger("taskq.client")
@@ -33,6 +35,8 @@ class Types:
     `strict` enforces plain annotations, too. A `batched` function takes a list with the argument
     of each task, and returns a list of their results. Annotations are evaluated at the first use:
     they may name classes that are defined below the function.
+
+    `doubt` names a decorator that may take other arguments than `signature` says.
     """
 
     def __init__(
@@ -42,11 +46,11 @@ class Types:
         self._strict = strict
         self._batched = batched
         self._by_codec: dict[tuple[type, ...], CallShape] = {}
-        self.signature: Signature | None
-        try:
-            self.signature = None if function is None else inspect.signature(function)
-        except ValueError:  # some functions written in C do not tell
-            self.signature = None
+        self.signature: Signature | None = None
+        self.doubt = ""
+        if function is not None:
+            with contextlib.suppress(ValueError):  # some functions written in C do not tell
+                self.signature, self.doubt = callee_of(function)
 
     def shape(self, key_types: tuple[type, ...]) -> CallShape:
         """The shapes for a codec; see `Shapes`."""
@@ -57,24 +61,33 @@ class Types:
 
     def _make(self, key_types: tuple[type, ...]) -> CallShape:
         title = getattr(self._function, "__qualname__", "")
-        if self.signature is None:
+        if self._function is None or self.signature is None:
             # New Shapes for each class: threads must not see each other's unfinished ones.
             by_class = ByClass(functools.cache(lambda kind: Shapes(key_types).of(kind)))
             return CallShape(title, [], by_class, UNTYPED, strict=False)
-        shapes, names = Shapes(key_types), _names_of(self._function)
+        # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
+        signature = callee_of(self._function).signature
+        function = _definition_of(self._function)
+        names = getattr(function, "__globals__", None) or getattr(
+            inspect.getmodule(function), "__dict__", {}
+        )
+        variables = {one.__name__: one for one in getattr(function, "__type_params__", ())}
 
-        def shape_of(annotation: Any, default: Any = ...) -> Shape:
+        def shape_of(shapes: Shapes, annotation: Any, default: Any = ...) -> Shape:
             if annotation is Parameter.empty:
                 return UNTYPED
-            evaluated = evaluate(annotation, names)
-            shape = shapes.of(_member_of(evaluated) if self._batched else evaluated)
+            shape = shapes.of(evaluate(annotation, names, variables))
+            if self._batched:
+                shape = shape.member() or UNTYPED
             return Nullable(shape) if default is None else shape
 
+        shapes = Shapes(key_types)
         parameters = [
-            (one, shape_of(one.annotation, one.default))
-            for one in self.signature.parameters.values()
+            (one, shape_of(shapes, one.annotation, one.default))
+            for one in signature.parameters.values()
         ]
-        result = shape_of(self.signature.return_annotation)
+        # Finished work must not fail because it has returned a tuple for a Sequence.
+        result = shape_of(Shapes(key_types, any_sequence=True), signature.return_annotation)
         return CallShape(title, parameters, UNTYPED, result, strict=self._strict)
 
 
@@ -126,12 +139,20 @@ class CallShape:
         try:
             return _whole(place, shape.write, value)
         except Mismatch as mismatch:
-            if shape.converts or self._strict or not _is_plain(value):
+            is_changed = isinstance(mismatch, Changed)
+            if is_changed or shape.converts or self._strict or not is_plain(value):
                 raise
-            if shape not in self._warned:
-                self._warned.add(shape)
-                _log.warning("%s: argument %s; it is sent as it is.", self._title, mismatch)
+            self._warn(shape, f"argument {mismatch}; it is sent as it is")
             return value
+
+    def _warn(self, shape: Shape, text: str) -> None:
+        if shape not in self._warned:
+            self._warned.add(shape)
+            _log.warning("%s: %s.", self._title, text)
+
+    def converts_later(self, index: int) -> bool:
+        """Whether a positional parameter behind this one has an annotation that converts."""
+        return any(shape.converts for _, shape in self._positional[index + 1 :])
 
     def read(self, args: list[Any], kwargs: dict[str, Any]) -> Call:
         """The arguments that the function gets. Raises Mismatch."""
@@ -145,11 +166,24 @@ class CallShape:
         Mismatch."""
         try:
             return _whole("the result", self.result.write, value)
+        except Changed:
+            raise
         except Mismatch as mismatch:
             try:
-                return _whole("", UNTYPED.write, value)
+                data = _whole("", UNTYPED.write, value)
             except Mismatch:
                 raise mismatch from None
+            if self._misreads(data):
+                raise
+            self._warn(self.result, f"{mismatch}; it travels as if it had no annotation")
+            return data
+
+    def _misreads(self, data: Any) -> bool:
+        """Whether the annotation would turn a result that does not fit it into something else."""
+        try:
+            return difference(data, _whole("", self.result.read, data)) is not None
+        except Mismatch:
+            return False
 
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
@@ -168,7 +202,8 @@ def _whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
         raise Mismatch("is nested too deep (or holds itself)", place) from None
 
 
-def _is_plain(value: Any) -> bool:
+def is_plain(value: Any) -> bool:
+    """Whether a value consists of nothing but text, numbers, bytes, lists, tuples and dicts."""
     left, seen = [value], set()
     while left:
         one = left.pop()
@@ -181,29 +216,7 @@ def _is_plain(value: Any) -> bool:
     return True
 
 
-def _names_of(function: Any) -> dict[str, Any]:
-    """The global names that a function's annotations may use."""
-    function = inspect.unwrap(function)
-    if isinstance(function, functools.partial):
-        return _names_of(function.func)
-    module = getattr(inspect.getmodule(function), "__dict__", {})
-    return getattr(function, "__globals__", module)
-
-
-def _member_of(annotation: Any) -> Any:
-    """`Receipt` for `list[Receipt | Exception] | None`."""
-    if isinstance(annotation, Shape):
-        return annotation
-    members = [
-        member
-        for collection in _alternatives(annotation)
-        for argument in get_args(collection)[:1]
-        for member in _alternatives(argument)
-        if not (isinstance(member, type) and issubclass(member, BaseException))
-    ]
-    return typing.Union[tuple(members)] if members else Any  # noqa: UP007 - not an annotation
-
-
-def _alternatives(annotation: Any) -> tuple[Any, ...]:
-    is_union = get_origin(annotation) in (typing.Union, UnionType)
-    return get_args(annotation) if is_union else (annotation,)
+def _definition_of(function: Any) -> Any:
+    """The function whose module has the names that the annotations use."""
+    function = innermost(function)
+    return _definition_of(function.func) if isinstance(function, functools.partial) else function

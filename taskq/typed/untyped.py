@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
+from taskq.exact import exact
+from taskq.typed.difference import field_names
 from taskq.typed.models import is_model
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Mismatch, Shape, at, kind_of
+from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
 
 _PLAIN = frozenset({type(None), bool, int, float, str})
 
@@ -34,7 +35,9 @@ class Untyped(Shape):
             return self.write(value.value)
         if shape := textual(type(value)):
             return shape.write(value)
-        if _has_fields(value):
+        if isinstance(value, str | int | float):
+            return exact(value)
+        if field_names(value) is not None or is_model(type(value)):
             raise Mismatch(f"is {kind_of(value)}, which travels only if an annotation names it")
         return value
 
@@ -42,19 +45,50 @@ class Untyped(Shape):
         return data
 
 
-class Unresolved(Untyped):
-    """The annotation cannot be evaluated. Only plain data travels: the function would get text
-    where it expects a date."""
+class Opaque(Untyped):
+    """The annotation is a class that cannot be made from data. Only plain data travels, as it
+    arrives equal."""
 
-    def __init__(self, reason: str) -> None:
-        self._reason = reason
+    def __init__(self, title: str) -> None:
+        self.title = title
+
+    def write(self, value: Any) -> Any:
+        if isinstance(value, tuple):
+            raise Changed(f"is {kind_of(value)}, but would arrive as a list", self._remedy())
+        return super().write(value)
 
     def _write_object(self, value: Any) -> Any:
         if isinstance(value, str | int | float | bytes):
-            return value
-        raise Mismatch(
-            f"is {kind_of(value)}, but its annotation cannot be evaluated ({self._reason}); define "
-            "or import the type at the top of the module, outside of `if TYPE_CHECKING`"
+            return exact(value)
+        raise self._refusal(value)
+
+    def _refusal(self, value: Any) -> Mismatch:
+        problem = (
+            f"is {kind_of(value)}, which cannot be made again from the annotation {self.title}"
+        )
+        return Changed(problem, self._remedy())
+
+    def _remedy(self) -> str:
+        return "annotate a type that travels, such as a dataclass; for a row, pass its primary key"
+
+
+class Unresolved(Opaque):
+    """The annotation cannot be evaluated."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__("value")
+        self._reason = reason
+
+    def member(self) -> Shape:
+        return self
+
+    def _refusal(self, value: Any) -> Mismatch:
+        return Mismatch(f"is {kind_of(value)}, but {self._remedy()}")
+
+    def _remedy(self) -> str:
+        return (
+            f"its annotation cannot be evaluated ({self._reason}); define or import the type at "
+            "the top of the module, outside of `if TYPE_CHECKING`"
         )
 
 
@@ -67,11 +101,8 @@ class ByClass(Untyped):
     def _write_object(self, value: Any) -> Any:
         if isinstance(value, set | frozenset):
             return sorted(self.write(list(value)), key=repr)
-        return self._shape_of(type(value)).write(value)
-
-
-def _has_fields(value: Any) -> bool:
-    return dataclasses.is_dataclass(type(value)) or is_model(type(value))
+        shape = self._shape_of(type(value))
+        return (UNTYPED if isinstance(shape, Opaque) else shape).write(value)
 
 
 UNTYPED = Untyped()

@@ -108,7 +108,7 @@ def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
         return _flaw_of_int(codec, value)
     if isinstance(value, float):
         if codec is JSON and not math.isfinite(value):
-            return "", f"is {value}, which json cannot carry"
+            return "", f'is {value}, which json cannot carry; use codec="msgpack"'
         return None
     if isinstance(value, list | tuple | dict):
         if depth == DEPTH_MAX:

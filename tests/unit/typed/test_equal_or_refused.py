@@ -1,0 +1,310 @@
+"""An annotated value arrives equal, or the submit raises TypeError with the place and a remedy."""
+
+import enum
+import math
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import date, datetime
+from decimal import Decimal
+from pathlib import Path, PurePath, PureWindowsPath
+from typing import Annotated, Any, Literal, NamedTuple, NewType, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+import sqlmodel
+from sqlalchemy import orm
+from typing_extensions import TypeAliasType
+
+from taskq import App
+from taskq.worker.functions.codec import CODECS
+from taskq.worker.functions.function import run
+from tests.unit.typed.test_typed_calls import ID, NOW, echo, travel
+
+DAY = NOW.date()
+
+
+class Charge(pydantic.BaseModel):
+    cents: int
+
+
+class Refund(pydantic.BaseModel):
+    cents: int
+
+
+class CardCharge(Charge):
+    pass
+
+
+class Booking(pydantic.BaseModel):
+    entries: list[Charge | Refund] = []
+    dry_run: bool = pydantic.Field(False, exclude=True)
+    ratio: float | None = None
+    _token: str = ""
+
+
+class Price(pydantic.BaseModel):
+    cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+
+class Tags(pydantic.BaseModel):
+    tags: Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))]
+
+
+class Aliased(pydantic.BaseModel):
+    name: Annotated[str, pydantic.AfterValidator(str.lower)] = pydantic.Field(alias="Name")
+
+
+class Animal(msgspec.Struct):
+    weight: float | None = None
+
+
+class Dog(Animal):
+    pass
+
+
+class Pen(msgspec.Struct):
+    animal: Animal
+
+
+@dataclass
+class Doubled:
+    count: int
+
+    def __post_init__(self):
+        self.count *= 2
+
+
+@dataclass(eq=False)
+class Tidy:
+    name: str
+    extra: Any = None
+    length: int = field(init=False)
+
+    def __post_init__(self):
+        self.name = self.name.strip()
+        self.length = len(self.name)
+
+
+@attrs.frozen
+class Invoice:
+    _due: date
+    price: Decimal = attrs.field(converter=Decimal)
+    parts: "list[Invoice]" = attrs.Factory(list)
+
+
+@attrs.define
+class Scaled:
+    cents: int = attrs.field(converter=lambda euros: euros * 100)
+
+
+class Base(orm.MappedAsDataclass, orm.DeclarativeBase):
+    pass
+
+
+class Mapped(Base):
+    __tablename__ = "mapped"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True, init=False)
+    due: orm.Mapped[date]
+
+
+class Classic(orm.declarative_base()):
+    __tablename__ = "classic"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+
+class Team(sqlmodel.SQLModel, table=True):
+    id: int = sqlmodel.Field(primary_key=True)
+
+
+class Player(sqlmodel.SQLModel, table=True):
+    id: int | None = sqlmodel.Field(None, primary_key=True)
+    born: date
+    fee: Decimal = Decimal("9.90")
+    team_id: int | None = sqlmodel.Field(None, foreign_key="team.id")
+    team: Team | None = sqlmodel.Relationship()
+
+
+class Debit(NamedTuple):
+    cents: int
+
+
+class Credit(NamedTuple):
+    cents: int
+
+
+class Maybe(enum.Enum):
+    NOTHING = None
+    PAIR = (1, 2)
+    LIST = [1, 2]  # noqa: RUF012
+
+
+class Size(enum.StrEnum):
+    BIG = "big"
+
+
+class Level(enum.IntEnum):
+    TWO = 2
+
+
+class Email(str):
+    __slots__ = ()
+
+    def __repr__(self):
+        return f"Email({self!s})"
+
+
+class Number(int):
+    pass
+
+
+Days = TypeAliasType("Days", list[date])
+WITH_TOKEN = Booking()
+WITH_TOKEN._token = "secret"
+
+EQUAL = [
+    (Booking, Booking(entries=[Charge(cents=1)], ratio=0.5)),
+    (Aliased, Aliased(Name="ANN")),
+    (Pen, Pen(Animal(1.5))),
+    (Tidy, Tidy(" a ")),
+    (Invoice, Invoice(DAY, "9.90", [Invoice(DAY, 1)])),
+    (Mapped, Mapped(due=DAY)),
+    (Email, Email("ann@example.org")),
+    (dict[Number, Email], {Number(1): Email("a")}),
+    (tuple[date, ...] | tuple[int, ...], (1,)),
+    (TypeVar("Id", UUID, int), ID),
+    (NewType("Week", Days), [DAY]),
+    (Decimal, Decimal("NaN")),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), EQUAL, ids=range(len(EQUAL)))
+def test_it_arrives_equal(annotation, value):
+    for codec in CODECS:
+        assert repr(travel(annotation, value, codec)) == repr([value, value])
+
+
+REFUSED = [
+    (Booking, Booking(entries=[Refund(cents=1)]), ".entries[0] is a Refund, but would arrive as a"),
+    (Booking, Booking(entries=[CardCharge(cents=1)]), ".entries[0] is a CardCharge, but"),
+    (list[Booking], [Booking(dry_run=True)], "[0].dry_run would arrive with another value"),
+    (Booking, Booking(ratio=math.inf), "['ratio'] is inf"),
+    (Booking, WITH_TOKEN, "._token would arrive with another value"),
+    (Price, Price(cents=5), ".cents would arrive with another value"),
+    (Tags, Tags(tags="a,b"), " cannot be made again: Tags raises AttributeError"),
+    (Pen, Pen(Dog()), ".animal is a Dog, but would arrive as an Animal"),
+    (Animal, Animal(math.nan), ".weight is nan"),
+    (dict[str, Doubled], {"a": Doubled(1)}, "['a'].count would arrive with another value"),
+    (Scaled, Scaled(5), ".cents would arrive with another value"),
+    (Classic, Classic(id=1), " is a Classic, which cannot be made again"),
+    (Player, Player(born=DAY, team=Team(id=1)), ".team is a relationship"),
+    (Debit | Credit, Credit(1), " is a Credit, but would arrive as a Debit"),
+    (UUID | str, ID, " is a UUID, but would arrive as a str"),
+    (
+        tuple[date, ...] | tuple[str, ...],
+        ("2030-01-02",),
+        "[0] is a str, but would arrive as a date",
+    ),
+    (list[int] | tuple[int, ...], (1,), " is a tuple, but would arrive as a list"),
+    (Sequence[int], (1,), " is a tuple, but Sequence arrives as a list"),
+    (Maybe | None, Maybe.NOTHING, " is a Maybe, but would arrive as None"),
+    (Maybe, Maybe.PAIR, " is a Maybe that would arrive as another Maybe"),
+    (Literal[2, Maybe.NOTHING, None], None, " is None, but would arrive as a Maybe"),
+    (PurePath, PureWindowsPath("c:/a"), " is a PureWindowsPath that would arrive as another"),
+    (os.PathLike, Path("a"), " is a PosixPath, which cannot be made again"),
+    (dict[int, int], {1: 1, "1": 2}, " has two keys that would arrive as one"),
+    (float, math.inf, " is inf, which json cannot carry"),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value", "text"), REFUSED, ids=range(len(REFUSED)))
+def test_it_is_refused_with_its_place_and_a_remedy(annotation, value, text):
+    with pytest.raises(TypeError) as caught:
+        echo(annotation)[0].spec(value)
+    assert str(caught.value).startswith(f"f: argument value{text}")
+    assert "; " in str(caught.value)
+
+
+def test_a_submit_by_name_is_checked_too():
+    with pytest.raises(TypeError, match=r"args\[0\].cents would arrive with another value"):
+        App().by_name("pay").spec(Price(cents=5))
+
+
+def test_a_row_of_sqlmodel_is_loaded_again_after_a_commit():
+    engine = sqlmodel.create_engine("sqlite://")
+    sqlmodel.SQLModel.metadata.create_all(engine)
+    with sqlmodel.Session(engine) as session:
+        session.add(row := Player(born=DAY))
+        session.commit()
+        for came in travel(Player, row):
+            assert (came.id, came.born, came.fee) == (1, DAY, Decimal("9.90"))
+        session.commit()
+    engine.dispose()
+    with pytest.raises(TypeError, match=r"value\.id is not loaded; refresh the row"):
+        travel(Player, row)
+
+
+def test_the_hour_that_occurs_twice_is_no_change():
+    class Meeting(pydantic.BaseModel):
+        at: datetime
+
+    at = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert travel(Meeting, Meeting(at=at))[0].at.timestamp() == at.timestamp()
+
+
+def test_a_field_without_a_type_is_converted_as_documented():
+    assert travel(Tidy, Tidy("a", (DAY,)))[0].extra == ["2030-01-02"]
+    assert travel(dict[str, Any] | list[date], {"a": DAY})[0] == {"a": "2030-01-02"}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "wanted"),
+    [
+        (str | date, Size.BIG, "big"),
+        (Literal["a"], Email("a"), "a"),
+        (UUID, Email(str(ID)), ID),
+        (Size, Email("big"), Size.BIG),
+        (Decimal, Level.TWO, Decimal(2)),
+        (dict[int, float], {Level.TWO: Level.TWO}, {2: 2}),
+        (dict[Size, int], {Email("big"): Number(1)}, {Size.BIG: 1}),
+    ],
+)
+def test_a_subclass_of_str_or_int_stands_for_its_base(annotation, value, wanted):
+    assert repr(travel(annotation, value)[0]) == repr(wanted)
+
+
+def returning(annotation, value):
+    def function():
+        return value
+
+    function.__annotations__ = {"return": annotation}
+    return run(function, b"", {}, None, App().task(name="f")(function).rules)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [(Price, Price(cents=5)), (Charge | Refund, Refund(cents=1)), (date, NOW), (bytes, "text")],
+)
+def test_a_result_that_would_change_fails_without_a_retry(annotation, value):
+    ended = returning(annotation, value)
+    assert (ended.ok, ended.retry) == (False, False)
+    assert ended.error.startswith("The result cannot be written as JSON: the result")
+
+
+def test_a_result_may_be_any_sequence():
+    assert returning(Sequence[date], (DAY,)).result == b'["2030-01-02"]'
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [Days, Annotated[list[date], "days"], NewType("Week", list[date]), Sequence[date | Exception]],
+)
+def test_a_batch_knows_its_members_through_aliases(annotation):
+    task, _ = echo(annotation)
+    shape = App().task(name="f", batch=2)(task.function).rules.types.shape((str,))
+    assert shape.read(["2030-01-02"], {}) == ([DAY], {})
+    assert shape.read_result(shape.write_result(DAY)) == DAY
