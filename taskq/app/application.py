@@ -44,17 +44,21 @@ from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
 from taskq.errors import TaskqError
+from taskq.exact import exact
 from taskq.limits import TASK_NAME_SIZE_MAX
 from taskq.messages.schedules import Declared, DeclareSchedules
+from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
 from taskq.worker.functions.codec import CODECS, Codec
+from taskq.worker.functions.django_setup import prepare_django
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.function import raw
 from taskq.worker.functions.hooks.carry import Carry
+from taskq.worker.functions.hooks.forms import around_hook, called_with, plain_hook
 from taskq.worker.functions.hooks.hooks import Hooks
-from taskq.worker.functions.main_module import main_name, share_main
+from taskq.worker.functions.main_module import import_path, share_main
 from taskq.worker.functions.rules import Rules
-from taskq.worker.functions.target import WorkerError, prepare_django
+from taskq.worker.functions.target import WorkerError
 from taskq.worker.worker import Worker
 
 P = ParamSpec("P")
@@ -253,7 +257,7 @@ class App:
         chosen = self._codec if codec is None else _codec(codec)
 
         def make(function: Callable[..., Any]) -> Task[..., Any]:
-            chosen_name = name or _name_of(function)
+            chosen_name = exact(name) or _name_of(function)
             return self._register(function, chosen_name, chosen, settings, rules, is_raw=raw)
 
         return make if function is None else make(function)
@@ -270,11 +274,18 @@ class App:
     ) -> Task[..., Any]:
         if isinstance(function, Task) or not callable(function):
             raise TypeError(f"{name}: a task is made of a function, not of {function!r}")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(
+                f"{name}: a generator would never run; return a list in place of `yield`"
+            )
         if len(name.encode()) > TASK_NAME_SIZE_MAX:
             raise ValueError(f"name: at most {TASK_NAME_SIZE_MAX} bytes, not {name!r}")
         known = self._tasks.get(name)
         if known is not None and _place_of(known.function) != _place_of(function):
-            raise ValueError(f"name: there is a task {name!r} already; give one of them another")
+            hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
+            raise ValueError(
+                f"name: there is a task {name!r} already; give one of them another{hint}"
+            )
         types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
             raise TypeError(f"{name}: with batch, the function takes one argument, the list")
@@ -287,32 +298,35 @@ class App:
 
     def around_submit(self, hook: Hook) -> Hook:
         """Adds `hook(submission, call_next)` around each submit. It gets a PendingSubmit, and
-        returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec."""
-        return _add(self.hooks.around_submit, hook, "submission", "call_next")
+        returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec. It may also
+        be a context manager that takes the submission."""
+        return _add(self.hooks.around_submit, hook, around_hook(hook, "submission"))
 
     def around_run(self, hook: Hook) -> Hook:
         """Adds `hook(run, call_next)` around each run. It gets a TaskContext, and returns
-        `call_next()`, the result. The hook that was added first is the outermost."""
-        return _add(self.hooks.around_run, hook, "run", "call_next")
+        `call_next()`, the result. The hook that was added first is the outermost. It may also be a
+        context manager that takes the run."""
+        return _add(self.hooks.around_run, hook, around_hook(hook, "run"))
 
     def on_failure(self, hook: Hook) -> Hook:
         """Adds `hook(run, error)`, which hears of each failed run, also if a retry follows."""
-        return _add(self.hooks.on_failure, hook, "run", "error")
+        return _add(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
 
     def on_process_start(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls before its first run. If it has a
-        `yield`, the rest runs when the process ends."""
-        return _add(self.hooks.on_process_start, hook)
+        `yield` or is a context manager, the rest runs when the process ends."""
+        return _add(self.hooks.on_process_start, hook, called_with(hook))
 
     def on_process_stop(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls after its last run."""
-        return _add(self.hooks.on_process_stop, hook)
+        return _add(self.hooks.on_process_stop, hook, plain_hook(hook))
 
     # --- submitting -------------------------------------------------------------------------------
 
     def by_name(self, name: str) -> Submission[..., Any]:
         """The task of this name, for `options` and `submit`. Its function may be in another
         program. Then it has the app's queue and the default options."""
+        name = exact(name)
         if type(name) is not str or not name:
             raise TypeError(f"name: the name of a task, such as 'shop.add', not {name!r}")
         if name in self._tasks:
@@ -452,11 +466,13 @@ def _codec(name: str) -> Codec:
 
 
 def _name_of(function: Callable[..., Any]) -> str:
-    module = function.__module__
-    if module == "__main__":
-        # A worker that loads the file as a module must find the same name.
-        module = main_name() or module
-    return f"{module}.{function.__qualname__}"
+    # A wrapper without `functools.wraps` has the same name for all the functions below it.
+    named = (
+        one
+        for one in layers(function)
+        if "<locals>" not in getattr(one, "__qualname__", "<locals>")
+    )
+    return import_path(next(named, function))
 
 
 def _place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
@@ -466,18 +482,11 @@ def _place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
     return (id(function),) if not (module and name) or "<" in name else (module, name)
 
 
-def _add(hooks: list[Callable[..., Any]], hook: Hook, *parameters: str) -> Hook:
-    """A hook that is defined again replaces itself. Raises TypeError if it cannot be called so."""
-    try:
-        inspect.signature(hook).bind(*parameters)
-    except TypeError:
-        title = getattr(hook, "__qualname__", repr(hook))
-        raise TypeError(f"{title}: this hook is a function of ({', '.join(parameters)})") from None
-    except ValueError:
-        pass  # some functions written in C do not tell
+def _add(hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]) -> Hook:
+    """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
     places = [_place_of(known) for known in hooks]
     if inspect.isfunction(hook) and _place_of(hook) in places:
-        hooks[places.index(_place_of(hook))] = hook
+        hooks[places.index(_place_of(hook))] = called
     else:
-        hooks.append(hook)
+        hooks.append(called)
     return hook

@@ -18,9 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import signal
 import socket
-import sys
 import threading
 import time
 import uuid
@@ -37,6 +35,7 @@ from taskq.messages.flow import PauseRun
 from taskq.results import ClaimedTask
 from taskq.telemetry import points as telemetry
 from taskq.terms import limit_names
+from taskq.worker import signals
 from taskq.worker.broker.claims import WAIT_SECS, Claims
 from taskq.worker.broker.declaration import declare
 from taskq.worker.broker.heartbeats import Heartbeats, WorkerLost
@@ -48,7 +47,7 @@ from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
-from taskq.worker.executors.process_pool import Renewal
+from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.functions.failure import first_line
 from taskq.worker.functions.function import Ended
 from taskq.worker.functions.target import WorkerError, may_begin
@@ -72,8 +71,6 @@ REACH_SECS = 0.5
 # many seconds.
 LIMIT_MARGIN = 0.1
 LIMIT_MARGIN_SECS = 1.0
-# Signals that let the worker drain. SIGHUP: its terminal was closed.
-_STOP_SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP")
 # Beyond this, running tasks and unanswered outcomes would not fit one heartbeat.
 CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - OUTCOMES_AHEAD_MAX - AHEAD_MAX - 1
 
@@ -156,6 +153,7 @@ class Worker:
         self._executor = make_executor(
             work, executor, concurrency, pace, cancel_grace, renewal, self._replay
         )
+        self._has_pool = isinstance(self._executor, ProcessPool)
         if work.load.has_batches:
             self._executor = Batches(self._executor, work.load)
         # By token: when RunStopped is due in a run.
@@ -183,28 +181,13 @@ class Worker:
             asyncio.run(self._run_with_signals())
 
     async def _run_with_signals(self) -> None:
-        loop = asyncio.get_running_loop()
-        previous: dict[signal.Signals, Any] = {}
-        numbers = [getattr(signal, name) for name in _STOP_SIGNALS if hasattr(signal, name)]
-        if threading.current_thread() is threading.main_thread():
-            for number in numbers:
-                if number.name == "SIGHUP" and signal.getsignal(number) == signal.SIG_IGN:
-                    continue  # `nohup` wants that
-                previous[number] = signal.getsignal(number)
-                if sys.platform == "win32":
-                    signal.signal(number, lambda *_: loop.call_soon_threadsafe(self.stop))
-                else:
-                    loop.add_signal_handler(number, self.stop)
-        self._off_loop = OffLoop()
-        try:
-            await self.serve()
-        finally:
-            self._off_loop.close()
-            self._off_loop = None
-            for number, handler in previous.items():
-                if sys.platform != "win32":
-                    loop.remove_signal_handler(number)
-                signal.signal(number, handler)
+        with signals.handled(self.stop, has_pool=self._has_pool):
+            self._off_loop = OffLoop()
+            try:
+                await self.serve()
+            finally:
+                self._off_loop.close()
+                self._off_loop = None
 
     def _replay(self, fields: Mapping[str, Any]) -> None:
         """Takes a log record of a pool process."""

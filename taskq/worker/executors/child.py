@@ -5,13 +5,15 @@ Coroutines run on a loop in a thread beside it. A third thread listens to the pa
 nothing else. What a function prints goes to standard error.
 
 Signals that reach all processes of a service at once end nothing here: the parent gets them, too,
-and decides what becomes of running tasks.
+and decides what becomes of running tasks. A handler that the app sets for them lasts until the end
+of its import, hook or run.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import logging
 import os
 import queue
@@ -31,7 +33,7 @@ from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.functions.context import TaskContext, enter
 from taskq.worker.functions.function import Ended, failed
 from taskq.worker.functions.hooks import sentry
-from taskq.worker.functions.interruption import MainThreadInterruption
+from taskq.worker.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruption
 from taskq.worker.functions.target import Target, WorkerError
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
@@ -43,6 +45,10 @@ _log = logging.getLogger("taskq.worker")
 _IGNORED = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
+# With SIGPIPE as it is by default, a write to a node that has gone would end the process.
+_OURS = [*_IGNORED, INTERRUPT_SIGNAL, *([signal.SIGPIPE] if hasattr(signal, "SIGPIPE") else [])]
+# The functions of `signal` turn each answer into an Enum, which takes longer than a short run.
+_signal: Any = importlib.import_module("_signal")
 
 
 def main(parent_pid: int, path: list[str]) -> None:
@@ -61,6 +67,7 @@ def main(parent_pid: int, path: list[str]) -> None:
         workload = load_workload(Target(module, name, script))
         send_records(lambda fields: parent.send([pipe.LOG, fields]), levels)
         workload.start(shared.loop)
+        signals.take_back()
     except WorkerError as error:
         parent.send([pipe.BROKEN, str(error)])
         return
@@ -78,8 +85,8 @@ class Signals:
     def __init__(self) -> None:
         self.interruption = MainThreadInterruption()
         self.interruption.close()
-        for number in _IGNORED:
-            signal.signal(number, self._handle)
+        self._handler = self._handle
+        self.take_back()
         if sys.platform != "win32":
             # A child of multiprocessing is ended by SIGTERM, which may come before `_restore`: it
             # is held back until then.
@@ -89,8 +96,16 @@ class Signals:
                 after_in_child=self._restore,
             )
 
+    def take_back(self) -> None:
+        """Undoes what the app's code has done to our signals."""
+        for number in _OURS:
+            if _signal.getsignal(number) is not self._handler:
+                signal.signal(number, self._handler)
+        if sys.platform != "win32":
+            _signal.pthread_sigmask(signal.SIG_UNBLOCK, _OURS)
+
     def _handle(self, number: int, _: object) -> None:
-        if number == signal.SIGTERM:
+        if number == INTERRUPT_SIGNAL:
             self.interruption.on_signal()
 
     def _unblock(self) -> None:
@@ -165,7 +180,7 @@ class PoolChild:
             self._obey(command)
         threading.Thread(target=self._listen, name="taskq-parent", daemon=True).start()
         stdout = sys.stdout
-        while self._tickets.get():
+        while self._next_ticket():
             try:
                 fields = self._line.popleft()
             except IndexError:
@@ -174,6 +189,13 @@ class PoolChild:
             with contextlib.suppress(OSError, ValueError):  # the outcome is sent: go on
                 stdout.flush()
         self._end()
+
+    def _next_ticket(self) -> bool:
+        while True:
+            try:
+                return self._tickets.get()
+            except Exception:  # noqa: BLE001 - for example after an alarm that a run has left set
+                _log.exception("A signal handler of the app failed between two runs.")
 
     def _run_one(self, fields: list[Any]) -> None:
         token, task_id, queue_name, name, attempt, headers, payload, deadline_wall = fields
@@ -201,6 +223,7 @@ class PoolChild:
         self._current = None
         if os.getpid() != self._process:
             os._exit(0)  # the function has forked; the outcome is the parent's
+        self._signals.take_back()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
 
     def _run(

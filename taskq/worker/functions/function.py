@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Callable, Mapping
+from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from taskq.client.current_run import current_run
@@ -30,6 +31,7 @@ from taskq.worker.functions.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Code
 from taskq.worker.functions.context import TaskContext
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.hooks.around import around, around_async
+from taskq.worker.functions.hooks.django import with_connections
 from taskq.worker.functions.hooks.sentry import own_scope
 from taskq.worker.functions.interruption import (
     CANCELLED_REASON,
@@ -37,6 +39,7 @@ from taskq.worker.functions.interruption import (
     Interruption,
     RunStopped,
 )
+from taskq.worker.functions.returned_coroutine import finish
 from taskq.worker.functions.rules import Pause, Retry, Rules
 from taskq.worker.functions.soft_limit import await_within, call_within, soft_limit_ms
 
@@ -177,6 +180,8 @@ class Call:
                 flaw = codec.flaw(value, "the result")
             except Mismatch as mismatch:
                 flaw = str(mismatch)
+            except Exception as error:  # noqa: BLE001 - of the result's class; the work is done
+                flaw = describe(error)
             if flaw:
                 raise PayloadError(f"The result cannot be written as {codec.name.upper()}: {flaw}.")
         return codec.encode(value)
@@ -226,13 +231,17 @@ def _call(call: Call, interruption: Interruption | None) -> Any:
     hooks, limit_ms = call.rules.hooks, _begin(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
-        return call.function(*args, **kwargs)
+        value = call.function(*args, **kwargs)
+        return finish(value, call.run, 0, hooks.loop()) if type(value) is CoroutineType else value
 
     def innermost(_: object) -> Any:
         bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
         if limit_ms and interruption is not None:
-            return call_within(limit_ms, bound, interruption)
-        return bound()
+            value = call_within(limit_ms, bound, interruption)
+        else:
+            value = bound()
+        is_coroutine = type(value) is CoroutineType
+        return finish(value, call.run, limit_ms, hooks.loop()) if is_coroutine else value
 
     return around(hooks.around_run, call.run, innermost, hooks.loop)
 
@@ -257,7 +266,7 @@ async def run_coroutine(
     call = kind(function, payload, headers, rules)
     with running(current_run.get(None)) as told, own_scope():
         try:
-            ended = call.returned(await _awaitable(call))
+            ended = call.returned(await with_connections(_awaitable(call)))
         except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
             if isinstance(error, asyncio.CancelledError) and stop_reason():
                 error = RunStopped(stop_reason()).with_traceback(error.__traceback__)
@@ -271,13 +280,19 @@ def _awaitable(call: Call) -> Any:
     hooks, limit_ms = call.rules.hooks, _begin(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
-        return call.function(*args, **kwargs)
+        return _awaited(call.function(*args, **kwargs))
 
     def innermost(_: object) -> Any:
-        coroutine = call.function(*call.run.args, **call.run.kwargs)
+        coroutine = _awaited(call.function(*call.run.args, **call.run.kwargs))
         return await_within(limit_ms, coroutine) if limit_ms else coroutine
 
     return around_async(hooks.around_run, call.run, innermost)
+
+
+async def _awaited(coroutine: Any) -> Any:
+    """Also awaits a coroutine that an async decorator has only returned."""
+    value = await coroutine
+    return await value if type(value) is CoroutineType else value
 
 
 def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable

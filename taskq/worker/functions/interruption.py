@@ -18,6 +18,13 @@ import threading
 # Why a run is stopped without a fault of its own, in the words of the exception that it gets.
 CANCELLED_REASON = "cancelled while it was running"
 STOPPING_REASON = "its worker stops"
+# The signal that interrupts a run in the main thread: one that apps and libraries have no use for.
+# Linux has real-time signals, macOS and the BSDs have SIGEMT, and Windows has neither.
+INTERRUPT_SIGNAL: int = (
+    signal.SIGRTMIN + 11
+    if hasattr(signal, "SIGRTMIN")
+    else getattr(signal, "SIGEMT", signal.SIGTERM)
+)
 
 
 class RunStopped(BaseException):
@@ -101,11 +108,11 @@ def _signal_main_thread() -> None:
     if sys.platform == "win32":
         import _thread
 
-        _thread.interrupt_main(signal.SIGTERM)
+        _thread.interrupt_main(signal.Signals(INTERRUPT_SIGNAL))
     else:
         main = threading.main_thread().ident
         assert main is not None, "the main thread runs"
-        signal.pthread_kill(main, signal.SIGTERM)
+        signal.pthread_kill(main, INTERRUPT_SIGNAL)
 
 
 class ThreadInterruption(Interruption):

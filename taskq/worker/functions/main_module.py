@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 
 def main_name() -> str | None:
@@ -25,6 +27,15 @@ def main_name() -> str | None:
         return str(spec.name)
     file = main_file()
     return None if file is None else _name_of_file(Path(file))
+
+
+def import_path(function: Callable[..., Any]) -> str:
+    """The "module.function" of a function, also if its module runs as `__main__`."""
+    module = function.__module__
+    if module == "__main__":
+        # A worker that loads the file as a module must find the same name.
+        module = main_name() or module
+    return f"{module}.{function.__qualname__}"
 
 
 def main_file() -> str | None:

@@ -6,7 +6,9 @@ The limit travels in a header. The cluster knows nothing of it, and older worker
 from __future__ import annotations
 
 import asyncio
+import functools
 import queue
+import sys
 import threading
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
@@ -67,6 +69,8 @@ async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> An
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
     due = False
+    if sys.version_info < (3, 13):
+        _mend_task_groups()
 
     def expire() -> None:
         nonlocal due
@@ -87,6 +91,19 @@ async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> An
         raise SoftTimeout(*error.args).with_traceback(error.__traceback__) from None
     finally:
         timer.cancel()
+
+
+@functools.cache
+def _mend_task_groups() -> None:
+    """Before Python 3.13, a TaskGroup takes a subclass of CancelledError for a failure, and wraps
+    it in an ExceptionGroup, which `except SoftTimeout` misses. This changes that for ours alone."""
+    leave = asyncio.TaskGroup.__aexit__
+
+    @functools.wraps(leave)
+    def leaving(group: asyncio.TaskGroup, kind: Any, error: Any, trace: Any) -> Any:
+        return leave(group, asyncio.CancelledError if kind is _Cancelling else kind, error, trace)
+
+    asyncio.TaskGroup.__aexit__ = leaving  # type: ignore[assignment]
 
 
 @types.coroutine

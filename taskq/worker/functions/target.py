@@ -13,6 +13,7 @@ from types import FrameType, ModuleType
 from typing import Any, NamedTuple
 
 from taskq.errors import TaskqError
+from taskq.worker.functions.django_setup import prepare_django
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.main_module import main_file, main_name
 
@@ -97,7 +98,7 @@ def _in_module(module: str, name: str) -> Target:
 def load(target: Target) -> Any:
     """What `target` names. Raises WorkerError saying what is missing."""
     try:
-        prepare_django()
+        prepare_django(target.module)
         module = _load_module(target)
     except ModuleNotFoundError as error:
         raise WorkerError(
@@ -203,20 +204,6 @@ def _find_spec(name: str) -> ModuleSpec | None:
         return importlib.util.find_spec(name)
     except (ImportError, ValueError):  # its package is not there, or is no package
         return None
-
-
-def prepare_django() -> None:
-    """Does what `manage.py` does, if a Django project is named in the environment: its models
-    cannot be imported before."""
-    if "DJANGO_SETTINGS_MODULE" not in os.environ:
-        return
-    try:
-        django: Any = importlib.import_module("django")
-        apps: Any = importlib.import_module("django.apps").apps
-    except ImportError:
-        return
-    if not apps.ready:
-        django.setup()
 
 
 def _where(target: Target) -> str:

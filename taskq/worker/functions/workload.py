@@ -17,6 +17,7 @@ from taskq.worker.functions.function import Call, Ended, run, run_coroutine
 from taskq.worker.functions.hooks.around import FindLoop, is_coroutine
 from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
 from taskq.worker.functions.interruption import Interruption
+from taskq.worker.functions.main_module import import_path
 from taskq.worker.functions.rules import Rules
 from taskq.worker.functions.target import (
     Target,
@@ -164,7 +165,8 @@ class Workload:
 def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
     """Version 0.1 named the tasks of a module in a package by the last part of the module, if the
     module was started by `python -m`: "tasks.add" in place of "shop.tasks.add". Tasks of such
-    programs may still arrive."""
+    programs may still arrive. Up to version 0.2, a task below a decorator without
+    `functools.wraps` had the name of the wrapper."""
     found: dict[str, Runnable] = {}
     twice = set()
     for name, runnable in functions.items():
@@ -172,9 +174,13 @@ def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
         module = name.removesuffix(f".{qualified}")
         if module != name and "." in module:
             former = f"{module.rpartition('.')[2]}.{qualified}"
-            if former in found:
-                twice.add(former)
-            found[former] = runnable
+        elif module == name and "<locals>" in qualified:
+            former = import_path(runnable.function)
+        else:
+            continue
+        if former in found:
+            twice.add(former)
+        found[former] = runnable
     return {name: runnable for name, runnable in found.items() if name not in twice}
 
 

@@ -60,30 +60,32 @@ async def around_async(hooks: list[Function], subject: Any, call: Function) -> A
     return await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
 
 
-class _Outcome(NamedTuple):
+class Outcome(NamedTuple):
     """The end of a call as a value: futures treat CancelledError and SystemExit specially."""
 
     value: Any = None
     error: BaseException | None = None
 
     def unwrap(self) -> Any:
+        """Returns the value, or raises the error."""
         if self.error is not None:
             raise self.error
         return self.value
 
 
-def _capture(function: Function, *arguments: Any) -> _Outcome:
+def _capture(function: Function, *arguments: Any) -> Outcome:
     try:
-        return _Outcome(function(*arguments))
+        return Outcome(function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
-        return _Outcome(error=error)
+        return Outcome(error=error)
 
 
-async def _capture_async(function: Function, *arguments: Any) -> _Outcome:
+async def capture_async(function: Function, *arguments: Any) -> Outcome:
+    """Awaits a call, and returns how it has ended."""
     try:
-        return _Outcome(await function(*arguments))
+        return Outcome(await function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
-        return _Outcome(error=error)
+        return Outcome(error=error)
 
 
 class _Request:
@@ -92,7 +94,7 @@ class _Request:
     def __init__(self, arguments: tuple[Any, ...]) -> None:
         self._arguments = arguments
         self._context = copy_context()
-        self.answer: Future[_Outcome] = Future()
+        self.answer: Future[Outcome] = Future()
         self.answer.set_running_or_notify_cancel()  # the hook cannot take it back
 
     def call(self, function: Function) -> Any:
@@ -100,7 +102,7 @@ class _Request:
         self._tokens = [variable.set(value) for variable, value in self._context.items()]
         return function(*self._arguments)
 
-    def end(self, outcome: _Outcome) -> None:
+    def end(self, outcome: Outcome) -> None:
         for token in self._tokens:
             token.var.reset(token)
         self.answer.set_result(outcome)
@@ -112,7 +114,7 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
-    events: queue.SimpleQueue[_Request | _Outcome] = queue.SimpleQueue()
+    events: queue.SimpleQueue[_Request | Outcome] = queue.SimpleQueue()
 
     async def bridge(*arguments: Any) -> Any:
         request = _Request(arguments)
@@ -120,7 +122,7 @@ def on_loop(
         return (await asyncio.wrap_future(request.answer)).unwrap()
 
     async def run() -> None:
-        events.put(await _capture_async(hook, bridge))
+        events.put(await capture_async(hook, bridge))
 
     running = asyncio.run_coroutine_threadsafe(run(), loop)
     try:
@@ -134,10 +136,10 @@ def on_loop(
 async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> Any:
     """Runs a plain hook in a thread, and its `call_next` in this asyncio task."""
     loop = asyncio.get_running_loop()
-    events: asyncio.Queue[_Request | _Outcome] = asyncio.Queue()
-    abandoned: Future[_Outcome] = Future()
+    events: asyncio.Queue[_Request | Outcome] = asyncio.Queue()
+    abandoned: Future[Outcome] = Future()
 
-    def send(event: _Request | _Outcome) -> None:
+    def send(event: _Request | Outcome) -> None:
         if not abandoned.done():
             loop.call_soon_threadsafe(events.put_nowait, event)
 
@@ -156,7 +158,7 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
     ).start()
     try:
         while isinstance(event := await events.get(), _Request):
-            event.end(await _capture_async(event.call, call_next))
+            event.end(await capture_async(event.call, call_next))
     finally:
-        abandoned.set_result(_Outcome(error=asyncio.CancelledError()))
+        abandoned.set_result(Outcome(error=asyncio.CancelledError()))
     return event.unwrap()

@@ -6,15 +6,25 @@ import asyncio
 import contextlib
 import inspect
 import logging
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any
 
 from taskq.client.loop_thread import loop_thread
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.hooks import sentry
-from taskq.worker.functions.hooks.around import FindLoop, Function, is_coroutine, on_loop
+from taskq.worker.functions.hooks.around import (
+    FindLoop,
+    Function,
+    Outcome,
+    capture_async,
+    is_coroutine,
+    on_loop,
+)
 from taskq.worker.functions.hooks.carry import Carry
+from taskq.worker.functions.hooks.forms import as_manager, title_of
 from taskq.worker.functions.target import WorkerError
 
 _log = logging.getLogger("taskq.worker")
@@ -60,25 +70,51 @@ class ProcessHooks:
                 self._begin(hook)
             except (Exception, SystemExit) as error:
                 self.stop()
-                text = f"The on_process_start hook {_title(hook)} failed with\n{describe(error)}"
+                text = f"The on_process_start hook {title_of(hook)} failed with\n{describe(error)}"
                 raise WorkerError(text) from error
         self._ends += [(hook, hook) for hook in self._hooks.on_process_stop]
 
     def _begin(self, hook: Function) -> None:
-        """A generator runs up to its `yield` now, and to its end at `stop`."""
-        if not (inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook)):
-            self._call(hook)
-            return
-        generator = hook()
+        """A context manager is entered now, and left at `stop`. A generator counts as one."""
+        made = hook()
+        if inspect.iscoroutine(made):
+            on_loop(lambda _: made, self.loop())
+        elif inspect.isgenerator(made):
+            next(made, None)
+            self._ends.append((hook, lambda: next(made, None)))
+        elif inspect.isasyncgen(made):
+            self._hold(hook, as_manager(_yielding_once(made)))
+        elif hasattr(type(made), "__aenter__"):
+            self._hold(hook, made)
+        elif hasattr(type(made), "__enter__"):
+            made.__enter__()
+            self._ends.append((hook, lambda: made.__exit__(None, None, None)))
 
-        def step() -> None:
-            if inspect.isgenerator(generator):
-                next(generator, None)
-            else:
-                on_loop(lambda _: anext(generator, None), self.loop())
+    def _hold(self, hook: Function, manager: Any) -> None:
+        """Enters and leaves an async context manager in one asyncio task, as task groups demand."""
+        entered: Future[Context] = Future()
+        leave: Future[None] = Future()
 
-        step()
-        self._ends.append((hook, step))
+        async def hold() -> None:
+            async with manager:
+                entered.set_result(copy_context())
+                await asyncio.wrap_future(leave)
+
+        holding: Future[Outcome] = asyncio.run_coroutine_threadsafe(
+            capture_async(hold), self.loop()
+        )
+        wait([entered, holding], return_when=FIRST_COMPLETED)  # type: ignore[arg-type]
+        if not entered.done():
+            holding.result().unwrap()
+        for variable, value in entered.result().items():
+            variable.set(value)
+
+        def end() -> None:
+            if leave.set_running_or_notify_cancel():
+                leave.set_result(None)
+            holding.result().unwrap()
+
+        self._ends.append((hook, end))
 
     def stop(self) -> None:
         """After the last run. Blocks."""
@@ -101,14 +137,20 @@ class ProcessHooks:
             with _logged(hook):
                 if is_coroutine(hook):
                     await hook(run, error)
-                else:
-                    await asyncio.to_thread(hook, run, error)
+                elif inspect.iscoroutine(made := await asyncio.to_thread(hook, run, error)):
+                    await made
 
     def _call(self, hook: Function, *arguments: Any) -> None:
-        if is_coroutine(hook):
-            on_loop(lambda _: hook(*arguments), self.loop())
-        else:
-            hook(*arguments)
+        # Decided by what it returns: an async hook may be below a plain decorator.
+        if inspect.iscoroutine(made := hook(*arguments)):
+            on_loop(lambda _: made, self.loop())
+
+
+async def _yielding_once(generator: AsyncIterator[Any]) -> AsyncIterator[None]:
+    """The same steps, also if the generator returns before its `yield`."""
+    await anext(generator, None)
+    yield
+    await anext(generator, None)
 
 
 @contextlib.contextmanager
@@ -116,8 +158,4 @@ def _logged(hook: Function) -> Iterator[None]:
     try:
         yield
     except BaseException:  # noqa: BLE001 - no outcome may depend on such a hook
-        _log.exception("The hook %s failed.", _title(hook))
-
-
-def _title(hook: Function) -> str:
-    return getattr(hook, "__qualname__", repr(hook))
+        _log.exception("The hook %s failed.", title_of(hook))

@@ -1,0 +1,104 @@
+"""The forms in which a hook may be written, and what is refused when it is defined.
+
+a function, plain or async        all hooks
+a context manager or a generator  `on_process_start()`, `around_run(run)` and
+                                  `around_submit(submission)`
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+from typing import Any
+
+from taskq.typed.decorators import callee_of, layers
+from taskq.worker.functions.hooks.around import Function, is_coroutine
+
+
+def plain_hook(hook: Function, *parameters: str) -> Function:
+    """A hook that is only called. Raises TypeError if that would not run its body."""
+    if _is_manager(hook):
+        raise TypeError(
+            f"{title_of(hook)}: this hook is only called, so a generator or a context manager "
+            "would never run; take the `yield` out, or use on_process_start or around_run"
+        )
+    return called_with(hook, *parameters)
+
+
+def called_with(hook: Function, *parameters: str) -> Function:
+    """The hook. Raises TypeError if it does not take these parameters."""
+    if not _takes(hook, *parameters):
+        raise TypeError(f"{title_of(hook)}: this hook is a function of ({', '.join(parameters)})")
+    return hook
+
+
+def around_hook(hook: Function, subject: str) -> Function:
+    """The hook as a function of `(subject, call_next)`. Raises TypeError."""
+    if _is_manager(hook):
+        if not _takes(hook, subject):
+            raise TypeError(
+                f"{title_of(hook)}: as a context manager or a generator, this hook is a function "
+                f"of ({subject}); its `yield` takes the place of call_next"
+            )
+        return _within(hook)
+    called_with(hook, subject, "call_next")
+    if is_coroutine(hook) or not any(map(is_coroutine, layers(hook))):
+        return hook
+
+    @functools.wraps(hook)
+    async def awaited(given: Any, call_next: Function) -> Any:
+        return await hook(given, call_next)  # an async hook below a plain decorator
+
+    return awaited
+
+
+def as_manager(made: Any) -> Any:
+    """A generator as a context manager; anything else as it is."""
+    if inspect.isgenerator(made):
+        return contextlib.contextmanager(lambda: made)()
+    if inspect.isasyncgen(made):
+        return contextlib.asynccontextmanager(lambda: made)()
+    return made
+
+
+def title_of(hook: Function) -> str:
+    """The name of a hook, for messages."""
+    return getattr(hook, "__qualname__", repr(hook))
+
+
+def _within(hook: Function) -> Function:
+    def plain(subject: Any, call_next: Function) -> Any:
+        with as_manager(hook(subject)):
+            return call_next()
+
+    async def awaited(subject: Any, call_next: Function) -> Any:
+        async with as_manager(hook(subject)):
+            return await call_next()
+
+    is_async = any(map(_is_async_manager, layers(hook)))
+    return functools.update_wrapper(awaited if is_async else plain, hook, updated=())
+
+
+def _is_manager(hook: Function) -> bool:
+    return any(
+        inspect.isgeneratorfunction(one)
+        or _is_async_manager(one)
+        or (isinstance(one, type) and hasattr(one, "__enter__"))
+        for one in layers(hook)
+    )
+
+
+def _is_async_manager(hook: Function) -> bool:
+    is_class = isinstance(hook, type) and hasattr(hook, "__aenter__")
+    return is_class or inspect.isasyncgenfunction(hook)
+
+
+def _takes(hook: Function, *parameters: str) -> bool:
+    try:
+        callee_of(hook).signature.bind(*parameters)
+    except TypeError:
+        return False
+    except ValueError:
+        pass  # some functions written in C do not tell
+    return True

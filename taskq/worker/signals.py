@@ -1,0 +1,63 @@
+"""The signals of a worker's main process, whatever the app's modules have made of them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+# Signals that let the worker drain. SIGHUP: its terminal was closed.
+_STOP = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
+
+
+@contextlib.contextmanager
+def handled(stop: Callable[[], None], *, has_pool: bool) -> Iterator[None]:
+    """Within the block, the signals to stop call `stop` on the running loop."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    loop = asyncio.get_running_loop()
+    # `nohup` wants SIGHUP to stay ignored.
+    numbers = [
+        one for one in _STOP if one.name != "SIGHUP" or signal.getsignal(one) != signal.SIG_IGN
+    ]
+    with contextlib.ExitStack() as undo:
+        if sys.platform == "win32":
+            for number in numbers:
+                undo.callback(_restore, number, signal.getsignal(number))
+                signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop))
+        else:
+            for number in (*numbers, signal.SIGPIPE, *[signal.SIGCHLD] * has_pool):
+                undo.callback(_restore, number, signal.getsignal(number))
+            for number in numbers:
+                loop.add_signal_handler(number, stop)
+                undo.callback(loop.remove_signal_handler, number)
+            # By default, a write to a pool process or a node that has gone would end the worker.
+            signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+            if has_pool:
+                # A handler that collects children would take the reason of a process's end.
+                signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+            undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
+        yield
+
+
+@contextlib.contextmanager
+def kept() -> Iterator[None]:
+    """Takes back what the block does to the signals to stop: for an import while a worker runs."""
+    before = {number: signal.getsignal(number) for number in _STOP}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            if signal.getsignal(number) is not handler:
+                _restore(number, handler)
+
+
+def _restore(number: int, handler: Any) -> None:
+    """None stands for a handler that was set by C code; Python cannot set it again."""
+    signal.signal(number, signal.SIG_DFL if handler is None else handler)

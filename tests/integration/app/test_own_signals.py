@@ -1,0 +1,124 @@
+"""An app's own signal handlers, and its own use of Django, break nothing of the worker's."""
+
+import os
+import signal
+
+import pytest
+
+from taskq import TaskFailed
+from tests.integration.app.conftest import until
+
+pytestmark = pytest.mark.slow
+
+MEDDLING = """
+import asyncio, functools, pathlib, signal, sys, time
+app = taskq.App(queue=os.environ["Q"])
+ALL = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP, signal.SIGALRM, signal.SIGUSR1}
+
+def meddle():
+    for number in ALL:
+        signal.signal(number, lambda *_: sys.exit(3))
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_BLOCK, ALL)
+
+def ring(*_):
+    pathlib.Path("rung").touch()
+    raise TimeoutError
+
+meddle()
+signal.signal(signal.SIGALRM, ring)
+signal.signal(signal.SIGUSR1, lambda *_: pathlib.Path("told").touch())
+app.on_process_start(meddle)
+app.task(name="meddle")(meddle)
+
+@app.task(name="nap")
+def nap(secs):
+    pathlib.Path("begun").touch()
+    try:
+        time.sleep(secs)
+    except taskq.SoftTimeout:
+        return "stopped"
+    return os.getpid()
+
+@app.task(name="alarm")
+def alarm():
+    signal.setitimer(signal.ITIMER_REAL, 0.3)
+
+@app.task(name="crash")
+def crash():
+    os._exit(7)
+
+def counted(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        return function(*args)
+    return wrapper
+
+@app.task(name="wrapped")
+@counted
+async def wrapped():
+    pathlib.Path("begun").touch()
+    try:
+        await asyncio.sleep(60)
+    finally:
+        pathlib.Path("cleaned").touch()
+"""
+
+
+def test_handlers_of_an_import_a_hook_and_a_task(lab):
+    lab.write(meddling=MEDDLING)
+    worker = lab.work("meddling:app", "--concurrency=1")
+    assert lab.result("nap", 20, soft_timeout=0.1) == "stopped"
+    lab.result("meddle")
+    assert lab.result("nap", 20, soft_timeout=0.1) == "stopped"
+    with pytest.raises(TaskFailed, match="exited with status 7"):
+        lab.result("crash")
+
+    child = lab.result("nap", 0)
+    lab.result("alarm")
+    until((lab.folder / "rung").exists)
+    os.kill(child, signal.SIGUSR1)
+    until((lab.folder / "told").exists)
+
+    handle = lab.running("nap", 1)
+    for number in (signal.SIGPIPE, signal.SIGTERM):  # to all processes, as systemd does
+        os.kill(child, number)
+        worker.send_signal(number)
+    assert handle.result(timeout=30) == child
+    assert worker.wait(30) == 0
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_a_coroutine_below_a_plain_decorator_is_stopped(lab, executor):
+    lab.write(meddling=MEDDLING.replace("app.on_process_start(meddle)", ""))
+    lab.work("meddling:app", "--concurrency=1", f"--executor={executor}")
+    lab.running("wrapped").cancel()
+    until((lab.folder / "cleaned").exists)
+    (lab.folder / "cleaned").unlink()
+    with pytest.raises(TaskFailed):
+        lab.result("wrapped", timeout=2)
+    assert (lab.folder / "cleaned").exists()
+
+
+WITH_DJANGO = """
+from asgiref.sync import sync_to_async
+from django.db import connection
+app = taskq.App(queue=os.environ["Q"])
+
+def query():
+    connection.cursor().execute("select 1")
+    connection.connection.close()  # as a restart of the database does
+    return "ok"
+
+@app.task(name="query")
+async def query_async():
+    return await sync_to_async(query)()
+"""
+
+
+def test_an_async_run_does_not_get_a_broken_connection_of_django(lab):
+    database = "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db'}}"
+    lab.write(conf=database, shop=WITH_DJANGO)
+    lab.work("shop:app", DJANGO_SETTINGS_MODULE="conf")
+    assert [lab.result("query") for _ in range(3)] == ["ok"] * 3
