@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
 from django.core import checks
-from django.db import connections
 from django.utils import timezone
 
 from taskq.app.application import App
@@ -20,6 +19,7 @@ from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask
 from taskq.contrib.django import discovery, results
+from taskq.contrib.django.commit import after_commit
 from taskq.contrib.django.framework import (
     BaseTaskBackend,
     InvalidTask,
@@ -87,7 +87,7 @@ class Backend(BaseTaskBackend):
             signals.task_enqueued.send(type(self), task_result=result)
 
         if self.configured.of(task, "enqueue_on_commit"):
-            _after_commit(submit)
+            after_commit(submit)
         else:
             submit()
         return result
@@ -143,18 +143,3 @@ class Backend(BaseTaskBackend):
 def _shared_app(url: str | None, timeout: Duration) -> App:
     """Django makes a backend for each thread and each async request. They share a connection."""
     return App(url, timeout=timeout)
-
-
-def _after_commit(act: Callable[[], None]) -> None:
-    """Acts when the open transactions of all databases are committed; at once if there is none."""
-    waiting = {one for one in connections.all(initialized_only=True) if one.in_atomic_block}
-
-    def committed(connection: object) -> None:
-        waiting.discard(connection)
-        if not waiting:
-            act()
-
-    if not waiting:
-        act()
-    for connection in waiting:
-        connection.on_commit(functools.partial(committed, connection))

@@ -1,14 +1,19 @@
 """The task framework of the project: `django.tasks` of Django 6, or its backport `django_tasks`.
 
-The backport is used before Django 6, and if `INSTALLED_APPS` names it.
+The backport is used before Django 6, and if `INSTALLED_APPS` names it. The backend relies on
+some of their private attributes. If a new version lacks one, the import fails and says so.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import dataclasses
+import importlib
+from typing import TYPE_CHECKING, Any
 
 import django
+from asgiref.sync import SyncToAsync
 from django.conf import settings
+from django.db import transaction
 
 
 def _uses_backport() -> bool:
@@ -16,22 +21,80 @@ def _uses_backport() -> bool:
     return django.VERSION < (6,) or "django_tasks" in {name.split(".")[0] for name in installed}
 
 
-if TYPE_CHECKING or _uses_backport():
+def _unfit(missing: str) -> ImportError:
+    return ImportError(
+        f"taskq.contrib.django needs {missing}, which the installed version lacks. Upgrade taskq, "
+        "or install a version that it supports: Django 5.2 with django-tasks 0.12, or Django 6"
+    )
+
+
+def _find(module: str, *names: str) -> Any:
+    """The first of these names that a module has. Raises ImportError."""
     try:
-        from django_tasks import signals, task_backends
-    except ImportError as error:
-        raise ImportError("before Django 6, tasks need: pip install django-tasks") from error
+        found = importlib.import_module(module)
+    except ModuleNotFoundError as error:
+        if error.name == "django_tasks":
+            raise ImportError("before Django 6, tasks need: pip install django-tasks") from error
+        raise _unfit(module) from error
+    for name in names:
+        if hasattr(found, name):
+            return getattr(found, name)
+    raise _unfit(f"{module}.{names[0]}")
+
+
+if TYPE_CHECKING:
+    from django_tasks import signals, task_backends
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
     from django_tasks.exceptions import InvalidTaskError as InvalidTask
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.utils import normalize_json
 else:
-    from django.tasks import signals, task_backends
-    from django.tasks.backends.base import BaseTaskBackend
-    from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
-    from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-    from django.utils.json import normalize_json
+    _BACKPORT = _uses_backport()
+    _PACKAGE = "django_tasks" if _BACKPORT else "django.tasks"
+    task_backends = _find(_PACKAGE, "task_backends")
+    signals = importlib.import_module(f"{_PACKAGE}.signals")
+    BaseTaskBackend = _find(f"{_PACKAGE}.backends.base", "BaseTaskBackend")
+    Task, TaskContext, TaskError, TaskResult, TaskResultStatus = (
+        _find(f"{_PACKAGE}.base", name)
+        for name in ("Task", "TaskContext", "TaskError", "TaskResult", "TaskResultStatus")
+    )
+    InvalidTask = _find(f"{_PACKAGE}.exceptions", "InvalidTask", "InvalidTaskError")
+    TaskResultDoesNotExist = _find(f"{_PACKAGE}.exceptions", "TaskResultDoesNotExist")
+    normalize_json = _find(
+        "django_tasks.utils" if _BACKPORT else "django.utils.json", "normalize_json"
+    )
+
+
+def _check() -> None:
+    """Raises ImportError for the first attribute that the backend uses and that is not there."""
+    result_fields = (
+        "task id status enqueued_at started_at last_attempted_at finished_at args kwargs backend "
+        "errors worker_ids _return_value"
+    )
+    needed: list[tuple[str, Any, str]] = [
+        ("TaskResult", TaskResult, result_fields),
+        ("Task", Task, "func priority backend queue_name run_after takes_context module_path"),
+        ("TaskError", TaskError, "exception_class_path traceback"),
+        ("TaskResultStatus", TaskResultStatus, "READY RUNNING SUCCESSFUL FAILED"),
+        ("BaseTaskBackend", BaseTaskBackend, "task_class validate_task"),
+        (signals.__name__, signals, "task_enqueued task_started task_finished logger"),
+        ("Signal", getattr(signals, "task_finished", None), "receivers"),
+        ("django.db.transaction.Atomic", transaction.atomic(), "_from_testcase"),
+        (
+            "asgiref.sync.SyncToAsync",
+            SyncToAsync,
+            "thread_sensitive_context context_to_thread_executor",
+        ),
+    ]
+    for title, owner, names in needed:
+        fields = dataclasses.fields(owner) if dataclasses.is_dataclass(owner) else ()
+        for name in names.split():
+            if not hasattr(owner, name) and name not in {field.name for field in fields}:
+                raise _unfit(f"{title}.{name}")
+
+
+_check()
 
 __all__ = [
     "BaseTaskBackend",

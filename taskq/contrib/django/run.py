@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -11,22 +13,22 @@ from django.db import close_old_connections, reset_queries
 from django.utils import timezone
 
 from taskq.client.views import TaskStatus
-from taskq.contrib.django import results
+from taskq.contrib.django import finish, results
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import (
     Task,
     TaskContext,
+    TaskResult,
     TaskResultStatus,
     normalize_json,
     signals,
 )
 from taskq.errors import TaskqError
+from taskq.worker.functions.context import TaskContext as Current
 from taskq.worker.functions.context import current_task
-from taskq.worker.functions.failure import describe
+from taskq.worker.functions.function import PayloadError, failed
+from taskq.worker.functions.hooks.around import is_coroutine
 from taskq.worker.functions.rules import NoRetry, Retry
-
-# A run goes on without the history of its task if the cluster takes longer to tell it.
-ASK_TIMEOUT_SECS = 5.0
 
 
 def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
@@ -35,22 +37,60 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     def plain(*args: Any, **kwargs: Any) -> Any:
         run = Run(backend, task, args, kwargs)
         try:
-            return run.succeed(task.func(*run.begin(), *args, **kwargs))
+            value = task.func(*run.begin(), *args, **kwargs)
+            if inspect.iscoroutine(value):  # an async task below a plain decorator
+                close_old_connections()
+                return _ending(run, lambda: value)
+            return run.succeed(value)
         except BaseException as error:
             run.fail(error)
             raise
 
     async def coroutine(*args: Any, **kwargs: Any) -> Any:
-        # Receivers of signals may use the database, which Django forbids on an event loop.
         run = Run(backend, task, args, kwargs)
-        try:
-            value = await task.func(*await sync_to_async(run.begin)(), *args, **kwargs)
-            return await sync_to_async(run.succeed)(value)
-        except BaseException as error:
-            await sync_to_async(run.fail)(error)
-            raise
 
-    return coroutine if inspect.iscoroutinefunction(task.func) else plain
+        async def body() -> Any:
+            return await task.func(*await sync_to_async(run.begin)(), *args, **kwargs)
+
+        return await _ending(run, body)
+
+    return coroutine if is_coroutine(task.func) else plain
+
+
+async def _ending(run: Run, body: Callable[[], Awaitable[Any]]) -> dict[str, Any]:
+    # Receivers of signals may use the database, which Django forbids on an event loop.
+    try:
+        return await sync_to_async(run.succeed)(await body())
+    except BaseException as error:
+        await sync_to_async(run.fail)(error)
+        raise
+
+
+def tell_crash(backend: Backend, run: Current, error: BaseException) -> None:
+    """Sends `task_finished` in the worker's main process, for a run whose process has died."""
+
+    def send(status: TaskStatus | None) -> None:
+        if status is not None:
+            _send_finished(backend, backend.get_result(str(run.id)), error)
+
+    if isinstance(error, ChildProcessError) and error.__traceback__ is None and _has_receivers():
+        finish.when_stored(backend.client, run, send)
+
+
+def _has_receivers() -> bool:
+    """Whether the project listens to `task_finished`. Django has one receiver of its own."""
+    own = id(getattr(signals, "log_task_finished", None))
+    return any(receiver != own for (receiver, _), *_ in signals.task_finished.receivers)
+
+
+def _send_finished(backend: Backend, result: TaskResult[Any], error: BaseException | None) -> None:
+    if error is None:
+        signals.task_finished.send_robust(type(backend), task_result=result)
+        return
+    try:
+        raise error
+    except BaseException:  # noqa: BLE001
+        signals.task_finished.send_robust(type(backend), task_result=result)
 
 
 class Run:
@@ -66,6 +106,7 @@ class Run:
 
     def begin(self) -> list[TaskContext]:
         """Sends `task_started`. Returns what the function takes before its arguments."""
+        finish.wait_for_last()
         # As around a request: a connection that is broken or too old is replaced.
         reset_queries()
         close_old_connections()
@@ -84,36 +125,64 @@ class Run:
         return [TaskContext(task_result=self._result)] if self._task.takes_context else []
 
     def succeed(self, value: Any) -> dict[str, Any]:
-        """Sends `task_finished`. Returns the result for the cluster. Raises TypeError or ValueError
-        for a value that is not JSON."""
-        kept = results.kept_result(self._result, normalize_json(value))
-        self._finish(status=TaskResultStatus.SUCCESSFUL, _return_value=kept["return_value"])
+        """Returns the result for the cluster. Raises PayloadError for a value that is not JSON: the
+        work is done, and must not be repeated."""
+        try:
+            kept = results.kept_result(self._result, normalize_json(value))
+        except (TypeError, ValueError, RecursionError) as error:
+            kind = "TypeError" if isinstance(error, TypeError) else "ValueError"
+            raise PayloadError(
+                f"{kind}: the task has run, but its return value cannot be stored as JSON "
+                f"({error}); return text, numbers, lists and dicts"
+            ) from error
+        self._end(None, kept["return_value"])
         return kept
 
     def fail(self, error: BaseException) -> None:
-        """Sends `task_finished`, unless the task may run again."""
+        """The function has raised an exception."""
+        self._end(error, None)
+
+    def _end(self, error: BaseException | None, value: Any) -> None:
+        """Sees to it that `task_finished` is sent, unless the task runs again."""
         close_old_connections()
-        if not self._may_run_again(error):
-            errors = [*self._result.errors, results.error_of(describe(error))]
-            self._finish(status=TaskResultStatus.FAILED, errors=errors)
+        send = functools.partial(self._send, error, value)
+        if _has_receivers():
+            finish.when_stored(self._backend.client, self._run, send)
+        else:
+            send(None)  # only for Django's log, which is not worth a request
+
+    def _send(self, error: BaseException | None, value: Any, status: TaskStatus | None) -> None:
+        """Without a `status`, the outcome of the run stands for what was stored."""
+        result = replace(self._result)  # a receiver of `task_started` may have kept the first
+        if status is not None:
+            results.take_status(result, status)
+        elif error is None:
+            results.update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
+        elif self._may_run_again(error):
+            return
+        else:
+            errors = [*result.errors, results.error_of(failed(error).error)]
+            results.update(
+                result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors
+            )
+        if result.status == TaskResultStatus.SUCCESSFUL:
+            results.update(result, _return_value=value)
+        _send_finished(self._backend, result, error)
 
     def _may_run_again(self, error: BaseException) -> bool:
         if self._run.is_cancelled or (isinstance(error, Retry) and error.after_ms is not None):
             return True
         retries_max: int = self._backend.configured.of(self._task, "max_retries")
-        if isinstance(error, NoRetry) or not retries_max:
+        if isinstance(error, NoRetry | PayloadError) or not retries_max:
             return False
         status = self._status()
         return status.retries < status.max_retries if status else self._run.attempt <= retries_max
 
-    def _finish(self, **outcome: Any) -> None:
-        results.update(self._result, finished_at=timezone.now(), **outcome)
-        signals.task_finished.send_robust(type(self._backend), task_result=self._result)
-        close_old_connections()
-
     def _status(self) -> TaskStatus | None:
         """None if the cluster does not tell it, for example to a key that may only work."""
         try:
-            return self._backend.client.status(self._run.id, args=False, timeout=ASK_TIMEOUT_SECS)
+            return self._backend.client.status(
+                self._run.id, args=False, timeout=finish.ASK_TIMEOUT_SECS
+            )
         except TaskqError:
             return None

@@ -5,6 +5,7 @@ taskq worker taskq.contrib.django.worker:backends.default
 
 from __future__ import annotations
 
+import functools
 import logging
 from typing import Any
 
@@ -12,10 +13,11 @@ from django.conf import settings
 from django.db import connections
 
 from taskq.app.application import App
-from taskq.contrib.django import discovery
+from taskq.contrib.django import discovery, finish
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import Task, signals, task_backends
-from taskq.contrib.django.run import runner
+from taskq.contrib.django.run import runner, tell_crash
+from taskq.worker import signals as process_signals
 from taskq.worker.functions.failure import describe
 from taskq.worker.functions.target import WorkerError
 
@@ -36,6 +38,8 @@ class ProjectApp(App):
         for task in found:
             if task.backend == backend.alias:
                 self._add(task.module_path, task)
+        self.on_failure(functools.partial(tell_crash, backend))
+        self.on_process_stop(finish.wait_for_all)
         _log_once()
 
     def _add(self, name: str, task: Task[..., Any]) -> None:
@@ -48,7 +52,8 @@ class ProjectApp(App):
     def worker_discover(self, name: str) -> bool:
         """Adds a task whose module was not loaded at the start. Returns whether there is one."""
         try:
-            task = discovery.find_task(name, self._backend.configured.include)
+            with process_signals.kept():
+                task = discovery.find_task(name, self._backend.configured.include)
         except (Exception, SystemExit):  # noqa: BLE001 - the user's module; other tasks go on
             _log.exception("The module of the task %s cannot be imported.", name)
             return False

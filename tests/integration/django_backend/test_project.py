@@ -29,8 +29,11 @@ def test_the_scenarios(tmp_path: Path) -> None:
             "DJANGO_SETTINGS_MODULE": "settings",
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         }
-        command = [PYTHON, "-m", "django", "taskq_worker", "--queue=default", "--concurrency=1"]
-        worker = Started(command, project, environment)
+        command = [PYTHON, "manage.py", "taskq_worker"]
+        one = ["--queue=default", "--concurrency=1", "--reload"]
+        worker = Started([*command, *one], project, environment)
+        many = ["--queue=together", "--executor=coroutine"]
+        other = Started([*command, *many], project, environment)
         try:
             worker.printed("default, 1 at a time")
             done = subprocess.run(
@@ -41,6 +44,27 @@ def test_the_scenarios(tmp_path: Path) -> None:
                 text=True,
             )
             assert done.returncode == 0, done.stdout + done.stderr + worker.log
+            other.stop()
             worker.stop()
         finally:
             worker.end()
+            other.end()
+
+
+CHANGED_FRAMEWORK = """
+import importlib, django
+from django.conf import settings
+settings.configure(TASKS={"default": {"BACKEND": "taskq.contrib.django.Backend"}})
+package = "django_tasks" if django.VERSION < (6,) else "django.tasks"
+errors = vars(importlib.import_module(package + ".exceptions"))
+errors["InvalidTask"] = errors.pop("InvalidTaskError", None) or errors["InvalidTask"]
+result = importlib.import_module(package + ".base").TaskResult
+del result.__dataclass_fields__["_return_value"], result._return_value
+import taskq.contrib.django.backend
+"""
+
+
+@pytest.mark.slow
+def test_a_missing_private_attribute_is_named_at_the_import() -> None:
+    done = subprocess.run([PYTHON, "-c", CHANGED_FRAMEWORK], capture_output=True, text=True)
+    assert "ImportError: taskq.contrib.django needs TaskResult._return_value" in done.stderr

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import sys
 import time
+import unittest
 import uuid
 from datetime import timedelta
 from pathlib import Path
@@ -13,7 +14,7 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import transaction
-from django.test import override_settings
+from django.test import TestCase, override_settings
 from django.utils import timezone
 from shop import elsewhere, tasks
 
@@ -35,8 +36,18 @@ def finished(result):
     return result
 
 
+def until(condition):
+    deadline = time.monotonic() + 40
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
 def heard(result):
-    return Path(f"{result.id}.signals").read_text().split()
+    """The signals of a task. `task_finished` follows when the outcome is stored."""
+    path = Path(f"{result.id}.signals")
+    until(lambda: not path.read_text().endswith("RUNNING "))
+    return path.read_text().split()
 
 
 def exists(result):
@@ -69,7 +80,8 @@ def test_coroutines():
     [
         (tasks.order, ["tea"], tasks.OutOfStock),
         (tasks.order, [], TypeError),
-        (tasks.return_a_set, [], TypeError),
+        (tasks.return_an_id, [], TypeError),
+        (tasks.return_too_much, [], taskq.TaskFailed),
         (tasks.crash, [], taskq.TaskFailed),
     ],
 )
@@ -77,6 +89,7 @@ def test_a_failure_has_its_class_and_is_not_retried(task, args, kind):
     result = task.get_result(finished(task.enqueue(*args)).id)
     assert (result.status, result.attempts, result.args) == ("FAILED", 1, args)
     assert [error.exception_class for error in result.errors] == [kind]
+    assert heard(result) == ["RUNNING", "FAILED"]
 
 
 def test_a_task_that_is_retried_finishes_once():
@@ -127,6 +140,41 @@ def test_a_task_waits_for_all_commits():
     assert (exists(kept), exists(dropped), sent) == (True, False, [kept])
     with transaction.atomic():
         assert exists(tasks.break_the_connection.enqueue())
+
+
+def test_in_a_test_case_the_callbacks_of_one_database_submit():
+    class Case(TestCase):
+        databases = frozenset({"default", "other"})
+
+        def runTest(self):  # noqa: N802
+            for alias in self.databases:
+                with self.captureOnCommitCallbacks(using=alias, execute=True):
+                    with transaction.atomic(), transaction.atomic("other"):
+                        kept = unserved.enqueue()
+                    with transaction.atomic("other"):
+                        dropped = unserved.enqueue()
+                        transaction.set_rollback(True, "other")
+                    assert not exists(kept)
+                assert (exists(kept), exists(dropped)) == (True, False)
+
+    unittest.TestSuite([Case()]).debug()
+
+
+def test_a_coroutine_below_a_plain_decorator():
+    result = finished(tasks.count_later.enqueue())
+    assert (result.return_value, heard(result)) == (7, ["RUNNING", "SUCCESSFUL"])
+
+
+def test_a_coroutine_keeps_its_connection_while_another_ends():
+    reading = tasks.read_slowly.enqueue()
+    until(Path("reading").exists)
+    heard(finished(tasks.halve.using(queue_name="together").enqueue(1)))
+    Path("other-has-ended").touch()
+    assert finished(reading).return_value == [[1], [2]]
+
+
+def test_pool_processes_do_what_manage_py_does():
+    assert finished(tasks.read_the_environment.enqueue()).return_value is True
 
 
 def test_each_run_has_a_working_connection():

@@ -16,7 +16,7 @@ DATABASES = {
 TASKS = {
     "default": {
         "BACKEND": "taskq.contrib.django.Backend",
-        "QUEUES": ["default", "ordered", "unserved"],
+        "QUEUES": ["default", "ordered", "unserved", "together"],
         "OPTIONS": {"url": os.environ["SHOP_URL"]},
     }
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+import traceback
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from taskq.cli.local.source_files import folders_of
 from taskq.cli.main import run
 from taskq.cli.tasks.worker import worker_command
 from taskq.contrib.django import worker
+from taskq.worker.functions.django_setup import pass_script_on
 from taskq.worker.functions.target import WorkerError
 
 # The options of `taskq worker` that are passed on as they are given.
@@ -57,12 +59,21 @@ class Command(BaseCommand):
             raise CommandError(str(error)) from None
         except click.UsageError as error:
             raise CommandError(error.format_message(), returncode=error.exit_code) from None
+        if _is_from_command_line():
+            pass_script_on(worker.__name__)
         if settings.DEBUG if reload is None else reload:
             code = run_reloading(target, arguments, as_json=options["as_json"], folders=_folders())
         else:
             code = run(["worker", *arguments])
         if code:
             sys.exit(code)
+
+
+def _is_from_command_line() -> bool:
+    """Whether `manage.py` or the like runs, with this command or with one that calls it. Any other
+    program that uses `call_command` must not be run again."""
+    entry = BaseCommand.run_from_argv.__code__
+    return any(frame.f_code is entry for frame, _ in traceback.walk_stack(None))
 
 
 def _words(options: Mapping[str, Any]) -> Iterator[str]:
@@ -78,4 +89,5 @@ def _words(options: Mapping[str, Any]) -> Iterator[str]:
 def _folders() -> list[Path]:
     """The folders of the settings and of the project's own apps."""
     names = [app.name for app in apps.get_app_configs() if app.label != "taskq"]
-    return sorted({one for name in [settings.SETTINGS_MODULE, *names] for one in folders_of(name)})
+    modules = filter(None, [settings.SETTINGS_MODULE, *names])
+    return sorted({one for name in modules for one in folders_of(name)})

@@ -1,7 +1,11 @@
+import asyncio
+import functools
 import os
+import uuid
 from pathlib import Path
 
 import django
+from asgiref.sync import sync_to_async
 from django.db import connection
 
 if django.VERSION < (6,):
@@ -29,9 +33,43 @@ def order(article):
     raise OutOfStock(f"no {article}\nuntil Monday")
 
 
+@task(max_retries=3, backoff=0.01)
+def return_an_id():
+    return uuid.uuid4()
+
+
+@task(max_retries=3, backoff=0.01)
+def return_too_much():
+    return "x" * 2_000_000
+
+
 @task
-def return_a_set():
-    return {1}
+def read_the_environment():
+    return os.environ.get("PREPARED_IN") == str(os.getpid())
+
+
+def logged(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        return function(*args)
+
+    return wrapper
+
+
+@task
+@logged
+async def count_later():
+    await asyncio.sleep(0)
+    return await sync_to_async(lambda: connection.cursor().execute("select 7").fetchone()[0])()
+
+
+@task(queue_name="together")
+async def read_slowly():
+    cursor = await sync_to_async(lambda: connection.cursor().execute("values (1), (2)"))()
+    await asyncio.to_thread(Path("reading").touch)
+    while not await asyncio.to_thread(Path("other-has-ended").exists):  # noqa: ASYNC110
+        await asyncio.sleep(0.02)
+    return await sync_to_async(cursor.fetchall)()
 
 
 @task
@@ -56,7 +94,8 @@ def break_the_connection():
 def write_down(task_result, **_):
     connection.cursor().execute("select 1")
     with Path(f"{task_result.id}.signals").open("a") as file:
-        file.write(f"{task_result.status} ")
+        stored = task_result.task.get_result(task_result.id).status
+        file.write(f"{task_result.status} " if stored == task_result.status else "untrue ")
 
 
 signals.task_started.connect(write_down)
