@@ -6,6 +6,7 @@ class that is defined further down, or imported under `TYPE_CHECKING`.
 
 from __future__ import annotations
 
+import importlib
 import inspect
 import sys
 from collections.abc import Callable
@@ -14,9 +15,8 @@ from typing import Any
 _OPTIONS: dict[str, Any] = {}
 _SIGNATURE_OPTIONS: dict[str, Any] = {}
 if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _OPTIONS["format"] = _SIGNATURE_OPTIONS["annotation_format"] = Format.FORWARDREF
+    _FORMAT = importlib.import_module("annotationlib").Format.FORWARDREF
+    _OPTIONS["format"] = _SIGNATURE_OPTIONS["annotation_format"] = _FORMAT
 
 
 def declared_signature(function: Callable[..., Any], *, follow: bool = True) -> inspect.Signature:

@@ -90,7 +90,7 @@ def act(how):
     elif how == "die":
         os._exit(1)
     elif how == "hang":
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         time.sleep(600)
     elif how:
         raise {"key": KeyError, "value": ValueError}[how]

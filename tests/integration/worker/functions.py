@@ -62,7 +62,7 @@ def wait_for_cancel() -> str:
 
 
 def ignore_signals(path: str) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     Path(path).write_text("started")
     time.sleep(30)
 
