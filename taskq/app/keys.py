@@ -23,6 +23,7 @@ from uuid import UUID
 
 from taskq.app.arguments import Arguments
 from taskq.app.key_text import in_order, sets_as_lists, text_of
+from taskq.exact import exact
 from taskq.limits import UNIQUE_SIZE_MAX
 from taskq.typed.shape import kind_of
 from taskq.worker.functions.codec import json_data
@@ -100,7 +101,7 @@ class Keys:
         elif unique is False:
             return None
         else:
-            text = _listed(self._all() if unique is True else self._chosen(unique))
+            text = _listed(self._all() if unique is True else self._chosen([*map(exact, unique)]))
         carried = _listed([(name, _label(name), one) for name, one in self._carried.items()])
         key = f"{self.name}({text}) with {carried}" if carried else f"{self.name}({text})"
         if hidden or len(key.encode()) > UNIQUE_SIZE_MAX:

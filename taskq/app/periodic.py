@@ -19,6 +19,7 @@ from taskq.client.features.schedule_options import (
 )
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, RequestRefused
+from taskq.exact import exact
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
 from taskq.messages.schedules import (
     MODULE_COUNT_MAX,
@@ -50,7 +51,7 @@ class Periodic:
 
     def __init__(self, name: str | None, version: str | int | None, home: str | None) -> None:
         self._name = name
-        self._version = "" if version is None else str(version)
+        self._version = "" if version is None else str(exact(version))
         self._home = home or "__main__"
         self._puts: dict[str, PutSchedule] = {}
         self._makers: dict[str, _Maker] = {}

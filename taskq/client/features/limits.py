@@ -12,6 +12,7 @@ from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import Duration, datetime_of, duration_ms
 from taskq.client.warning import warn_caller
 from taskq.duration import duration_warning
+from taskq.exact import exact
 from taskq.messages.flow import (
     CloseLimit,
     DeleteLimit,
@@ -42,9 +43,9 @@ class LimitStatus:
 
 
 def _put_command(name: str, rate: str | float | None, concurrency: int | None) -> PutLimit:
-    if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+    if concurrency is not None and (type(exact(concurrency)) is not int or concurrency < 1):
         raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
-    count, period_ms = (0, 1_000) if rate is None else parse_rate(str(rate))
+    count, period_ms = (0, 1_000) if rate is None else parse_rate(str(exact(rate)))
     warn_caller(duration_warning(str(rate)))
     return PutLimit(name, count, period_ms, concurrency or 0)
 

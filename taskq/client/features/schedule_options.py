@@ -12,6 +12,7 @@ from taskq.client.warning import warn_caller
 from taskq.cron.schedules import canonical, put_warnings, timing_of
 from taskq.due_times import check_cron, zone_of
 from taskq.duration import duration_warning, parse_duration
+from taskq.exact import all_exact, exact
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
 from taskq.registry import MESSAGE_OF
 from taskq.spelling import plain
@@ -52,6 +53,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
     task. Warns of options that are easily misread."""
     try:
         written = _with_options(_with_task(name, spec), options)
+        written = PutSchedule(*all_exact(list(written)))
         MESSAGE_OF[PutSchedule].parse(list(written))
         command = canonical(written)
         command = command._replace(timezone=zone_name(command.timezone))
@@ -111,7 +113,7 @@ def _ms(value: Duration | str, name: str) -> int:
 
 def zone_name(zone: str | tzinfo) -> str:
     """The name as the tables spell it: "america/new york" is America/New_York."""
-    name = plain(str(zone)).replace(" ", "_")
+    name = plain(str(exact(zone))).replace(" ", "_")
     try:
         zone_of(name)
     except ValueError:
