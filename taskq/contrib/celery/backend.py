@@ -19,14 +19,17 @@ from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.result import GroupResult, ResultSet, allow_join_result, result_from_tuple
-from celery.utils.functional import _regen
+from celery.utils import functional
 from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
+from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.features.maps import Map
 from taskq.contrib.celery.chord import Chord
 from taskq.contrib.celery.envelope import sent_once
+from taskq.contrib.celery.internals import is_service
 from taskq.contrib.celery.location import OUTAGES, locate, masked, patience, wait_for
+from taskq.contrib.celery.options import shortest
 from taskq.contrib.celery.watch import Watch
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import DURATION_MS_MAX
@@ -59,6 +62,7 @@ class Backend(KeyValueStoreBackend):
         super().__init__(app=app, url=url or "taskq://", **kwargs)
         try:
             self._location = locate(self.url)
+            self._timeout, self._send_timeout = _timeouts(self.app.conf)
         except ValueError as error:
             raise exceptions.ImproperlyConfigured(f"result_backend: {error}") from None
         self._results = Map(self._location.map("results"))
@@ -74,23 +78,31 @@ class Backend(KeyValueStoreBackend):
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, OUTAGES)
 
+    def _seconds(self) -> float:
+        """The deadline of a request."""
+        return patience() if is_service() else patience(self._timeout)
+
+    def _send_seconds(self) -> float:
+        """The deadline of a request that is a part of `delay()`."""
+        return patience() if is_service() else patience(self._send_timeout)
+
     # --- keys ------------------------------------------------------------------------------------
 
     def get(self, key: bytes | str) -> bytes | None:
         if (ahead := _read_ahead.get()) and key in ahead:
             return ahead.pop(key)
-        return self._results.get(bytes_to_str(key), timeout=patience())
+        return self._results.get(bytes_to_str(key), timeout=self._seconds())
 
     def mget(self, keys: Iterable[bytes | str]) -> list[bytes | None]:
         names = [bytes_to_str(key) for key in keys]
-        values = self._results.get_many(names, timeout=patience())
+        values = self._results.get_many(names, timeout=self._seconds())
         return [values.get(name) for name in names]
 
     def set(self, key: bytes | str, value: bytes | str) -> None:
-        self._store(key, value, self._ttl())
+        self._store(key, value, self._ttl(), self._seconds())
 
     def delete(self, key: bytes | str) -> None:
-        self._results.delete(bytes_to_str(key), timeout=patience())
+        self._results.delete(bytes_to_str(key), timeout=self._seconds())
 
     def _store_result(
         self,
@@ -107,15 +119,20 @@ class Backend(KeyValueStoreBackend):
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
         version = 0
-        while not self._store(key, value, ttl, version):
-            stored = self._results.pair(key, timeout=patience())
+        while not self._store(key, value, ttl, self._seconds(), version):
+            stored = self._results.pair(key, timeout=self._seconds())
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
                 break
             version = 0 if stored is None else stored.version
         return result
 
     def _store(
-        self, key: bytes | str, value: bytes | str, ttl: float | None, version: int | None = None
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        ttl: float | None,
+        seconds: float,
+        version: int | None = None,
     ) -> bool:
         with _too_large_fails_task():
             stored = self._results.set(
@@ -124,7 +141,7 @@ class Backend(KeyValueStoreBackend):
                 ttl=ttl,
                 if_version=version,
                 evictable=ttl is not None,
-                timeout=patience(),
+                timeout=seconds,
                 retry_full=True,
             )
         return stored is not None
@@ -196,7 +213,7 @@ class Backend(KeyValueStoreBackend):
             rest = max(0.0, deadline - time.monotonic())
             wait = 0 if count == max_iterations else min(rest, longest)
             try:
-                pairs = wait_for(watch.changes(wait, min(patience(), rest + _GRACE_SECONDS)))
+                pairs = wait_for(watch.changes(wait, min(self._seconds(), rest + _GRACE_SECONDS)))
             except OUTAGES as error:
                 if timeout is None:
                     raise
@@ -223,21 +240,24 @@ class Backend(KeyValueStoreBackend):
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         """Keeps the shape of a header with groups inside. A generator is not run for that."""
         group_id, members = header_result_args[:2]
-        if not isinstance(members, _regen) and any(isinstance(m, GroupResult) for m in members):
+        is_lazy = isinstance(members, functional._regen)
+        if not is_lazy and any(isinstance(member, GroupResult) for member in members):
             header = self.app.GroupResult(*header_result_args)
             value = self.encode({"result": header.as_tuple()})
-            self._store(self.get_key_for_chord(group_id), value, self._chord_ttl())
+            self._store(
+                self.get_key_for_chord(group_id), value, self._chord_ttl(), self._send_seconds()
+            )
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        wait_for(self._chord(group_id).set_size(chord_size))
+        wait_for(self._chord(group_id, self._send_seconds()).set_size(chord_size))
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
-        wait_for(self._chord(chord_id).add_member())
+        wait_for(self._chord(chord_id, self._seconds()).add_member())
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not request.group or not request.id:
             return
-        chord = self._chord(request.group)
+        chord = self._chord(request.group, self._seconds())
         part = str_to_bytes(self.encode([request.id, state, self.encode_result(result, state)]))
         with _too_large_fails_task():
             complete = wait_for(chord.end_member(request.group_index, request.id, part))
@@ -281,12 +301,33 @@ class Backend(KeyValueStoreBackend):
         with allow_join_result():
             return list(value_of(result_from_tuple(self.decode(shape)["result"], self.app)))
 
-    def _chord(self, group_id: str) -> Chord:
-        return Chord(self._location, str(group_id), self._chord_ttl(), patience())
+    def _chord(self, group_id: str, seconds: float) -> Chord:
+        return Chord(self._location, str(group_id), self._chord_ttl(), seconds)
 
     def _chord_ttl(self) -> float | None:
         ttl = self._ttl("result_chord_expires")
         return ttl and max(ttl, CHORD_SECONDS_MIN)
+
+
+def _timeouts(conf: Any) -> tuple[float, float]:
+    """How long a caller waits for an answer, and how long in `delay()`: there at most as long as
+    for the broker, with its retries. Raises ValueError."""
+    options = conf.result_backend_transport_options or {}
+    own = (
+        shortest(options, "socket_timeout", "socket_connect_timeout"),
+        shortest(options.get("retry_policy") or {}, "timeout"),
+        shortest(conf, "redis_socket_connect_timeout"),
+    )
+    seconds = min(filter(None, own), default=TIMEOUT_SECONDS)
+    broker = conf.broker_transport_options or {}
+    attempt = (
+        shortest(conf, "broker_connection_timeout"),
+        shortest(broker, "socket_timeout", "socket_connect_timeout"),
+    )
+    policy = {**(conf.task_publish_retry_policy or {}), **broker}
+    retries = policy.get("max_retries") if conf.task_publish_retry else 0
+    attempts = math.inf if retries is None else 1 + retries
+    return seconds, min(seconds, attempts * min(filter(None, attempt), default=seconds))
 
 
 def _unread(results: Iterable[Any]) -> Iterator[Any]:

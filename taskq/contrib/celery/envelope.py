@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from kombu.utils import json
@@ -26,13 +26,24 @@ from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TAS
 
 # Tasks with this header are messages of kombu. Its value is Celery's id of the task, if any.
 HEADER = "celery-id"
+# Milliseconds from the submit until a message goes to its queue's dead-letter exchange.
+LIFETIME_HEADER = "celery-lifetime"
 TRANSIENT = 1  # a delivery mode of AMQP
-# Replies whose reader is gone must not wait for ever: they count as waiting tasks.
-TRANSIENT_TTL_MS = 86_400_000
 
-_ID_PROPERTY = "taskq_id"
+_FAILED_PROPERTY = "taskq_failed"
 _PLAIN = (str, bytes, int, float, dict, list, tuple, datetime, UUID, type(None))
 _fixed_ids: ContextVar[Iterator[bytes] | None] = ContextVar("fixed_ids", default=None)
+
+
+class Outgoing(NamedTuple):
+    """A message on its way. `task` names no queue yet. `avoided`: queues that must not get it."""
+
+    task: SubmitTask
+    exchange: str
+    routing_key: str
+    is_task: bool
+    is_transient: bool
+    avoided: frozenset[str] = frozenset()
 
 
 @contextmanager
@@ -51,28 +62,59 @@ def derived_id(task_id: bytes, text: str) -> bytes:
     return task_id[:9] + sha256(task_id + text.encode()).digest()[:7]
 
 
-def is_task(message: dict[str, Any]) -> bool:
+@contextmanager
+def publishing(
+    message: dict[str, Any], exchange: str, routing_key: str, options: Options
+) -> Iterator[Outgoing]:
+    """A message for a block that publishes it.
+
+    Each publish has a new id, also of the same message. Only after a failure the next try has the
+    same, because the cluster may have the task. kombu passes the same properties then.
+    """
+    properties = message["properties"]
+    failed: Outgoing | None = properties.pop(_FAILED_PROPERTY, None)
+    sent = outgoing(message, exchange, routing_key, options, new_task_id())
+    if failed is not None and failed.task.payload == sent.task.payload:
+        sent = failed
+    elif sent.is_task and (fixed := _fixed_ids.get()) is not None:
+        sent = sent._replace(task=sent.task._replace(id=next(fixed)))
+    try:
+        yield sent
+    except BaseException:
+        properties[_FAILED_PROPERTY] = sent
+        raise
+
+
+def outgoing(
+    message: dict[str, Any], exchange: str, routing_key: str, options: Options, task_id: bytes
+) -> Outgoing:
+    """A message as it goes to an exchange."""
+    properties = message["properties"]
+    properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
+    task = _as_task(message, task_id, options)
+    # Version 1 of Celery's protocol has all fields of a task in the body.
+    is_task = _is_task(message) or ("reply_to" in properties and b"taskset" in task.payload)
+    is_transient = properties.get("delivery_mode") == TRANSIENT and not is_task
+    return Outgoing(task, exchange, routing_key, is_task, is_transient)
+
+
+def _is_task(message: dict[str, Any]) -> bool:
     """Whether Celery sends a task, and not an event, a command or a reply."""
     return "task" in message["headers"]
 
 
-def as_task(message: dict[str, Any], queue: str, options: Options) -> SubmitTask:
-    """The submit of a message."""
+def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> SubmitTask:
     headers, properties = message["headers"], message["properties"]
-    # If kombu tries a publish again, it passes the same properties: the id stays the same.
-    if _ID_PROPERTY not in properties:
-        fixed = _fixed_ids.get() if is_task(message) else None
-        properties[_ID_PROPERTY] = new_task_id() if fixed is None else next(fixed)
     task_headers = {HEADER: str(headers.get("id", ""))[:HEADER_SIZE_MAX]}
     if HIDE_ARGS_HEADER in headers:
         task_headers[HIDE_ARGS_HEADER] = "1"
     return SubmitTask(
-        id=properties[_ID_PROPERTY],
-        queue=queue,
+        id=task_id,
+        queue="",
         name=str(headers.get("task", ""))[:TASK_NAME_SIZE_MAX],
         payload=_pack(message),
         priority=options.priority_of(properties.get("priority")),
-        run_at_wall_ms=_eta(headers.get("eta")) if is_task(message) else None,
+        run_at_wall_ms=_eta(headers.get("eta")) if _is_task(message) else None,
         ttl_ms=_ttl_ms(message),
         max_retries=1,  # for the first requeue
         backoff_ms=0,
@@ -101,7 +143,7 @@ def _pack(message: dict[str, Any]) -> bytes:
     # program may pass any object.
     properties = message["properties"].items()
     head = {**message, "properties": {k: v for k, v in properties if isinstance(v, _PLAIN)}}
-    del head["body"], head["properties"][_ID_PROPERTY]
+    del head["body"]
     return b"\n".join((json.dumps(head).encode(), str_to_bytes(message["body"] or b"")))
 
 
@@ -114,9 +156,7 @@ def _eta(text: Any) -> int | None:
 
 
 def _ttl_ms(message: dict[str, Any]) -> int | None:
-    if is_task(message):
+    if _is_task(message):
         return None  # a worker must see that it has expired, or its result and chord never end
-    properties = message["properties"]
-    if properties.get("expiration") is not None:
-        return min(max(1, int(properties["expiration"])), DURATION_MS_MAX)
-    return TRANSIENT_TTL_MS if properties.get("delivery_mode") == TRANSIENT else None
+    expiration = message["properties"].get("expiration")
+    return None if expiration is None else min(max(1, int(expiration)), DURATION_MS_MAX)

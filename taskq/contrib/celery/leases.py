@@ -3,13 +3,17 @@
     claimed --> in `inbox` --taken by the channel--> delivered --ack, reject--> settling --> gone
 
 Heartbeats extend a lease in all these states. They run on the client's loop, as all methods here
-do, so they go on while the program's own thread is busy. Only `inbox` and `error` are used by
-other threads.
+do, so they go on while the program's own thread is busy. Other threads only take from `inbox`,
+and read `error`, `asked` and `is_halted`.
+
+With a prefetch count, that many messages are claimed ahead. Without one, a single message is
+claimed while the program waits for it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import os
 import socket
@@ -21,6 +25,7 @@ from uuid import UUID
 
 from taskq.client.worker_session import AsyncWorkerSession
 from taskq.commands import Ack, Nack, TaskResult
+from taskq.contrib.celery.internals import is_stopping
 from taskq.contrib.celery.location import OUTAGES, WORKER_TIMEOUT_SECONDS, Location
 from taskq.contrib.celery.members import Members
 from taskq.contrib.celery.options import Options
@@ -37,10 +42,14 @@ CLAIM_COUNT_MAX = 4
 HEARTBEATS_PER_LEASE = 6
 # A retry without delay is ready a moment later. The next `get` waits at most this long for it.
 RETRY_SECONDS = 1.0
+# A program that stops waiting for a message is usually back at once. Its claim stays this long.
+LINGER_SECONDS = 0.5
 
 _log = logging.getLogger("taskq.celery")
 
 Queues = tuple[str, ...]
+
+_channel_numbers = itertools.count(1)
 
 
 class Leases:
@@ -50,6 +59,7 @@ class Leases:
         self.members = Members(location)
         self.inbox: deque[ClaimedTask] = deque()
         self.error: TaskqError | None = None  # why claiming has stopped
+        self.asked = False  # without a prefetch count: the program waits for a message
         self._client = location.client
         self._options = options
         self._wake = wake
@@ -57,15 +67,25 @@ class Leases:
         self._registering = asyncio.Lock()
         self._beating: asyncio.Task[None] | None = None
         self._prefetch = 0  # how many may be unacknowledged; 0: any number
+        self._linger = LINGER_SECONDS
+        self._lingering: asyncio.TimerHandle | None = None
+        self._withdrawing: asyncio.Task[None] | None = None
+        self._has_tasks = False  # it has claimed tasks of Celery for a consumer
         # For each hundred queues: the claims under way, and how many tasks each asks for.
         self._claims: dict[Queues, dict[asyncio.Task[None], int]] = {}
         self._turn = 0
         self._retried: set[str] = set()  # queues
         self._held: dict[int, ClaimedTask] = {}  # by token: in the inbox, or delivered
+        self._fetched: set[int] = set()  # those of them from `get`, which take no room
         self._lost: set[int] = set()  # those of them that are no longer valid
         self._watched: dict[int, asyncio.Task[None]] = {}  # members of chords that run
         self._abandoned = False  # a lease is meant to run out
         self._settling: dict[int, asyncio.Future[Any]] = {}
+
+    @property
+    def is_halted(self) -> bool:
+        """Whether these are the tasks of a worker that was told to stop. It starts no more."""
+        return self._has_tasks and is_stopping()
 
     def consume(self, queues: Queues, prefetch: int) -> None:
         """Claims from these queues from now on. Undelivered tasks of others go back."""
@@ -76,19 +96,73 @@ class Leases:
         groups = [queues[start : start + CLAIM_QUEUE_COUNT_MAX] for start in starts]
         before = self._claims
         self._claims = {group: before.pop(group, {}) for group in groups}
-        for claims in before.values():
-            for claim in claims:
-                claim.cancel()
-        for task in self.inbox.copy():
-            if task.queue not in queues and self._take_back(task):
-                self.settle(Nack(task.task_id, task.token))
+        self._withdraw([claim for claims in before.values() for claim in claims])
+        self._give_back([task for task in self.inbox.copy() if task.queue not in queues])
         self.claim_more()
+
+    async def stop_consuming(self, seconds: float) -> None:
+        """Returns when the cluster gives this channel nothing more, and has the rest back."""
+        self.consume((), self._prefetch)
+        if self._withdrawing is not None:
+            await asyncio.wait([self._withdrawing], timeout=seconds)
+        await self.flush(seconds)
+
+    def ask(self) -> None:
+        """A program without a prefetch count waits for a message."""
+        if self._lingering is not None:
+            self._lingering.cancel()
+        self.asked = not self.inbox
+        self.claim_more()
+
+    def rest(self) -> None:
+        """It waits no longer."""
+        if self._lingering is not None:
+            self._lingering.cancel()
+        self._lingering = asyncio.get_running_loop().call_later(self._linger, self._stop_asking)
+
+    def _stop_asking(self) -> None:
+        self.asked = False
+        if self._prefetch:
+            return
+        if self.inbox:  # a program that polls slowly must get its message in the end
+            self._linger *= 2
+        self._withdraw([claim for claims in self._claims.values() for claim in claims])
+        self._give_back(list(self.inbox.copy()))
+
+    def _withdraw(self, claims: list[asyncio.Task[None]]) -> None:
+        for claim in claims:
+            claim.cancel()
+        if claims and self._session is not None:
+            self._withdrawing = asyncio.create_task(self._tell_withdrawn(self._session, claims))
+
+    async def _tell_withdrawn(
+        self, session: AsyncWorkerSession, claims: list[asyncio.Task[None]]
+    ) -> None:
+        """Claims go on waiting at the node. After a heartbeat they get nothing."""
+        await asyncio.wait(claims)
+        try:
+            if self._session is session:
+                await session.heartbeat([])
+        except TaskqError as error:
+            _log.debug("withdrawn claims give their tasks back when they get them: %s", error)
+
+    def _give_back(self, tasks: list[ClaimedTask]) -> None:
+        for task in tasks:
+            if self._take_back(task):
+                self.settle(Nack(task.task_id, task.token))
+
+    def _room(self) -> int:
+        if self.is_halted:
+            return 0
+        if self._prefetch:
+            return max(0, self._prefetch - len(self._held) + len(self._fetched))
+        return int(self.asked and not self.inbox)
 
     def claim_more(self) -> None:
         """Asks for as many tasks as there is room for."""
         if self.error is not None:
             return
-        room = self._prefetch - len(self._held) if self._prefetch else CLAIM_SIZE - len(self.inbox)
+        room = self._room()
         for queues, claims in self._claims.items():
             while len(claims) < CLAIM_COUNT_MAX and (free := room - sum(claims.values())) > 0:
                 count = min(free, CLAIM_SIZE)
@@ -104,12 +178,14 @@ class Leases:
         self._retried.discard(queue)
         for task in await session.claim([queue], wait=wait, lease=self._options.lease):
             self._held[task.token] = task
+            self._fetched.add(task.token)
             return task
         return None
 
     def settle(self, outcome: Ack | Nack | TaskResult) -> None:
         """Ends a lease. The client repeats the outcome through a change of leader."""
         task = self._held.pop(outcome.token, None)
+        self._fetched.discard(outcome.token)
         if outcome.token in self._lost:
             self._lost.remove(outcome.token)
         elif task is not None:
@@ -128,6 +204,7 @@ class Leases:
     def settle_member(self, task: ClaimedTask, request: Any) -> None:
         """Makes room at once, but acknowledges when the request has ended; see `members.py`."""
         self._lost.discard(task.token)
+        self._fetched.discard(task.token)
         if self._held.pop(task.token, None) is not None:
             self._watched[task.token] = asyncio.create_task(self._watch(task, request))
         self.claim_more()
@@ -165,6 +242,7 @@ class Leases:
             return
         self._beating.cancel()
         self._held.clear()
+        self._fetched.clear()
         try:
             await session.deregister(seconds)
         except TaskqError as error:
@@ -173,8 +251,9 @@ class Leases:
     async def _registered(self) -> AsyncWorkerSession:
         async with self._registering:
             if self._session is None:
+                process = f"{socket.gethostname()[:150]}-{os.getpid()}"
                 session = self._client.worker(
-                    name=f"celery@{socket.gethostname()[:150]}-{os.getpid()}",
+                    name=f"celery@{process}.{next(_channel_numbers)}",
                     concurrency=self._prefetch or 1,
                     heartbeat_interval=self._options.lease / 2,  # dead after two of them
                 )
@@ -206,12 +285,14 @@ class Leases:
                 self._wake()
             return
         # The limit may have been lowered meanwhile, or other queues have used the room.
-        room = max(0, self._prefetch - len(self._held)) if self._prefetch else len(tasks)
+        self._has_tasks = self._has_tasks or any(task.name for task in tasks)
+        room = self._room()
         for task in tasks[room:]:
             self._send(task, Nack(task.task_id, task.token))
         self._held.update((task.token, task) for task in tasks[:room])
         self.inbox.extend(tasks[:room])
-        if tasks:
+        if tasks[:room]:
+            self.asked = False
             self._wake()
 
     def _claim_ended(
@@ -241,6 +322,8 @@ class Leases:
         interval, failing = self._options.lease / HEARTBEATS_PER_LEASE, False
         while self._session is session or self._watched:
             await asyncio.sleep(min(interval, PAUSE_SECONDS) if failing else interval)
+            if self.is_halted:  # a solo worker may run its last task for long
+                self._give_back(list(self.inbox.copy()))
             tokens = [*(self._held.keys() - self._lost), *self._settling, *self._watched]
             try:
                 reply = await session.heartbeat(tokens[:LEASES_PER_WORKER_MAX])

@@ -33,7 +33,9 @@ OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
 # How long a worker waits for the cluster: nearly as long as repeats are recognised.
 WORKER_TIMEOUT_SECONDS = 500.0
 
-_OPTIONS = ("lease", "priorities")
+SCHEMES = ("taskq://", "taskqs://")
+
+_OPTIONS = ("lease", "priorities", "unroutable")
 _is_name = re.compile(QUEUE_NAME_PATTERN).fullmatch
 
 
@@ -118,11 +120,11 @@ def wait_for(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
     return loop_thread().run(coroutine)
 
 
-def patience() -> float:
-    """The deadline of a request in seconds. A task waits long: it would lose its result, or the
-    rest of its chain."""
+def patience(seconds: float = TIMEOUT_SECONDS) -> float:
+    """The deadline of a request: `seconds`, except in a task. A task waits long: it would lose its
+    result, or the rest of its chain."""
     in_worker = current_task and not current_task.request.called_directly
-    return WORKER_TIMEOUT_SECONDS if in_worker else TIMEOUT_SECONDS
+    return WORKER_TIMEOUT_SECONDS if in_worker else seconds
 
 
 def _parts(bare: str) -> tuple[str, str, str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from taskq.limits import LEASE_MS_DEFAULT, PRIORITY_MAX
+from taskq.limits import DURATION_MS_MAX, LEASE_MS_DEFAULT, PRIORITY_MAX
 
 # A worker's heartbeat interval is half of it, and may be an hour at most.
 _LEASE_SECONDS_MAX = 7_200
@@ -17,11 +17,16 @@ _OF_REDIS = ("priority_steps", "queue_order_strategy", "sep")
 class Options(NamedTuple):
     """`lease`: seconds after which the messages of a silent consumer go to others. `priorities`:
     "amqp" if greater numbers come first, "redis" if 0 does. `queue_order`: "round_robin",
-    "priority" (as listed) or "sorted"."""
+    "priority" (as listed) or "sorted". `unroutable`: "error" or "warn", for a task that no queue
+    gets. `connect_seconds`, `answer_seconds`: how long a caller waits for a connection, and for an
+    answer on one; None if the options do not say."""
 
     lease: float
     priorities: str
     queue_order: str
+    unroutable: str
+    connect_seconds: float | None
+    answer_seconds: float | None
 
     def priority_of(self, number: int | str | None) -> int:
         """The priority of a task whose message has this one."""
@@ -44,4 +49,28 @@ def read_options(given: Mapping[str, Any]) -> Options:
     priorities = given.get("priorities", usual)
     if priorities not in ("amqp", "redis"):
         raise ValueError(f"priorities: amqp (9 before 0) or redis (0 first), not {priorities!r}")
-    return Options(seconds, priorities, given.get("queue_order_strategy", "round_robin"))
+    unroutable = given.get("unroutable", "error")
+    if unroutable not in ("error", "warn"):
+        raise ValueError(f"unroutable: error or warn, not {unroutable!r}")
+    return Options(
+        lease=seconds,
+        priorities=priorities,
+        queue_order=given.get("queue_order_strategy", "round_robin"),
+        unroutable=unroutable,
+        connect_seconds=shortest(given, "socket_connect_timeout"),
+        answer_seconds=shortest(given, "socket_timeout", "read_timeout", "write_timeout"),
+    )
+
+
+def shortest(given: Mapping[str, Any], *names: str) -> float | None:
+    """The shortest of these time-outs in seconds; None and 0 mean none. Raises ValueError."""
+    found = []
+    for name in names:
+        try:
+            seconds = float(given.get(name) or 0)
+        except (TypeError, ValueError):
+            seconds = -1
+        if not seconds >= 0:
+            raise ValueError(f"{name}: a number of seconds, not {given[name]!r}")
+        found.append(min(seconds, DURATION_MS_MAX / 1000))
+    return min(filter(None, found), default=None)

@@ -6,8 +6,8 @@ Celery's worker neither restarts its consumer nor gives back what it holds.
 
 from __future__ import annotations
 
+import asyncio
 import atexit
-import sys
 import time
 from importlib.metadata import version
 from typing import Any
@@ -16,10 +16,13 @@ from weakref import WeakSet
 from kombu.transport import virtual
 
 from taskq.client.address import PORT_DEFAULT
+from taskq.commands import Ping
+from taskq.contrib.celery import internals
 from taskq.contrib.celery.channel import CLOSE_SECONDS, Channel
-from taskq.contrib.celery.leases import CLAIM_SIZE
 from taskq.contrib.celery.location import (
     OUTAGES,
+    SCHEMES,
+    Location,
     joined,
     locate,
     masked,
@@ -29,9 +32,10 @@ from taskq.contrib.celery.location import (
 )
 from taskq.contrib.celery.options import read_options
 from taskq.contrib.celery.session import Session
-from taskq.errors import RequestRefused
+from taskq.errors import ErrorCode, RequestRefused, Unavailable
 
-_SCHEMES = ("taskq://", "taskqs://")
+# How often a node that knows no leader is asked again.
+_LEADER_PAUSE_SECONDS = 0.1
 
 _open: WeakSet[Transport] = WeakSet()
 
@@ -58,10 +62,13 @@ class Transport(virtual.Transport):
         if client.ssl and not url.startswith("taskqs://"):
             raise ValueError("broker_use_ssl: write taskqs:// in the url, and ?ca_file=FILE")
         options = read_options({**given, **location.options})
-        self.session = Session(location, options, self.state.exchanges)
+        self.session = Session(location, options, client.connect_timeout)
         self._hub: Any = None
         self._turn = 0
-        _allow_mingle_and_gossip()
+        self._is_closed = False
+        if internals.is_service():
+            internals.check()  # its modules may have been loaded after ours
+        internals.allow_mingle_and_gossip(self.driver_type)
 
     def driver_version(self) -> str:
         return version("taskq-cluster")
@@ -74,12 +81,13 @@ class Transport(virtual.Transport):
         return not self.session.is_inherited
 
     def establish_connection(self) -> Any:
-        if self.session.is_inherited:  # a web server has forked after it used the connection
+        # A web server may have forked after it used the connection.
+        if self.session.is_inherited or self._is_closed:
             self.channels.clear()
-            self.session = Session(
-                self.session.location, self.session.options, self.state.exchanges
-            )
-        wait_for(self.session.location.client.ping(timeout=self.client.connect_timeout or None))
+            location, options = self.session.location, self.session.options
+            self.session = Session(location, options, self.client.connect_timeout)
+            self._is_closed = False
+        wait_for(_reach_leader(self.session.location, self.session.connect_seconds))
         _open.add(self)
         return self
 
@@ -87,17 +95,26 @@ class Transport(virtual.Transport):
         _open.discard(self)
         self.unregister_from_event_loop(connection, self._hub)
         super().close_connection(connection)
-        self.session.close(CLOSE_SECONDS)
+        self._is_closed = True
+        self.session.close(min(CLOSE_SECONDS, self.session.seconds()))
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
-        """Delivers one message of a stream, or those of one claim. Raises TimeoutError."""
+        """Delivers one message, so that a worker hears a signal before the next. Raises
+        TimeoutError."""
         deadline = None if timeout is None else time.monotonic() + timeout
         self.session.alarm()
-        while not self._deliver_some(CLAIM_SIZE):
-            rest = None if deadline is None else deadline - time.monotonic()
-            if rest is not None and rest <= 0:
-                raise TimeoutError
-            self.session.sleep(rest)
+        try:
+            while not self._deliver_one():
+                rest = None
+                if deadline is not None:
+                    due = (channel.answer_due_at for channel in self.channels)
+                    if (rest := max([deadline, *due]) - time.monotonic()) <= 0:
+                        raise TimeoutError
+                self.session.sleep(rest)
+        finally:
+            if self._hub is None:
+                for channel in list(self.channels):
+                    channel.rest()
         if self._hub is not None:
             self.session.wake()  # the sleep may have taken what was meant for the hub
 
@@ -116,18 +133,18 @@ class Transport(virtual.Transport):
         self.session.sleep(0)
         more = True  # also if a consumer raises
         try:
-            more = self._deliver_some(1)
+            more = self._deliver_one()
         finally:
             if more:
                 self.session.wake()
 
-    def _deliver_some(self, count_max: int) -> bool:
+    def _deliver_one(self) -> bool:
         """Channels, and their streams and queues, take turns."""
         channels = list(self.channels)
         for _ in range(2 * len(channels)):
             self._turn += 1
             channel = channels[self._turn // 2 % len(channels)]
-            if channel.deliver_heard() if self._turn % 2 else channel.deliver(count_max):
+            if channel.deliver_heard() if self._turn % 2 else channel.deliver():
                 return True
         return False
 
@@ -141,7 +158,7 @@ def _normalise(connection: Any) -> None:
         host = f"[{url}]" if ":" in url else url
         path = (connection.virtual_host or "").strip("/")
         url = f"{scheme}://{host}:{connection.port or PORT_DEFAULT}/{path}"
-    if connection.alt and all(one.startswith(_SCHEMES) for one in connection.alt if one):
+    if connection.alt and all(one.startswith(SCHEMES) for one in connection.alt if one):
         url = joined([url, *connection.alt])
         connection.alt, connection.cycle = [], None
     connection.hostname, key = split_key(url)
@@ -149,13 +166,13 @@ def _normalise(connection: Any) -> None:
     connection.userid = None
 
 
-def _allow_mingle_and_gossip() -> None:
-    """Celery has a list of the transports with fan-out. Without mingle a new worker would not
-    learn which tasks are revoked."""
-    consumer = sys.modules.get("celery.worker.consumer")
-    for name in ("Mingle", "Gossip"):
-        if (step := getattr(consumer, name, None)) is not None:
-            step.compatible_transports = {*step.compatible_transports, Transport.driver_type}
+async def _reach_leader(location: Location, seconds: float) -> None:
+    """A cluster without a leader counts as not connected, so that kombu's retries apply."""
+    deadline = time.monotonic() + seconds
+    while not (await location.client.send(Ping(), seconds)).leader:
+        await asyncio.sleep(_LEADER_PAUSE_SECONDS)
+        if (seconds := deadline - time.monotonic()) <= 0:
+            raise Unavailable(ErrorCode.NO_LEADER, "the cluster has no leader")
 
 
 @atexit.register

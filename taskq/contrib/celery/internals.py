@@ -1,0 +1,117 @@
+"""The private parts of Celery and kombu that this package leans on.
+
+A release of either may rename them. `check` says so at import, instead of an AttributeError in
+the middle of a chord.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import wraps
+from importlib import import_module
+from typing import Any
+
+import celery
+import kombu
+
+from taskq.contrib.celery.location import SCHEMES, masked
+
+# Module -> names in it. `.ci/celery` runs the tests with the oldest and the newest Celery.
+_USED = {
+    "celery.backends.base": (
+        "KeyValueStoreBackend._ensure_not_eager",
+        "KeyValueStoreBackend._get_result_meta",
+        "KeyValueStoreBackend._store_result",
+    ),
+    "celery.result": ("AsyncResult._cache", "AsyncResult._maybe_set_cache", "AsyncResult._parents"),
+    "celery.utils.functional": ("_regen",),
+    "kombu.connection": ("Connection.alt", "Connection.cycle", "Connection.declared_entities"),
+    "kombu.transport.virtual": ("Channel._purge", "Channel._size"),
+}
+# Only workers load these modules, and only there they are used.
+_USED_BY_WORKERS = {
+    "celery.worker.consumer": ("Gossip.compatible_transports", "Mingle.compatible_transports"),
+    "celery.worker.request": ("Request._already_cancelled", "Request._context", "Request._payload"),
+    "celery.worker.state": ("active_requests", "requests", "should_stop", "should_terminate"),
+}
+
+
+def check() -> None:
+    """Raises ImportError if Celery or kombu lacks something that is used."""
+    loaded = {name: used for name, used in _USED_BY_WORKERS.items() if _is_loaded(name)}
+    missing = [
+        f"{module}.{name}"
+        for module, names in {**_USED, **loaded}.items()
+        for name in names
+        if not _has(module, name)
+    ]
+    if missing:
+        raise ImportError(
+            f"taskq does not work with Celery {celery.__version__} and kombu {kombu.__version__}:"
+            f" it needs {', '.join(missing)}. Upgrade taskq, or install 'celery>=5.5,<5.8'."
+        )
+
+
+def _is_loaded(name: str) -> bool:
+    """False also while the module is being imported."""
+    spec = getattr(sys.modules.get(name), "__spec__", None)
+    return spec is not None and not getattr(spec, "_initializing", False)
+
+
+def _has(module: str, name: str) -> bool:
+    try:
+        found: Any = import_module(module)
+    except ImportError:
+        return False
+    owner, _, attribute = name.rpartition(".")
+    if owner and (found := getattr(found, owner, None)) is None:
+        return False
+    constructor = getattr(found.__init__, "__code__", None)
+    return hasattr(found, attribute) or (bool(constructor) and attribute in constructor.co_names)
+
+
+def is_service() -> bool:
+    """Whether this process is a worker or beat. No person waits for it."""
+    return "celery.worker.consumer" in sys.modules or "celery.apps.beat" in sys.modules
+
+
+def is_stopping() -> bool:
+    """Whether this process is a worker that was told to stop."""
+    state = sys.modules.get("celery.worker.state")
+    # Each is an exit code, which may be 0.
+    codes = getattr(state, "should_stop", None), getattr(state, "should_terminate", None)
+    return any(code is not None and code is not False for code in codes)
+
+
+def allow_mingle_and_gossip(driver_type: str) -> None:
+    """Celery has a list of the transports with fan-out. Without mingle a new worker would not
+    learn which tasks are revoked."""
+    consumer = sys.modules.get("celery.worker.consumer")
+    for name in ("Mingle", "Gossip"):
+        if (step := getattr(consumer, name, None)) is not None:
+            step.compatible_transports = {*step.compatible_transports, driver_type}
+
+
+def mask_urls_in_reports() -> None:
+    """`celery report` and `inspect conf` hide the password of the backend's URL. Before Celery 5.7
+    that fails if the URL has several ports, and no version hides a key without a colon."""
+    reports = import_module("celery.app.utils")
+    for name in ("maybe_sanitize_url", "sanitize_url"):
+        sanitize = getattr(reports, name, None)
+        if sanitize is not None and not hasattr(sanitize, "knows_taskq"):
+            setattr(reports, name, _knowing_taskq(sanitize))
+
+
+def _knowing_taskq(sanitize: Any) -> Any:
+    @wraps(sanitize)
+    def sanitized(url: Any, *arguments: Any, **options: Any) -> Any:
+        if isinstance(url, str) and url.startswith(SCHEMES):
+            return masked(url)
+        return sanitize(url, *arguments, **options)
+
+    sanitized.__dict__["knows_taskq"] = True
+    return sanitized
+
+
+check()
+mask_urls_in_reports()
