@@ -316,9 +316,9 @@ def _timeouts(conf: Any) -> tuple[float, float]:
     own = (
         shortest(options, "socket_timeout", "socket_connect_timeout"),
         shortest(options.get("retry_policy") or {}, "timeout"),
-        shortest(conf, "redis_socket_connect_timeout"),
+        shortest(conf, "redis_socket_timeout", "redis_socket_connect_timeout"),
     )
-    seconds = min(filter(None, own), default=TIMEOUT_SECONDS)
+    seconds = min([TIMEOUT_SECONDS, *filter(None, own)])
     broker = conf.broker_transport_options or {}
     attempt = (
         shortest(conf, "broker_connection_timeout"),

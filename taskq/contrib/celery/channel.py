@@ -285,7 +285,8 @@ class Channel(virtual.Channel):
         if self._by_queue:
             # The other queues of the consumer are usually cancelled next.
             self._by_queue, self._changed = {}, True
-            session.tidy(self._leases.stop_consuming(seconds))
+            _soon(self._leases.consume, (), self._prefetch)
+            session.tidy(self._leases.quiet(seconds))
             session.wake()
         session.tidy(self._declarations.remove_consumer(consumer.queue, seconds))
 
@@ -440,6 +441,10 @@ class Channel(virtual.Channel):
             _soon(self._leases.requeue, task)
             return
         why, seconds = "rejected by the consumer; its log says why", self._session.seconds()
+        declared = self._declarations.queues.get(queue)
+        if declared is not None and declared.dead_letter_exchange is None:
+            self._bury(task, why)
+            return
         try:
             record = wait_for(self._declarations.record_of(queue, seconds))
             if record and wait_for(self._session.dead_letters.reject(record, task, seconds)):

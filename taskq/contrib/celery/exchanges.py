@@ -61,9 +61,11 @@ class Exchanges:
             bindings = await self._route(message, seconds)
         if await self._send(message, bindings, seconds):
             return True
-        if not message.is_task:
+        if message.is_task:
+            await declarations.restore_route(message.exchange, message.routing_key, seconds)
+        elif not (message.exchange and bindings):
             return False
-        await declarations.restore_route(message.exchange, message.routing_key, seconds)
+        # Queues may be back now, or bindings gone so that an alternate exchange applies.
         if await self._send(message, await self._route(message, seconds), seconds):
             return True
         if message.exchange or message.avoided:

@@ -66,8 +66,8 @@ def _has(module: str, name: str) -> bool:
     owner, _, attribute = name.rpartition(".")
     if owner and (found := getattr(found, owner, None)) is None:
         return False
-    constructor = getattr(found.__init__, "__code__", None)
-    return hasattr(found, attribute) or (bool(constructor) and attribute in constructor.co_names)
+    set_by_constructor = getattr(getattr(found.__init__, "__code__", None), "co_names", ())
+    return hasattr(found, attribute) or attribute in set_by_constructor
 
 
 def is_service() -> bool:

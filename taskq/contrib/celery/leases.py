@@ -100,9 +100,8 @@ class Leases:
         self._give_back([task for task in self.inbox.copy() if task.queue not in queues])
         self.claim_more()
 
-    async def stop_consuming(self, seconds: float) -> None:
-        """Returns when the cluster gives this channel nothing more, and has the rest back."""
-        self.consume((), self._prefetch)
+    async def quiet(self, seconds: float) -> None:
+        """Waits until withdrawn claims get nothing more, and the cluster has their tasks back."""
         if self._withdrawing is not None:
             await asyncio.wait([self._withdrawing], timeout=seconds)
         await self.flush(seconds)

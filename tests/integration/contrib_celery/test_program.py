@@ -181,3 +181,42 @@ def test_both_kinds_of_worker_as_the_page_shows_them(
         task(app, "send_invoice", 7).delay().get(PATIENCE)
     (moved,) = client.tasks(queue="native")
     assert b"invoice 7" in client.result(moved.id, timeout=PATIENCE)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("pool", "more"), [("solo", 0), ("gevent", 1)])
+def test_a_stopping_worker_gives_back_its_prefetched_tasks_at_once(
+    programs: Programs, app: Any, url: str, client: Client, prefix: str, pool: str, more: int
+) -> None:
+    """Celery's gevent pool holds one more task while it waits for room."""
+    for number in range(8):
+        task(app, "long", f"long{number}", "gate").delay()
+    words = f"worker -P {pool} -c 1 --prefetch-multiplier 6 {ALONE}"
+    worker = programs.start(f"{url}?lease=10", words)
+
+    def ready() -> int:
+        return sum(one.ready for one in client.queues() if one.name.startswith(prefix))
+
+    until(lambda: programs.runs("long") and ready() == 2)
+    worker.terminate()
+    until(lambda: ready() >= 7 - more)
+    (programs.home / "gate").touch()
+    assert worker.wait(PATIENCE) == 0
+    assert len(programs.runs("long")) == 8 - ready() <= 1 + more
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["threads", "gevent"])
+def test_a_worker_leaves_a_cancelled_queue_alone_and_goes_on_with_the_others(
+    programs: Programs, app: Any, connection: Any, url: str, pool: str
+) -> None:
+    programs.start(url, f"worker -P {pool} -c 2 -Q a,b -n w@shop {ALONE}")
+    assert task(app, "echo", "first").apply_async(queue="a").get(PATIENCE) == "first"
+    until(lambda: app.control.cancel_consumer("a", destination=["w@shop"], reply=True))
+    inspect = app.control.inspect(["w@shop"], timeout=PATIENCE)
+    until(lambda: len(inspect.active_queues()["w@shop"]) == 1)  # Celery replies before it acts
+    results = [task(app, "echo", queue).apply_async(queue=queue) for queue in "ab"]
+    assert results[1].get(PATIENCE) == "b"
+    assert connection.default_channel.queue_declare("a", passive=True).message_count == 1
+    app.control.add_consumer("a")
+    assert results[0].get(PATIENCE) == "a"

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import random
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from chaos.live.node import LiveNode
 from taskq import Client
 from taskq.testing import Broker
 from tests.integration.contrib_celery.programs import PATIENCE, make_app, until
@@ -205,3 +210,60 @@ def test_moving_there_and_back(
     assert (a.payload[0], b.payload[0], b.properties["priority"]) == (["é"], [b"\xff\n"], 7)
     (waiting,) = client.tasks(queue=f"{prefix}.{prefix}", state="scheduled")
     assert (waiting.headers["celery-id"], waiting.due_at) == (delayed.id, eta)
+
+
+def test_without_a_prefetch_count_one_message_is_taken_when_asked_for(
+    app: Any, connection: Any
+) -> None:
+    with app.connection_for_read() as other, connection.SimpleQueue("q") as queue:
+        for number in range(3):
+            queue.put(number)
+        queue.get(timeout=PATIENCE).ack()
+        assert [message.payload for message in take(other, "q")] == [1, 2]
+        with pytest.raises(queue.Empty):
+            queue.get(timeout=0.01)
+        queue.put(3)  # its claim still waits, but nobody comes for the message
+        assert [message.payload for message in until(lambda: take(other, "q"))] == [3]
+
+
+@pytest.mark.parametrize(
+    ("limit", "size"), [pytest.param(1 << 20, 17 << 20, marks=pytest.mark.slow), (10_000, 100_000)]
+)
+def test_remote_control_carries_large_commands_and_replies(
+    tmp_path: Path, limit: int, size: int
+) -> None:
+    from kombu.pidbox import Mailbox
+
+    with LiveNode(tmp_path, {"broker.result_size_max": limit}) as node, make_app(node.url) as app:
+        node.spawn()
+        asyncio.run(node.serving())
+        text = random.Random(1).randbytes(size // 2).hex()
+        with app.connection_for_read() as one, app.connection_for_read() as other:
+            worker = Mailbox("test", "fanout")(one).Node("worker", channel=one.default_channel)
+            worker.handlers["echo"] = lambda _, text: text
+            worker.listen()
+            with ThreadPoolExecutor(1) as pool:
+                served = pool.submit(one.drain_events, timeout=PATIENCE)
+                caller = Mailbox("test", "fanout")(other)
+                replies = caller.call(["worker"], "echo", {"text": text}, timeout=PATIENCE)
+                served.result()
+    assert replies == [{"worker": text}]
+
+
+def test_a_busy_listener_misses_no_broadcast() -> None:
+    from kombu.common import Broadcast
+
+    with Broker() as broker, make_app(broker.url) as app, app.connection_for_read() as connection:
+        queue, got = Broadcast("news"), []
+        with connection.Consumer(queue, on_message=got.append):
+            with pytest.raises(TimeoutError):
+                connection.drain_events(timeout=0)
+            listeners = connection.transport.session.declarations.listeners[queue.name]
+            (listener,) = listeners.values()
+            for count, name in enumerate("abc", 1):
+                app.send_task(name, queue=Broadcast("news"))
+                until(lambda count=count: len(listener._payloads) == count)
+                broker.advance(61)
+            for _ in range(3):
+                connection.drain_events(timeout=0)
+    assert names(got) == "abc"

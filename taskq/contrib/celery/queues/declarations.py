@@ -124,6 +124,8 @@ class Declarations:
         while True:  # once more if a mark has run out, or another connection was faster
             state = await self._unlocked(queue, records)
             known = state.alive
+            if known is not None and properties.exclusive and not known.properties.exclusive:
+                raise ResourceLocked(f"RESOURCE_LOCKED - queue {queue!r} exists, not as exclusive")
             if known is not None and (names := known.properties.differences(properties)):
                 text = f"had other values of {', '.join(names)}; this declaration replaces them"
                 warn_once(f"queue {queue!r} {text}")
@@ -147,7 +149,7 @@ class Declarations:
             return False
         if properties.expires_ms is None or state.consumer_count:
             return True
-        return await records.mark(queue, USED, properties.expires_ms / 1000, "", versions.get(USED))
+        return await records.use(queue, properties.expires_ms / 1000, versions.get(USED))
 
     async def _unlocked(self, queue: str, records: Records) -> State:
         state = await records.current(queue)

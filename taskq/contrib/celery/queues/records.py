@@ -132,6 +132,14 @@ class Records:
         )
         return stored is not None
 
+    async def use(self, queue: str, seconds: float, version: int | None) -> bool:
+        """Sets the mark `USED`, unless another connection has just done so. False if the mark that
+        had `version` has run out meanwhile."""
+        return (
+            await self.mark(queue, USED, seconds, version=version)
+            or await self._map.get(self._key(queue, USED), timeout=self._seconds) is not None
+        )
+
     async def unmark(self, queue: str, mark: str, version: int | None = None) -> None:
         """Removes a mark."""
         await self._map.delete(self._key(queue, mark), if_version=version, timeout=self._seconds)
