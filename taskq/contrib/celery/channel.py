@@ -161,14 +161,17 @@ class Channel(virtual.Channel):
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
     ) -> int:
         seconds = self._session.seconds()
-        if if_empty and self._size(queue):
-            return 0
-        if if_unused and wait_for(Records(self._location, seconds).worker_count(queue)):
+        if (if_empty and self._size(queue)) or (if_unused and self._is_used(queue)):
             return 0
         count = self._purge(queue)
         wait_for(self._declarations.delete(queue, seconds))
         self._forget_declared()
         return count
+
+    def _is_used(self, queue: str) -> bool:
+        claimants = wait_for(Records(self._location, self._session.seconds()).claimants(queue))
+        is_own = any(consumer.queue == queue for consumer in self._by_tag.values())
+        return is_own or any(name != self._leases.name for name in claimants)
 
     def _forget_declared(self) -> None:
         """Otherwise kombu would not declare again what was deleted."""
@@ -218,7 +221,7 @@ class Channel(virtual.Channel):
                 return
         if mandatory:
             self._return(sent)
-        elif not sent.is_transient:
+        elif not sent.is_transient and not properties.is_mailbox(exchange):
             self._report_unroutable(sent)
 
     def _exists(self, queue: str) -> bool:

@@ -56,6 +56,8 @@ class Leases:
     """See the module. `wake` is called when `inbox` or `error` has something new."""
 
     def __init__(self, location: Location, options: Options, wake: Callable[[], None]) -> None:
+        # The name of the worker; `queues/records.py` tells it from one of version 0.2.0.
+        self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
         self.members = Members(location)
         self.inbox: deque[ClaimedTask] = deque()
         self.error: TaskqError | None = None  # why claiming has stopped
@@ -250,9 +252,8 @@ class Leases:
     async def _registered(self) -> AsyncWorkerSession:
         async with self._registering:
             if self._session is None:
-                process = f"{socket.gethostname()[:150]}-{os.getpid()}"
                 session = self._client.worker(
-                    name=f"celery@{process}.{next(_channel_numbers)}",
+                    name=self.name,
                     concurrency=self._prefetch or 1,
                     heartbeat_interval=self._options.lease / 2,  # dead after two of them
                 )

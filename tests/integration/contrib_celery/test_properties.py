@@ -42,6 +42,9 @@ def test_a_property_without_effect_is_named_once(
 
 
 def test_what_celery_declares_itself_gives_no_warning(app: Any, caplog: Any) -> None:
+    from taskq.contrib.celery.queues.properties import warn_once
+
+    warn_once.cache_clear()
     app.conf.task_default_queue_type = "quorum"
     app.send_task("a")
     app.control.ping(timeout=0)

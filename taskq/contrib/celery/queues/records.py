@@ -21,10 +21,10 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from taskq.commands import CancelTask, ExplainQueues, ListTasks, ListWorkers
+from taskq.commands import CancelTask, ListTasks, ListWorkers
 from taskq.contrib.celery.location import Location
 from taskq.contrib.celery.queues.bindings import Bindings
-from taskq.contrib.celery.queues.properties import Properties
+from taskq.contrib.celery.queues.properties import Properties, is_for_results
 from taskq.errors import NotFound
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import Pair
@@ -96,7 +96,7 @@ class Records:
     async def current(self, queue: str) -> State:
         """The state of a queue. If it is due, it is ended first."""
         state = await self.read(queue)
-        if state.is_due and not await self._has_unmarked_consumer(queue):
+        if state.record and state.is_due and not await self._has_unmarked_consumer(state.record):
             await self._end(queue, state)
             state = await self.read(queue)
         return state
@@ -144,10 +144,15 @@ class Records:
         """Removes a mark."""
         await self._map.delete(self._key(queue, mark), if_version=version, timeout=self._seconds)
 
-    async def worker_count(self, queue: str) -> int:
-        """How many consumers the cluster has heard asking for the queue's messages."""
-        question = ExplainQueues([self._location.name(queue)])
-        return int((await self._location.client.send(question, self._seconds)).causes[0].workers)
+    async def claimants(self, queue: str) -> list[str]:
+        """The names of the workers whose last claim may have been for this queue."""
+        name = self._location.name(queue)
+        return [
+            worker.name
+            async for workers in self._location.client.pages(ListWorkers())
+            for worker in workers
+            if name in worker.queues or worker.queue_count > len(worker.queues)
+        ]
 
     async def _end(self, queue: str, due: State) -> None:
         """Removes messages and bindings. Another process may end the queue at the same time, and
@@ -178,16 +183,11 @@ class Records:
         except NotFound:
             pass  # it has ended, and is not kept
 
-    async def _has_unmarked_consumer(self, queue: str) -> bool:
-        if not await self.worker_count(queue):
-            return False
-        name = self._location.name(queue)
-        async for workers in self._location.client.pages(ListWorkers()):
-            for worker in workers:
-                may_serve = name in worker.queues or worker.queue_count > len(worker.queues)
-                if may_serve and _is_unmarked_consumer(worker.name):
-                    return True
-        return False
+    async def _has_unmarked_consumer(self, record: Record) -> bool:
+        queue, properties = record.queue, record.properties
+        if properties.exclusive or is_for_results(queue, properties):
+            return False  # only the program that has declared it consumes it
+        return any(map(_is_unmarked_consumer, await self.claimants(queue)))
 
     def _key(self, queue: str, mark: str) -> str:
         return f"{self._location.name(queue)} {mark}"
