@@ -92,6 +92,10 @@ test-leveldb: $(READY) ## Run the tests of the disk with this system's LevelDB (
 test-lowest: $(READY) ## Run tests with the lowest versions of all packages that pyproject.toml allows (2 minutes)
 	@sh .ci/lowest $(ARGS)
 
+.PHONY: test-celery
+test-celery: $(READY) ## Run the tests of the Celery transport with the oldest and the newest Celery (1 minute)
+	@sh .ci/celery $(ARGS)
+
 .PHONY: lint
 lint: $(READY) ## Format, lint and types, also as macOS and Windows have them
 	@$(BIN)/ruff format --check --quiet . || \
