@@ -337,7 +337,7 @@ class App:
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
-        made = await on_client_loop(client.core.submit_spec(spec))
+        made = await on_client_loop(client, client.core.submit_spec(spec))
         return AsyncHandle(client, made.id.bytes, arguments.result, self, joined=made.joined)
 
     def submit_many(
@@ -369,7 +369,7 @@ class App:
         """`submit_many` for asyncio code."""
         client = self.client
         submitting = client.core.submit_many(list(specs), timeout=timeout, retry_full=retry_full)
-        outcomes = await on_client_loop(submitting)
+        outcomes = await on_client_loop(client, submitting, timeout)
         return [
             one
             if isinstance(one, TaskqError)

@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -16,6 +15,7 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import Duration
+from taskq.client.runtime.watch import call_patience, result_patience
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, codec_of
 
@@ -35,11 +35,17 @@ Reply = TypeVar("Reply")
 Decode = Callable[[bytes], Any]
 
 
-async def on_client_loop(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
+async def on_client_loop(
+    client: Client, coroutine: Coroutine[Any, Any, Reply], timeout: Duration | None = None
+) -> Reply:
     """Runs a coroutine of a client on the loop that all clients of a process share, and waits for
-    it on the caller's."""
-    future = asyncio.run_coroutine_threadsafe(coroutine, loop_thread().loop)
-    return await asyncio.wrap_future(future)
+    it on the caller's. `timeout`: the deadline of the call, if it is not the client's."""
+    try:
+        patience = call_patience(client.core.channel.timeout, timeout)
+    except (TypeError, ValueError):
+        coroutine.close()
+        raise
+    return await loop_thread().run_async(coroutine, patience)
 
 
 class _Asked(Generic[Result]):
@@ -90,7 +96,8 @@ class _Asked(Generic[Result]):
         return partial(read_result, data, codec, task.rules.types)
 
     async def _result(self, timeout: Duration | None) -> Result:
-        read: Callable[[], Result] = await on_client_loop(self._fetch(timeout))
+        patience = result_patience(self._client.core.channel.timeout, timeout)
+        read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), patience)
         return read()
 
     def __await__(self) -> Generator[Any, None, Result]:
@@ -118,7 +125,8 @@ class Handle(_Asked[Result]):
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, or NotFound.
         """
-        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout))
+        patience = result_patience(self._client.core.channel.timeout, timeout)
+        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout), patience)
         return read()
 
     def status(self) -> TaskStatus:
@@ -142,8 +150,8 @@ class AsyncHandle(_Asked[Result]):
 
     async def status(self) -> TaskStatus:
         """All that is known of the task. Raises NotFound."""
-        return await on_client_loop(self._client.core.status(self._id))
+        return await on_client_loop(self._client, self._client.core.status(self._id))
 
     async def cancel(self, force: bool = False) -> CancelStatus:
         """See `Handle.cancel`."""
-        return await on_client_loop(self._client.core.cancel(self._id, force=force))
+        return await on_client_loop(self._client, self._client.core.cancel(self._id, force=force))

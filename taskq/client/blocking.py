@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
-from taskq.client.blocking_methods import blocking, converting, iterating
+from taskq.client.blocking_methods import blocking, converting, iterating, run_for
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -22,10 +23,11 @@ from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import Duration
+from taskq.client.runtime.watch import Patience, call_patience, result_patience
 from taskq.client.tls import FilePath
-from taskq.client.worker_session import AsyncWorkerSession
+from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested
-from taskq.errors import TaskqError
+from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
@@ -94,8 +96,14 @@ class Client:
     def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
         link = self.core.channel.end()
-        if link is not None:
-            loop_thread().run(link.close())
+        if link is None:
+            return
+        thread = loop_thread()
+        if thread.runs(link.loop):
+            with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
+                thread.run(link.close(), Patience(0.0))
+        if not link.closed:
+            link.loop.call_soon_threadsafe(link.end)
 
     submit = converting(AsyncClient.submit, _handle)
     submit_spec = converting(AsyncClient.submit_spec, _handle)
@@ -109,7 +117,7 @@ class Client:
     explain = blocking(AsyncClient.explain)
     explain_queues = blocking(AsyncClient.explain_queues)
     failures = blocking(AsyncClient.failures)
-    result = blocking(AsyncClient.result)
+    result = blocking(AsyncClient.result, result_patience)
     cancel = blocking(AsyncClient.cancel)
     stats = blocking(AsyncClient.stats)
     queues = blocking(AsyncClient.queues)
@@ -176,7 +184,7 @@ class Client:
                 on_cancel=on_cancel,
             )
 
-        return WorkerSession(loop_thread().run(make()))
+        return WorkerSession(run_for(self.core, make()))
 
 
 class WorkerSession:
@@ -190,7 +198,7 @@ class WorkerSession:
 
     @property
     def worker_id(self) -> bytes:
-        """The worker's id: 16 random bytes, new for each session."""
+        """The worker's id: 16 random bytes, new for each session and in a forked child."""
         return self.core.worker_id
 
     register = blocking(AsyncWorkerSession.register)
@@ -201,4 +209,6 @@ class WorkerSession:
     fail = blocking(AsyncWorkerSession.fail)
     release = blocking(AsyncWorkerSession.release)
     extend = blocking(AsyncWorkerSession.extend)
-    heartbeat = blocking(AsyncWorkerSession.heartbeat)
+    heartbeat = blocking(
+        AsyncWorkerSession.heartbeat, lambda _, timeout: call_patience(HEARTBEAT_SECONDS, timeout)
+    )

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.watch import Patience, call_patience
 
 # Records asked for at once by listings.
 PAGE_COUNT = 500
@@ -20,14 +21,39 @@ Core = TypeVar("Core")
 
 def blocking(
     method: Callable[Concatenate[Core, P], Coroutine[Any, Any, Reply]],
+    patience: Callable[..., Patience] = call_patience,
 ) -> Callable[Concatenate[Any, P], Reply]:
-    """A method of a blocking class that runs `method` of its asyncio core and waits."""
+    """A method of a blocking class that runs `method` of its asyncio core and waits. `patience`
+    gets the client's time-out, and the call's `timeout` and `wait`."""
+    timeout_of = _timeout_reader(method)
 
     @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Reply:
-        return loop_thread().run(method(self.core, *args, **kwargs))
+        waiting = (kwargs["wait"],) if "wait" in kwargs else ()
+        allowed = patience(_client_timeout(self.core), timeout_of(args, kwargs), *waiting)
+        return loop_thread().run(method(self.core, *args, **kwargs), allowed)
 
     return waits
+
+
+def run_for(core: Any, coroutine: Coroutine[Any, Any, Reply]) -> Reply:
+    """Runs a coroutine of `core` that takes no `timeout`, and waits."""
+    return loop_thread().run(coroutine, Patience(_client_timeout(core)))
+
+
+def _client_timeout(core: Any) -> float:
+    """The default deadline of an `AsyncClient`, or of the one that `core` sends through."""
+    return float(getattr(core, "_client", core).channel.timeout)
+
+
+def _timeout_reader(method: Callable[..., Any]) -> Callable[[Any, Any], Any]:
+    """A function that finds `timeout` among the arguments of a call, without `self`."""
+    parameters = inspect.signature(method).parameters.values()
+    names = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD][1:]
+    if "timeout" not in names:
+        return lambda _, kwargs: kwargs.get("timeout")
+    position = names.index("timeout")
+    return lambda args, kwargs: args[position] if position < len(args) else kwargs.get("timeout")
 
 
 def _returning(function: Callable[P, Shown], kind: str) -> Callable[P, Shown]:
@@ -43,10 +69,11 @@ def converting(
     convert: Callable[[Any, Reply], Shown],
 ) -> Callable[Concatenate[Any, P], Shown]:
     """Like `blocking`, but the method returns `convert(self, reply)`."""
+    reply_of = blocking(method)
 
     @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Shown:
-        return convert(self, loop_thread().run(method(self.core, *args, **kwargs)))
+        return convert(self, reply_of(self, *args, **kwargs))
 
     return _returning(waits, convert.__annotations__["return"])
 
@@ -55,11 +82,13 @@ def iterating(
     method: Callable[Concatenate[Core, P], AsyncIterator[Reply]],
 ) -> Callable[Concatenate[Any, P], Iterator[Reply]]:
     """A generator of the values that `method` yields. They are fetched in pieces."""
+    timeout_of = _timeout_reader(method)
 
     @functools.wraps(method)
     def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Reply]:
         source = method(self.core, *args, **kwargs)
-        while piece := loop_thread().run(_piece(source)):
+        allowed = call_patience(_client_timeout(self.core), timeout_of(args, kwargs))
+        while piece := loop_thread().run(_piece(source), allowed):
             yield from piece
 
     kind = iterates.__annotations__["return"].removeprefix("Async")

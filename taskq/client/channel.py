@@ -1,7 +1,7 @@
 """A client's channel to its cluster. It makes a link for the event loop and process that send.
 
 A link belongs to one loop. After a fork, or in a second `asyncio.run`, the channel makes a new
-link. It neither uses nor closes a link of the parent process.
+link. It never uses the connection of the parent process.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from taskq.client.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.credential import Credential
 from taskq.client.known_cluster import KnownCluster
 from taskq.client.link import Link, Listener
+from taskq.client.loop_thread import is_shared
 from taskq.client.tls import ClientTls, TlsFiles
 from taskq.errors import ConnectionFailed
 
@@ -88,8 +89,7 @@ class Channel:
         later.
         """
         link = self._link
-        # This is true in a forked child, too: no loop of the parent runs there.
-        if link is None or link.loop is not asyncio.get_running_loop():
+        if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
         seconds = (self.timeout if timeout is None else timeout) + wait
         return link.send(command, seconds, retry_full=retry_full, late=late)
@@ -102,7 +102,7 @@ class Channel:
     @property
     def connected(self) -> bool:
         """Whether there is an open connection to a node."""
-        return self._link is not None and self._link.connected
+        return self._link is not None and self._link.connected and self._pid == os.getpid()
 
     async def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
@@ -133,10 +133,9 @@ class Channel:
         loop = asyncio.get_running_loop()
         old, pid = self._link, os.getpid()
         if old is not None:
-            if self._pid != pid:
-                _inherited.append(old)
-            elif old.loop.is_running():
-                raise RuntimeError("this AsyncClient is in use on another event loop")
+            self._leave(old, loop)
+        if self._pid != pid and not self._given[1]:
+            self.name = f"pid {pid}"
         self._pid = pid
         self._link = Link(
             loop,
@@ -149,3 +148,15 @@ class Channel:
             stays=self._stays,
         )
         return self._link
+
+    def _leave(self, old: Link, loop: asyncio.AbstractEventLoop) -> None:
+        """Gives up a link, because the calls come from another process or from `loop` now."""
+        if self._pid != os.getpid():
+            _inherited.append(old)
+            if old.loop is loop:
+                old.end()  # the child runs its parent's loop, and would read the parent's replies
+        elif is_shared(old.loop) and is_shared(loop):
+            if not old.loop.is_closed():  # gevent or eventlet has patched the process since
+                old.loop.call_soon_threadsafe(old.end)
+        elif old.loop.is_running():
+            raise RuntimeError("this AsyncClient is in use on another event loop")

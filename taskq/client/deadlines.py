@@ -25,7 +25,9 @@ class Deadlines:
         self._heap: list[tuple[float, int, Call, float]] = []
         self._numbers = count()  # calls with the same deadline are not compared
         self._live = 0
-        self._timer: asyncio.TimerHandle | None = None
+        # uvloop's timer for a time that has come is a plain handle, which does not know its time.
+        self._timer: asyncio.Handle | None = None
+        self._timer_at = 0.0
 
     def add(self, call: Call, timeout: float) -> None:
         """Watches `call.deadline`; a call may be added again with an earlier one."""
@@ -35,10 +37,8 @@ class Deadlines:
             heapq.heapify(heap)
             self._live = len(heap)
         heapq.heappush(heap, (call.deadline, next(self._numbers), call, timeout))
-        if self._timer is None or call.deadline < self._timer.when():
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = self._loop.call_at(call.deadline, self._act)
+        if self._timer is None or call.deadline < self._timer_at:
+            self._act_at(call.deadline)
 
     def clear(self) -> None:
         """Forgets all calls and the timer."""
@@ -46,6 +46,11 @@ class Deadlines:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def _act_at(self, when: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_at = self._loop.call_at(when, self._act), when
 
     def _act(self) -> None:
         self._timer = None
@@ -55,5 +60,5 @@ class Deadlines:
             _, _, call, timeout = heapq.heappop(heap)
             if not call.future.done():
                 self._expired(call, timeout)
-        if heap and self._timer is None:
-            self._timer = self._loop.call_at(heap[0][0], self._act)
+        if heap:
+            self._act_at(heap[0][0])

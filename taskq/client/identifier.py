@@ -27,7 +27,7 @@ TaskIdLike = UUID | str | bytes
 
 
 class IdSource:
-    """Makes ids. Safe across threads; after a fork `renew` must be called in the child."""
+    """Makes ids. Safe across threads and forks."""
 
     def __init__(
         self,
@@ -45,9 +45,12 @@ class IdSource:
         self._counter = 0
         self._drawn = b""
         self._used = _DRAWN_SIZE
+        self._pid = os.getpid()
 
     def next(self) -> bytes:
         """An id of 16 bytes, greater than every id that this source made before."""
+        if self._pid != os.getpid():  # a fork that ran no hooks
+            self.renew()
         with self._lock:
             now_ms = self._milliseconds()
             if now_ms > self._last_ms:

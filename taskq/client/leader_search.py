@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable
 
 from taskq.client.address import Address
 from taskq.client.connection import Connection
 from taskq.client.dial import CONNECT_SECONDS, Dialer
+from taskq.client.runtime.jitter import jitter
 from taskq.client.tls import TlsRefused
 from taskq.errors import ConnectionFailed, TaskqError
 from taskq.results import HelloReply
@@ -95,7 +95,7 @@ class LeaderSearch:
     def announced(self, connection: Connection, hello: HelloReply) -> None:
         """Called when a node announces a new leader."""
         self._dialer.learn(hello)
-        pause = random.uniform(0, MOVE_SECONDS)
+        pause = jitter().uniform(0, MOVE_SECONDS)
         self._loop.call_later(pause, self.seen, connection, hello.leader)
 
     def suspected(self, connection: Connection) -> None:
@@ -106,7 +106,7 @@ class LeaderSearch:
         if connection is self._current() and self._looking is None and not self._stopped:
             others = self._dialer.others(connection)
             if others:
-                random.shuffle(others)  # the first may be cut off together with this one
+                jitter().shuffle(others)  # the first may be cut off together with this one
                 look = self._look_around(connection, others, why, leaderless=leaderless)
                 self._looking = self._loop.create_task(look)
 
@@ -164,7 +164,7 @@ class LeaderSearch:
             if self._leaderless[0] is connection:
                 return
             self._forget_leaderless()
-        pause = self._leaderless_seconds + random.uniform(0, MOVE_SECONDS)
+        pause = self._leaderless_seconds + jitter().uniform(0, MOVE_SECONDS)
         timer = self._loop.call_later(pause, self._look_further, connection)
         self._leaderless = connection, timer
         self._leaderless_seconds = min(2 * self._leaderless_seconds, SEEK_SECONDS_MAX)

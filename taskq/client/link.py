@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable, Collection
 from copy import copy
 from typing import Any, Protocol
@@ -27,6 +26,7 @@ from taskq.client.growth import doubled
 from taskq.client.known_cluster import KnownCluster
 from taskq.client.leader_search import LeaderSearch
 from taskq.client.outbox import Outbox
+from taskq.client.runtime.jitter import jitter
 from taskq.client.tls import ClientTls, TlsRefused
 from taskq.errors import (
     ConnectionFailed,
@@ -311,7 +311,7 @@ class Link:
 
 def _pause(number: int) -> float:
     """Seconds before the next attempt, after `number` earlier failures; with full jitter."""
-    return random.uniform(0, doubled(BACKOFF_SECONDS, number, BACKOFF_SECONDS_MAX))
+    return jitter().uniform(0, doubled(BACKOFF_SECONDS, number, BACKOFF_SECONDS_MAX))
 
 
 def _passes(error: RequestRefused) -> bool:

@@ -1,132 +1,220 @@
 """The thread that runs the event loop of all blocking clients of a process. It starts at first use.
 
-After a fork the child has no such thread. It starts its own when it needs one.
+A process gets a new loop and thread after a fork, also after one that ran none of Python's hooks,
+and after gevent or eventlet has patched it. The module has no lock of its own: one that was made
+before the patch would block all greenlets, and one that was held at a fork would stay locked.
 """
 
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import logging
 import os
-import selectors
 import sys
 import threading
 from collections.abc import Coroutine
+from concurrent.futures import Future
 from typing import Any, TypeVar
+
+from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
+from taskq.client.runtime.watch import Patience, Watch
 
 Reply = TypeVar("Reply")
 
 _log = logging.getLogger("taskq.client")
 
+# For callers that name no deadline: as long as a client's default time-out.
+_PATIENCE = Patience(30.0, is_deadline=False)
 # On Windows, Ctrl-C does not interrupt a wait for a lock. The wait is split into steps of this
 # length.
-_POLL_SECONDS = 0.2 if sys.platform == "win32" else None
+_STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else float("inf")
+# How long a new thread may take to make the loop, before the caller makes it.
+_START_SECONDS = 1.0
+# Without a thread: how long a coroutine runs the loop, or a caller waits for its turn, at a time.
+_TURN_SECONDS = 0.01
 
 
 class LoopThread:
-    """An event loop in a daemon thread.
+    """An event loop in a daemon thread. If the thread ends, the next call starts another one.
 
-    Functions of `atexit` run when Python (3.12 and later) no longer starts threads. The loop then
-    has no thread of its own, and runs in the threads that call it, one at a time.
+    Without a thread the loop runs in the threads that call it, in turns. That is so if no thread
+    can start, as in functions of `atexit` from Python 3.12 on, and while uWSGI loads the program.
     """
 
     def __init__(self) -> None:
-        self.loop = _new_loop()
-        self._borrowed = threading.Lock()  # held by the thread that lends itself to the loop
-        started = threading.Event()
-        self._thread: threading.Thread | None = threading.Thread(
-            target=self._run, args=(started,), name="taskq-client", daemon=True
-        )
-        try:
-            self._thread.start()
-        except RuntimeError as error:
-            if "shutdown" not in str(error):
-                self.loop.close()
-                raise
-            self._thread = None
-        else:
-            started.wait()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._other = OtherLoop()
+        self._making = threading.Lock()
+        self._is_made = threading.Event()
+        self._has_thread = threading.Lock()  # a flag that is tested and set in one step
+        self._turn = threading.Lock()  # held by the thread that runs the loop
+        self._runner: int | None = None  # the identifier of that thread
 
-    def _run(self, started: threading.Event) -> None:
-        asyncio.set_event_loop(self.loop)
-        self.loop.call_soon(started.set)
-        # If a callback of the program raises an exception or stops the loop, the loop goes on:
-        # otherwise every later call of every client would wait for ever.
-        while not self.loop.is_closed():
-            try:
-                self.loop.run_forever()
-            except BaseException:  # noqa: BLE001  # asyncio lets SystemExit out, for instance
-                _log.exception("something ended the event loop of taskq's clients; it goes on")
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The loop, for work that no caller waits for. Starts the thread."""
+        self._start()
+        return self._made_loop()
 
-    def run(self, coroutine: Coroutine[Any, Any, Reply]) -> Reply:
+    def runs(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Whether that is its loop."""
+        return loop is self._loop
+
+    def run(self, coroutine: Coroutine[Any, Any, Reply], patience: Patience = _PATIENCE) -> Reply:
         """Runs a coroutine on the loop and waits for it.
 
         Ctrl-C cancels it and raises KeyboardInterrupt at once. Raises RuntimeError if it is called
-        on the loop itself, which would wait for ever, or after Python has stopped its threads.
+        on the loop itself, which would wait for ever, or after Python has stopped its threads. If
+        the loop has stalled, raises what `Watch.check` raises.
         """
-        if self._thread is None:
-            with self._borrowed:
-                return self.loop.run_until_complete(coroutine)
-        if threading.current_thread() is self._thread:
+        if threading.get_ident() == self._runner:
             coroutine.close()
             raise RuntimeError("a blocking call inside the client's own event loop")
-        if sys.is_finalizing():
+        if sys.is_finalizing() and self._has_thread.locked():
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
-        future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        watch = self._watch(coroutine, patience)
+        future = watch.future
         try:
-            while not concurrent.futures.wait((future,), _POLL_SECONDS).done:
-                pass
+            while True:
+                seconds = min(watch.pause(), _STEP_SECONDS_MAX)
+                if self._has_thread.locked():
+                    _wait(future, seconds)
+                elif not self._take_turn(watch, seconds):
+                    _wait(future, _TURN_SECONDS)
+                if future.done():
+                    break
+                watch.check()
         except BaseException:
-            future.cancel()
+            watch.abandon()
             raise
         return future.result()
 
+    async def run_async(
+        self, coroutine: Coroutine[Any, Any, Reply], patience: Patience = _PATIENCE
+    ) -> Reply:
+        """The same for a caller on an event loop, which goes on meanwhile."""
+        watch = self._watch(coroutine, patience)
+        outcome = asyncio.wrap_future(watch.future)
+        try:
+            while True:
+                seconds = watch.pause()
+                if not self._has_thread.locked():
+                    seconds = 0 if self._take_turn(watch, _TURN_SECONDS) else _TURN_SECONDS
+                await asyncio.wait((outcome,), timeout=seconds)
+                if outcome.done():
+                    break
+                watch.check()
+        except BaseException:
+            watch.abandon()
+            if not outcome.cancel() and not outcome.cancelled():
+                outcome.exception()  # retrieved, so that asyncio does not report it
+            raise
+        return outcome.result()
 
-def _new_loop() -> asyncio.AbstractEventLoop:
-    """With gevent or eventlet the loop's thread may be a greenlet. All other greenlets would then
-    seem to run inside the loop: Django would refuse queries, and `asyncio.run` would fail."""
-    if "gevent.monkey" not in sys.modules and "eventlet.patcher" not in sys.modules:
-        return asyncio.new_event_loop()
+    def _watch(self, coroutine: Coroutine[Any, Any, Reply], patience: Patience) -> Watch[Reply]:
+        if not self._has_thread.locked() and not _uwsgi_will_fork():
+            self._start()
+        return Watch(self._made_loop(), coroutine, patience)
 
-    class Selector(selectors.DefaultSelector):
-        def select(self, timeout: float | None = None) -> Any:
-            asyncio._set_running_loop(None)  # here the other greenlets have their turn
+    def _start(self) -> None:
+        if self._has_thread.acquire(blocking=False):
             try:
-                return super().select(timeout)
+                start_thread(self._serve, "taskq-client")
+            except RuntimeError:
+                self._has_thread.release()
+
+    def _made_loop(self) -> asyncio.AbstractEventLoop:
+        """The thread makes the loop if it can: gevent's selectors belong to one thread."""
+        if self._loop is None and self._has_thread.locked():
+            self._is_made.wait(_START_SECONDS)
+        loop = self._loop
+        return self._make_loop() if loop is None or loop.is_closed() else loop
+
+    def _make_loop(self) -> asyncio.AbstractEventLoop:
+        with self._making:
+            if self._loop is None or self._loop.is_closed():
+                self._loop = new_loop(self._other)
+                self._is_made.set()
+            return self._loop
+
+    def _serve(self) -> None:
+        try:
+            with self._turn:
+                loop = self._make_loop()
+                # If a callback of the program raises an exception or stops the loop, it goes on.
+                while not loop.is_closed():
+                    try:
+                        self._run_loop(loop)
+                    except BaseException:  # noqa: BLE001  # asyncio lets SystemExit out
+                        _log.exception(
+                            "something ended the event loop of taskq's clients; it goes on"
+                        )
+        finally:
+            self._has_thread.release()
+
+    def _take_turn(self, watch: Watch[Any], seconds: float) -> bool:
+        """Runs the loop in this thread until the call has ended, at most for `seconds`. Returns
+        False if another thread runs it."""
+        if not self._turn.acquire(blocking=False):
+            return False
+        try:
+            loop = self._make_loop()
+            timer = loop.call_later(seconds, loop.stop)
+            watch.stop_loop_at_end()
+            try:
+                self._run_loop(loop)
             finally:
-                asyncio._set_running_loop(loop)
+                timer.cancel()
+        finally:
+            self._turn.release()
+        return True
 
-    loop = asyncio.SelectorEventLoop(Selector())
-    return loop
+    def _run_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._runner = threading.get_ident()
+        self._other.suspend()
+        try:
+            loop.run_forever()
+        finally:
+            self._other.resume()
+            self._runner = None
 
 
-_lock = threading.Lock()
-_current: LoopThread | None = None
-# In a forked child: the parent's loops. They are kept, because a finaliser would close their
-# sockets.
+def _wait(future: Future[Any], seconds: float) -> None:
+    try:
+        future.exception(seconds)
+    except TimeoutError:
+        pass  # the caller looks at the future
+
+
+def _uwsgi_will_fork() -> bool:
+    """Whether this is the process that uWSGI makes its workers from. It forks without regard to
+    Python's threads: if one of them holds the interpreter's lock then, the worker hangs."""
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0 and not green_library()
+
+
+# By process id and green library. Those of a parent process are kept, because a finaliser would
+# close their sockets.
+_threads: dict[tuple[int, str], LoopThread] = {}
 _inherited: list[LoopThread] = []
 
 
 def loop_thread() -> LoopThread:
-    """The thread of this process; starts it if there is none."""
-    global _current  # noqa: PLW0603  # one per process is its purpose
-    current = _current
-    if current is None:
-        with _lock:
-            current = _current
-            if current is None:
-                current = _current = LoopThread()
-    return current
+    """The loop and thread of this process."""
+    key = os.getpid(), green_library()
+    return _threads.get(key) or _threads.setdefault(key, LoopThread())
+
+
+def is_shared(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether blocking clients of this process use that loop, or did so before a patch."""
+    return any(thread.runs(loop) for thread in tuple(_threads.values()))
 
 
 def _forget_parent() -> None:
-    global _current, _lock  # noqa: PLW0603
-    _lock = threading.Lock()  # another thread of the parent may have held it
-    if _current is not None:
-        _inherited.append(_current)
-        _current = None
+    """A child can get the process id of an ancestor, for example in a namespace of its own."""
+    _inherited.extend(_threads.values())
+    _threads.clear()
 
 
 if hasattr(os, "register_at_fork"):

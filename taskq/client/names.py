@@ -15,6 +15,8 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from taskq.client.loop_thread import is_shared
+
 # (family, socket address)
 Place = tuple[int, tuple[Any, ...]]
 # Looks up (host, port). Raises OSError if the name is not known.
@@ -59,9 +61,10 @@ async def look_up(host: str, port: int) -> list[Place]:
     try:
         threading.Thread(target=run, name=f"taskq-look-up {host}", daemon=True).start()
     except RuntimeError as error:
-        if "shutdown" not in str(error):
+        if "shutdown" not in str(error) and not is_shared(loop):
             raise OSError(f"no thread for the look-up of {host}: {error}") from error
-        # Functions of `atexit` run when Python (3.12 and later) no longer starts threads.
+        # Functions of `atexit` run when Python (3.12 and later) no longer starts threads, and
+        # blocking clients also work in a process that has none.
         return _ask(host, port)
     return await found
 

@@ -87,7 +87,8 @@ class AsyncWorkerSession:
         heartbeat_interval: Duration = 15.0,
         on_cancel: Callable[[CancelRequested], None] | None = None,
     ) -> None:
-        self.worker_id = os.urandom(16)
+        self._worker_id = os.urandom(16)
+        self._pid = os.getpid()
         self.on_cancel = on_cancel
         # How many tasks one claim can return, as far as the answers have shown.
         self.claim_size = CLAIM_SIZE_DEFAULT
@@ -102,6 +103,25 @@ class AsyncWorkerSession:
         self._renewing: asyncio.Future[Any] | None = None
         self._last_number = 0
         self._unanswered: dict[int, None] = {}  # the lowest first
+
+    @property
+    def worker_id(self) -> bytes:
+        """The worker's id: 16 random bytes, new for each session and in a forked child."""
+        self._notice_fork()
+        return self._worker_id
+
+    @worker_id.setter
+    def worker_id(self, worker_id: bytes) -> None:
+        self._notice_fork()
+        self._worker_id = worker_id
+
+    def _notice_fork(self) -> None:
+        """A child is another worker. Under the parent's id its claims would count as repeats of the
+        parent's, and both would get the same tasks."""
+        if self._pid != os.getpid():
+            self._pid, self._worker_id = os.getpid(), os.urandom(16)
+            self._renewing, self._unanswered = None, {}
+            self._heard_at = -math.inf, -math.inf  # it registers with its next request
 
     @property
     def lowest_unanswered(self) -> int:
@@ -122,6 +142,7 @@ class AsyncWorkerSession:
     def _renew(self) -> None:
         """Registers again after a silence, or in another cluster, before the next request is sent.
         A claim or heartbeat alone would register an unknown worker without name and interval."""
+        self._notice_fork()
         now, before = _now(), self._heard_at
         silence = max(now[0] - before[0], now[1] - before[1])
         under_way = self._renewing is not None and not self._renewing.done()
@@ -136,6 +157,7 @@ class AsyncWorkerSession:
     async def deregister(self, timeout: Duration | None = None) -> int:
         """Removes the worker. Tasks that it still held go back to their places; returns how
         many."""
+        self._notice_fork()
         if self._renewing is not None:
             self._renewing.cancel()  # repeated later, it would make the worker known again
         reply = await self._client.send(DeregisterWorker(self.worker_id), timeout)

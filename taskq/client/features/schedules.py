@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack
 from uuid import UUID
 
 from taskq.client.batch import batch_answers
-from taskq.client.blocking_methods import blocking
+from taskq.client.blocking_methods import blocking, run_for
 from taskq.client.features.schedule_options import (
     ScheduleOptions,
     WithoutArguments,
@@ -18,7 +18,6 @@ from taskq.client.features.schedule_options import (
 from taskq.client.features.schedule_status import ScheduleStatus, schedule_status
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import new_task_id
-from taskq.client.loop_thread import loop_thread
 from taskq.client.moment import wall_ms
 from taskq.client.submission import TaskSpec
 from taskq.commands import ExplainTasks
@@ -169,7 +168,7 @@ class Schedule(Generic[H]):
     def trigger(self) -> H:
         """Submits its task now, also during a pause and whatever `overlap` says. Returns the
         task's handle."""
-        return self._handle(loop_thread().run(self.core.trigger()).id)
+        return self._handle(run_for(self.core, self.core.trigger()).id)
 
     def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
@@ -180,7 +179,7 @@ class Schedule(Generic[H]):
         A due time whose task is still kept gets no second one. So after an error such as QueueFull,
         call it again. Raises ValueError, and submits nothing, for more than `limit` due times.
         """
-        made = loop_thread().run(self.core.backfill(since, until, limit=limit))
+        made = run_for(self.core, self.core.backfill(since, until, limit=limit))
         return [self._handle(one.id) for one in made]
 
 
@@ -228,7 +227,7 @@ class Schedules(Generic[H]):
 
         Raises TypeError or ValueError, naming the option.
         """
-        loop_thread().run(self.core.put(name, spec_of(task), **options))
+        run_for(self.core, self.core.put(name, spec_of(task), **options))
         return self[name]
 
     delete = blocking(AsyncSchedules.delete)

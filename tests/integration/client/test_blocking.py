@@ -212,7 +212,7 @@ def test_an_import_starts_nothing_and_needs_only_the_base_install():
         for heavy in ("pydantic", "plyvel", "pysyncobj", "uvloop", "prometheus_client", "cluster"):
             assert heavy not in sys.modules, heavy
         from taskq.client import loop_thread
-        assert loop_thread._current is None
+        assert not loop_thread._threads
     """
     ended = run_program(program)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -1,0 +1,136 @@
+"""Keeps a call's deadline from outside of the clients' event loop.
+
+The loop enforces deadlines itself, and knows best what became of a request. But it may stop,
+for example in a callback that blocks. So the waiting caller checks now and then that the loop still
+responds, and gives up if it does not and the deadline has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from taskq.client.moment import Duration, seconds_of
+from taskq.errors import ConnectionFailed, OutcomeUnknown
+
+Reply = TypeVar("Reply")
+
+# Pauses between two checks. They are shortest when the deadline has passed.
+CHECK_SECONDS_MIN = 0.25
+CHECK_SECONDS_MAX = 2.0
+# A loop is stalled after so many checks without a response. They are counted, not timed: if the
+# whole process was stopped, the loop gets its turn before the caller gives up.
+MISSED_COUNT_MAX = 3
+
+_STALLED = (
+    "the event loop of taskq's clients (thread 'taskq-client') does not respond;"
+    " a callback or an async hook may be blocking it"
+)
+
+
+class Patience(NamedTuple):
+    """How long a caller waits for a loop that has stalled."""
+
+    seconds: float
+    # False: the call has no deadline, or it is not known. `seconds` count from the stall.
+    is_deadline: bool = True
+    # The call waits for a result with a time-out, and ends with TimeoutError.
+    times_out: bool = False
+
+
+def call_patience(default: float, timeout: Duration | None, wait: Duration = 0.0) -> Patience:
+    """For a call with these arguments. `default`: the client's time-out. Raises TypeError or
+    ValueError."""
+    seconds = default if timeout is None else seconds_of(timeout, "timeout")
+    return Patience(seconds + seconds_of(wait, "wait") if wait else seconds)
+
+
+def result_patience(default: float, timeout: Duration | None) -> Patience:
+    """The same for `result`: without a time-out it has no deadline, and with 0 it asks once."""
+    if timeout is None:
+        return Patience(default, is_deadline=False)
+    return Patience(seconds_of(timeout, "timeout") or default, times_out=True)
+
+
+class Watch(Generic[Reply]):
+    """Runs a coroutine on the loop of another thread. Its outcome comes in `future`."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        coroutine: Coroutine[Any, Any, Reply],
+        patience: Patience,
+    ) -> None:
+        self._loop = loop
+        self._patience = patience
+        # Either the loop takes it out and starts it, or `abandon` does and closes it.
+        self._unstarted = [coroutine]
+        self._checked_at = time.monotonic()
+        self._deadline = self._checked_at + patience.seconds
+        self._is_deadline = patience.is_deadline
+        self._is_asked = False  # a question is waiting on the loop
+        self._has_responded = False
+        self._missed_count = 0
+        self._stops_loop = False
+        self.future: Future[Reply] = asyncio.run_coroutine_threadsafe(self._run(), loop)
+
+    async def _run(self) -> Reply:
+        try:
+            coroutine = self._unstarted.pop()
+        except IndexError:
+            raise asyncio.CancelledError from None
+        return await coroutine
+
+    def stop_loop_at_end(self) -> None:
+        """For a caller that runs the loop itself: `run_forever` returns when the future is done."""
+        if not self._stops_loop:
+            self._stops_loop, loop = True, self._loop
+            self.future.add_done_callback(lambda _: loop.call_soon_threadsafe(loop.stop))
+
+    def pause(self) -> float:
+        """Seconds until the next `check`."""
+        rest = self._deadline - time.monotonic()
+        return min(max(rest, CHECK_SECONDS_MIN), CHECK_SECONDS_MAX)
+
+    def check(self) -> None:
+        """If the loop has stalled and the deadline has passed, raises ConnectionFailed,
+        OutcomeUnknown or TimeoutError."""
+        now = time.monotonic()
+        if now - self._checked_at < CHECK_SECONDS_MIN / 2:
+            return
+        before, self._checked_at = self._checked_at, now
+        if not self._is_asked:
+            # A call that goes on after its deadline makes several requests, each with its own.
+            self._is_deadline &= before < self._deadline
+            if self._has_responded and not self._is_deadline:
+                self._deadline = now + self._patience.seconds
+            self._is_asked, self._missed_count = True, 0
+            self._loop.call_soon_threadsafe(self._respond)
+            return
+        self._missed_count += 1
+        is_stalled = self._missed_count >= MISSED_COUNT_MAX and not self.future.done()
+        if is_stalled and now >= self._deadline:
+            raise self._error(is_started=not self.abandon())
+
+    def _respond(self) -> None:
+        self._has_responded, self._is_asked = True, False
+
+    def abandon(self) -> bool:
+        """Cancels the coroutine. Returns True if it had not started: then it never will."""
+        self.future.cancel()
+        try:
+            self._unstarted.pop().close()
+        except IndexError:
+            return False
+        return True
+
+    def _error(self, *, is_started: bool) -> Exception:
+        within = f"within {self._patience.seconds:g} s"
+        if self._patience.times_out:
+            return TimeoutError(f"no result {within}: {_STALLED}")
+        if is_started:
+            return OutcomeUnknown(f"no answer {within}; it may have been carried out: {_STALLED}")
+        return ConnectionFailed(f"not sent {within}: {_STALLED}")

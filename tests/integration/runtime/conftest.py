@@ -1,0 +1,36 @@
+"""One node for the tests of a file, and programs that use it from processes of their own."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import textwrap
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.integration.serving import serving_node
+
+# `.ci/pythons` names an interpreter of another version.
+PYTHON = os.environ.get("PROGRAM_PYTHON") or sys.executable
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serving_node(tmp_path_factory.mktemp("node")) as node:
+        yield node.url
+
+
+@pytest.fixture
+def run(url: str, tmp_path: Path) -> Callable[..., None]:
+    """Runs a program, which has the node's address in `URL`. It must end well and quietly."""
+
+    def run_program(*parts: str) -> None:
+        program = f"URL = {url!r}\n" + "\n".join(map(textwrap.dedent, parts))
+        command = [PYTHON, "-W", "ignore", "-c", program]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=40)
+        assert (done.returncode, done.stderr) == (0, ""), done.stderr
+
+    return run_program
