@@ -2,7 +2,9 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
+# Written by the set-up: for everything, and for `make run`, which needs less.
 READY := $(VENV)/.ready
+RUNS := $(VENV)/.runs
 # Tests wait for processes to start and disks to sync: two more at a time than there are cores.
 WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo $$((n + 2)); else echo 5; fi)
 
@@ -16,12 +18,25 @@ unexport PYTHONDONTWRITEBYTECODE
 ifneq ($(shell cat $(READY) 2>/dev/null),$(CURDIR))
 .PHONY: $(READY)
 endif
+ifneq ($(shell cat $(RUNS) 2>/dev/null),$(CURDIR))
+.PHONY: $(RUNS)
+endif
 ifneq ($(PYTHON),)
-.PHONY: $(READY)
+.PHONY: $(READY) $(RUNS)
 endif
 
-$(READY): pyproject.toml constraints.txt .ci/setup .ci/system
+SET_UP_FROM := pyproject.toml constraints.txt .ci/setup .ci/system
+$(READY): $(SET_UP_FROM)
 	@PYTHON="$(PYTHON)" sh .ci/setup
+$(RUNS): $(SET_UP_FROM)
+	@PYTHON="$(PYTHON)" sh .ci/setup run
+
+# It has no wheels, so only the tests that need it wait for the compiler. Not from pip's cache: what
+# lies there may be linked to another build of Python.
+$(BIN)/uwsgi: $(READY)
+	@echo "Set-up: compiling uWSGI for the tests of web servers ..."
+	@$(BIN)/python -m pip install --quiet --no-input --no-cache-dir --constraint constraints.txt uwsgi && touch $@ || \
+		echo "Set-up: uWSGI was not installed, so its tests will fail. It needs a C compiler and the headers of Python."
 
 .PHONY: help
 help: ## Show this list
@@ -36,7 +51,7 @@ compile: $(READY) ## Compile the hot modules again after an edit
 	@$(BIN)/python -m taskq.compiled
 
 .PHONY: run
-run: $(READY) ## Start three nodes and a worker and run a demo, until Ctrl-C (ONCE=1: end after the totals)
+run: $(RUNS) ## Start three nodes and a worker and run a demo, until Ctrl-C (ONCE=1: end after the totals)
 	@$(BIN)/taskq demo $(if $(ONCE),--once)
 
 .PHONY: test
@@ -68,7 +83,7 @@ test-fuzz: $(READY) ## Send thousands of generated requests to the REST port
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root
 .PHONY: test-long
-test-long: $(READY) ## Run the slow tests, and those that need root (ROOT= without)
+test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root (ROOT= without)
 	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) --ignore $(FUZZ) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
 
@@ -91,6 +106,10 @@ test-leveldb: $(READY) ## Run the tests of the disk with this system's LevelDB (
 .PHONY: test-lowest
 test-lowest: $(READY) ## Run tests with the lowest versions of all packages that pyproject.toml allows (2 minutes)
 	@sh .ci/lowest $(ARGS)
+
+.PHONY: test-pythons
+test-pythons: $(READY) ## Run clients and workers on every supported Python (2 minutes; ARGS=3.14 for one)
+	@sh .ci/pythons $(ARGS)
 
 .PHONY: lint
 lint: $(READY) ## Format, lint and types, also as macOS and Windows have them

@@ -1,9 +1,11 @@
-"""Log lines about the machine of a node: too few open files, a data folder that is new or gone.
+"""Log lines about the machine of a node: its build, too few open files, a new or lost data folder.
 
 `cluster/node.py` calls each function at its time.
 """
 
 from __future__ import annotations
+
+import sys
 
 import structlog
 
@@ -11,8 +13,24 @@ from cluster.config import Config
 from cluster.process import allow_open_files
 from cluster.server.requests.quota import files_needed, quota_of
 from cluster.storage.directory import DataDirectory
+from taskq.compiled import BUILD
+from taskq.compiled.choice import COMMAND, PURE, wanted_build
 
 log = structlog.get_logger(__name__)
+
+
+def note_build() -> None:
+    """Warns if the node runs pure Python, unless `TASKQ_BUILD` asks for that."""
+    if BUILD.is_compiled:
+        log.info("this node runs the compiled build")
+    elif wanted_build() == PURE:
+        log.info("this node runs pure Python", why=BUILD.reason)
+    else:
+        log.warning(
+            f"this node runs pure Python, at about half the rate: run `{COMMAND}`, and restart it",
+            why=BUILD.reason,
+            environment=sys.prefix,
+        )
 
 
 def note_open_files(config: Config) -> None:

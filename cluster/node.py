@@ -35,7 +35,7 @@ from cluster.history.recorder import Recorder
 from cluster.history.saver import Saver
 from cluster.history.series import Series, unpack_slots
 from cluster.logging import set_up_logging
-from cluster.machine_notes import note_gone_folder, note_new_folder, note_open_files
+from cluster.machine_notes import note_build, note_gone_folder, note_new_folder, note_open_files
 from cluster.monitors.duties import standard_duties
 from cluster.monitors.runner import Runner
 from cluster.place import Place, place_of_clients, place_of_monitoring, place_of_raft
@@ -358,6 +358,7 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     set_up_logging(config.monitoring, node_id=config.raft.node_id)
     for warning in config.warnings():
         log.warning(warning)
+    note_build()
     note_open_files(config)
     sys.setswitchinterval(SWITCH_INTERVAL_SECS)
     gc.set_threshold(*GC_THRESHOLDS)

@@ -414,7 +414,7 @@ class MemberView(NamedTuple):
     """A member of the cluster. What the answering node does not know is nil: a follower knows
     little of the others. `role` is one of `MemberRole`; `state` says more, for people, and
     `condition` the same for programs: empty, or one of `Condition`. `level_min` and `level_max` are
-    the feature levels that its `version` runs."""
+    the feature levels that its `version` runs. `build` is "compiled" or "pure"."""
 
     node_id: Annotated[str, Text(200)]
     address: Annotated[str, Text(300)]
@@ -430,6 +430,7 @@ class MemberView(NamedTuple):
     level_min: MaybeCount = None
     level_max: MaybeCount = None
     condition: Annotated[str, Text(40)] = ""
+    build: Annotated[str, Text(40)] = ""
 
 
 class ClockState(StrEnum):

@@ -16,6 +16,8 @@ from cluster.replication.links.note import Note, Outside
 from cluster.replication.membership import Membership
 from cluster.replication.raft.progress import Progress, Stage
 from cluster.replication.raft.raft import CANDIDATE
+from taskq.compiled import BUILD
+from taskq.compiled.choice import COMPILED, PURE
 from taskq.condition import Condition
 from taskq.levels import Build
 from taskq.quorum import SILENT_MS
@@ -92,6 +94,7 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
         level_max=build.level_max,
         level=0 if core is None else core.applier.machine.level,
         condition=str(condition),
+        is_compiled=BUILD.is_compiled,
     )
 
 
@@ -215,6 +218,7 @@ def _own(
         level_min=told.level_min,
         level_max=told.level_max,
         condition=_for_clients(told.condition),
+        build=_build_of(told),
     )
 
 
@@ -264,7 +268,14 @@ def _other(
         level_min=None if build is None else build.level_min,
         level_max=None if build is None else build.level_max,
         condition=_for_clients(condition),
+        build=_build_of(told),
     )
+
+
+def _build_of(told: Note | None) -> str:
+    if told is None or told.is_compiled is None:
+        return ""
+    return COMPILED if told.is_compiled else PURE
 
 
 def _heard_ms_ago(links: Links, node_id: str) -> int | None:

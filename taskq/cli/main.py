@@ -45,6 +45,7 @@ SECTIONS: dict[str, dict[str, str]] = {
     "Processes": {
         "worker": "tasks.worker",
         "broker": "node.broker",
+        "compile": "node.compile",
         "config": "node.config",
         "keys": "node.keys",
         "certs": "node.certs",

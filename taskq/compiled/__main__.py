@@ -1,30 +1,25 @@
 """`python -m taskq.compiled`: compiles this installation, unless that is done.
 
-It takes no arguments. The exit code is 1 if the extension cannot be made.
+It is `taskq compile` without its messages, and takes no arguments. The exit code is 1 if the
+extension cannot be made.
 """
 
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
-from taskq.compiled import BUILD
-from taskq.compiled.choice import FOLDER, fresh_modules
-from taskq.compiled.compiler import compile_into
-from taskq.compiled.modules import MODULES
+from taskq.compiled.installation import compile_in_place, is_compiled
+from taskq.compiled.tools import CannotCompile
 
 
 def main(arguments: list[str]) -> None:
     """See the module."""
     if arguments:
         sys.exit(__doc__)
-    if BUILD.is_compiled and fresh_modules() == set(MODULES):
-        return
     try:
-        compile_into(Path(FOLDER))
-    except ImportError as error:
-        sys.exit(f"taskq was not compiled: {error}. Install mypy and setuptools.")
-    except OSError as error:
+        if not is_compiled():
+            compile_in_place()
+    except CannotCompile as error:
         sys.exit(f"taskq was not compiled: {error}")
 
 

@@ -13,9 +13,13 @@ from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from importlib.util import module_from_spec, source_hash, spec_from_file_location
 from typing import NamedTuple
 
+from taskq.compiled.modules import MODULES
+
 # "pure": use the sources. "compiled": use the extension, or fail. Empty: use it if it fits.
 VARIABLE = "TASKQ_BUILD"
 PURE, COMPILED = "pure", "compiled"
+# What makes the extension.
+COMMAND = "taskq compile"
 
 # The folder that holds the packages.
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -49,10 +53,11 @@ def choose() -> Build:
         return Build(False, f"{VARIABLE}={PURE}")
     try:
         modules = fresh_modules()
-        _load_library()
+        load_library()
     except Unusable as error:
         if wanted == COMPILED:
-            raise ImportError(f"{VARIABLE}={COMPILED}, but taskq is {error}") from None
+            remedy = f"run `{COMMAND}` without the variable"
+            raise ImportError(f"{VARIABLE}={COMPILED}, but taskq is {error}: {remedy}") from None
         return Build(False, str(error))
     sys.meta_path.insert(0, _Finder(modules))
     return Build(True)
@@ -76,6 +81,8 @@ def fresh_modules() -> set[str]:
         raise Unusable("not compiled") from None
     if not hashes or not all(os.path.exists(_file_of(name)) for name in (LIBRARY, *hashes)):
         raise Unusable("not compiled for this Python")
+    if hashes.keys() != set(MODULES):
+        raise Unusable("compiled for another version of taskq")
     for name, compiled_from in hashes.items():
         if hash_of(name) != compiled_from:
             raise Unusable(f"compiled before {source_of(name)} was changed")
@@ -100,8 +107,11 @@ def _file_of(module: str) -> str:
     return os.path.join(FOLDER, *module.split(".")) + EXTENSION_SUFFIXES[0]
 
 
-def _load_library() -> None:
-    """Before any module needs it: until then the sources can still take its place."""
+def load_library() -> None:
+    """Raises Unusable. Called before any module needs it: until then the sources can still take
+    its place."""
+    if LIBRARY in sys.modules:
+        return
     spec = spec_from_file_location(LIBRARY, _file_of(LIBRARY))
     assert spec is not None
     assert spec.loader is not None

@@ -1,4 +1,4 @@
-"""Makes the extension. Needs mypy, setuptools, a C compiler and the headers of Python."""
+"""Makes the extension. `installation.py` runs this in a process that has what `tools.py` names."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from taskq.compiled.choice import GROUP, MANIFEST, ROOT, hash_of, source_of
+from taskq.compiled.choice import FOLDER, GROUP, MANIFEST, ROOT, hash_of, source_of
 from taskq.compiled.modules import MODULES
 
 # Types are checked elsewhere. Here mypy reads the compiled modules alone; see `modules.py`.
@@ -35,9 +35,10 @@ _JOB_COUNT_MAX = 4
 _C_OPTIONS = ("-fvisibility=hidden", "-fno-plt") if sys.platform == "linux" else ()
 
 
-def compile_into(folder: Path) -> None:
-    """Replaces `folder` by a new extension. Raises SystemExit if the sources cannot be compiled,
+def compile_installation() -> None:
+    """Replaces the extension by a new one. Raises SystemExit if the sources cannot be compiled,
     ImportError if a package is missing, and OSError."""
+    folder = Path(FOLDER)
     # Before the sources are copied: an edit in between makes the extension stale.
     manifest = "".join(f"{module} {hash_of(module)}\n" for module in MODULES)
     with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:

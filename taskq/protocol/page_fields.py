@@ -130,6 +130,7 @@ MEANINGS = {
     "clock_ahead_ms": "how far the members' clocks are ahead of the wall time; below 0: behind it",
     "wall_set_by_ms": "by how much; below 0: back",
     "wall_set_wall_ms": "when the cluster's wall time was last set; 0: never",
+    "build": "compiled or pure: see compiled.md; empty: not known, as for a node of 0.2.0",
     "condition": "what is wrong with the member, as a code; empty: nothing that is known",
     "level_min": "lowest feature level that the member can run; nil: not heard from",
     "level_possible": "highest feature level that all members can run; 0: one was not heard from",

@@ -8,7 +8,7 @@ their own. `encode_note` and `decode_note` translate. No other module knows thos
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple, get_type_hints
+from typing import NamedTuple, get_args, get_type_hints
 
 import msgpack
 
@@ -40,9 +40,11 @@ class Note(NamedTuple):
     level_max: int
     level: int  # the cluster's feature level; 0 if the node does not know it
     condition: str = ""  # one of `Condition` or `Outside`; empty: nothing is wrong
+    is_compiled: bool | None = None  # None: a version that does not say
 
 
-_TYPES = list(get_type_hints(Note).values())
+# The types that each field may have.
+_TYPES = [get_args(hint) or (hint,) for hint in get_type_hints(Note).values()]
 
 # Sentences of version 0.1.0, letter by letter. It compares what other nodes send with them, so they
 # never change. The words that people read are in `status.py`.
@@ -77,7 +79,7 @@ def decode_note(data: bytes | memoryview) -> Note:
         note = Note(*msgpack.unpackb(data)[: len(_TYPES)])
     except Exception as error:
         raise ValueError(f"not a note: {error}") from error
-    if [type(value) for value in note] != _TYPES:
+    if any(type(value) not in types for value, types in zip(note, _TYPES, strict=True)):
         raise ValueError("a note with fields of other types")
     if not note.condition:
         note = note._replace(condition=_code_of(note.words))

@@ -85,11 +85,11 @@ class NodeMetrics:
         for name, about, value in rows:
             yield GaugeMetricFamily(name, about, value=value)
 
-        own = [one.version for one in status.members if one.node_id == status.node_id]
+        own = [one for one in status.members if one.node_id == status.node_id]
         about = "1; the labels say what this node runs."
-        build = GaugeMetricFamily("tq_build_info", about, labels=["version"])
-        for version in own:
-            build.add_metric([version], 1)
+        build = GaugeMetricFamily("tq_build_info", about, labels=["version", "build"])
+        for member in own:
+            build.add_metric([member.version, member.build], 1)
         yield build
 
     def _counts(self) -> Iterator[Metric]:

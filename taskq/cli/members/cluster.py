@@ -21,6 +21,7 @@ from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client import Client
 from taskq.client.moment import datetime_of
 from taskq.commands import GetCluster, TransferLeadership
+from taskq.compiled.choice import COMMAND, PURE
 from taskq.condition import Condition
 from taskq.duration import duration_text
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
@@ -214,6 +215,9 @@ def drawn(status: ClusterStatus, unasked: Sequence[str] | None = None) -> list[A
     ]
     if clocks := clock_text(status):
         facts.append(("clocks", clocks))
+    if pure := [one.node_id for one in members if one.build == PURE]:
+        remedy = f"run `{COMMAND}` there, and restart"
+        facts.append(("build", f"pure Python on {list_text(pure)}, which is slower: {remedy}"))
     columns = (
         "node",
         "role",

@@ -157,6 +157,7 @@ def test_logs_are_json_or_text(tmp_path: Path) -> None:
 @acts("monitoring.log_level")
 @pytest.mark.slow
 def test_less_important_lines_are_dropped(tmp_path: Path) -> None:
-    (warning,) = logged(tmp_path / "warning", {"monitoring.log_level": "warning"})
+    warnings = logged(tmp_path / "warning", {"monitoring.log_level": "warning"})
+    (warning,) = [one for one in warnings if "runs pure Python" not in one]
     assert "the data folder is empty" in warning
     assert logged(tmp_path / "error", {"monitoring.log_level": "error"}) == []

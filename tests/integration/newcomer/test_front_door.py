@@ -37,10 +37,11 @@ def make(clone: Path, *arguments: str, path: str | None = None) -> subprocess.Co
     )
 
 
-def ready(clone: Path, where: Path) -> None:
+def ready(clone: Path, where: Path, marks: tuple[str, ...] = (".runs", ".ready")) -> None:
     """As after a set-up in the folder `where`."""
     (clone / ".venv").mkdir()
-    (clone / ".venv" / ".ready").write_text(f"{where}\n", "utf-8")
+    for mark in marks:
+        (clone / ".venv" / mark).write_text(f"{where}\n", "utf-8")
 
 
 def test_make_alone_says_what_there_is(clone: Path) -> None:
@@ -65,6 +66,14 @@ def test_what_is_set_up_is_not_set_up_again(clone: Path) -> None:
     assert ".ci/setup" not in said
     assert said.strip() == ".venv/bin/taskq demo"
     assert make(clone, "--dry-run", "run", "ONCE=1").stdout.strip() == ".venv/bin/taskq demo --once"
+
+
+def test_run_sets_up_little_and_other_targets_add_the_rest(clone: Path) -> None:
+    assert "sh .ci/setup run\n" in make(clone, "--dry-run", "run").stdout
+    ready(clone, clone, (".runs",))
+    assert ".ci/setup" not in make(clone, "--dry-run", "run").stdout
+    for target in ("setup", "test", "compile", "lint"):
+        assert "sh .ci/setup\n" in make(clone, "--dry-run", target).stdout
 
 
 def test_what_was_moved_or_has_changed_is_set_up_again(clone: Path, tmp_path: Path) -> None:
