@@ -155,11 +155,7 @@ class Link:
         """Called when a connection ended. Its unanswered calls are repeated on the next one."""
         self._draining.discard(connection)
         if connection is self._connection:
-            self._connection = None
-            self._avoided = self._dialer.addresses_of(connection)
-            self._failures = 0 if connection.productive else self._failures + 1
-            if not connection.productive:
-                self._dialer.turn()  # it accepts connections and answers no call: try the next
+            self._forget(connection)
         if calls:
             self._reason = f": {error}"
         for call in calls:
@@ -171,6 +167,14 @@ class Link:
         if self._outbox:
             self._resume()
 
+    def _forget(self, connection: Connection) -> None:
+        """The connection in use has ended."""
+        self._connection = None
+        self._avoided = self._dialer.addresses_of(connection)
+        self._failures = 0 if connection.productive else self._failures + 1
+        if not connection.productive:
+            self._dialer.turn()  # it accepts connections and answers no call: try the next
+
     def refused(self, connection: Connection, call: Call, refusal: Refusal) -> None:
         """Called when a node refused a call: sends it again, or ends it."""
         if connection is self._connection and connection.usable:
@@ -181,7 +185,9 @@ class Link:
         if not call.wants_another_attempt(refusal):
             call.refuse(refusal)
             return
-        pause = call.pause(refusal, elsewhere=connection is not self._connection)
+        # A new connection takes calls before it is adopted. On uvloop it may answer by then.
+        is_next = self._connection is None and connection.usable
+        pause = call.pause(refusal, elsewhere=connection is not self._connection and not is_next)
         if self.loop.time() + pause >= call.deadline:
             call.refuse(refusal)
         elif pause:
@@ -276,7 +282,9 @@ class Link:
                 self._reason = f": {error}"
             else:
                 self._adopt(connection)
-                if connection.hello is not None:
+                if not connection.usable:
+                    self._forget(connection)  # it took calls and ended before this task went on
+                elif connection.hello is not None:
                     self.leader_seen(connection, connection.hello.leader)
                 return
             self._outbox.prune()

@@ -8,6 +8,7 @@ import pytest
 import uvloop
 
 import taskq
+from tests.integration.client.scripted_node import Raw, ScriptedNode
 
 
 def run_strictly(coroutine) -> None:
@@ -42,6 +43,19 @@ def test_a_write_between_the_end_of_a_connection_and_its_notice(url: str) -> Non
             connection._transport.abort()
             connection.ping()
             assert isinstance(await asked, taskq.Stats)
+
+    run_strictly(main())
+
+
+def test_a_node_that_drops_every_call_is_tried_with_pauses() -> None:
+    """On uvloop the connection ends before the task that opened it goes on."""
+
+    async def main() -> None:
+        async with ScriptedNode() as node, taskq.AsyncClient(node.url, timeout=0.5) as client:
+            node.script = lambda command: Raw(bytes(64))
+            with pytest.raises(taskq.OutcomeUnknown):
+                await client.submit("q")
+            assert 2 <= node.connection_count < 40
 
     run_strictly(main())
 
