@@ -10,6 +10,7 @@ argument named `delay`; `options` takes the rest.
 
 from __future__ import annotations
 
+import asyncio
 import functools
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import fields
@@ -21,6 +22,7 @@ from taskq.app.arguments import Arguments
 from taskq.app.handle import AsyncHandle, Handle, Result
 from taskq.app.keys import Keys, Lane, Unique
 from taskq.app.options import UNSET, SubmitOptions, Unset
+from taskq.client.blocking_methods import run_for
 from taskq.client.identifier import TaskIdLike
 from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
@@ -128,7 +130,7 @@ class Submission(Generic[P, Result]):
         cannot carry, and what `Client.submit` raises.
         """
         pending = PendingSubmit(self, args, kwargs)
-        handle: Handle = around(self._app.hooks.around_submit, pending, self._send, client_loop)
+        handle: Handle = around(self._app.hooks.around_submit, pending, self._send, self._hook_loop)
         return handle
 
     @overload
@@ -170,6 +172,11 @@ class Submission(Generic[P, Result]):
         if carry.by_header:
             spec.headers = {**carry.headers(), **(spec.headers or {})}
         return spec
+
+    def _hook_loop(self) -> asyncio.AbstractEventLoop:
+        """The loop for async hooks. Raises ConnectionFailed if it has stalled."""
+        run_for(self._app.client.core, asyncio.sleep(0))
+        return client_loop()
 
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)

@@ -64,6 +64,17 @@ def test_each_call_ends_at_its_deadline_and_is_never_sent(url: str) -> None:
     app.close()
 
 
+def test_an_async_hook_does_not_make_a_submit_hang(url: str) -> None:
+    with taskq.App(url, timeout=SHORT) as app, stalled():
+
+        @app.around_submit
+        async def hook(pending, call_next):
+            return await call_next()
+
+        with pytest.raises(taskq.ConnectionFailed, match="does not respond"):
+            app.task(name="nothing")(nothing).submit()
+
+
 def test_a_call_that_was_under_way_has_an_unknown_outcome(url: str) -> None:
     with taskq.Client(url, timeout=SHORT) as client, ThreadPoolExecutor(1) as threads:
         claim = threads.submit(client.worker().claim, ["empty"], wait=0.6)
