@@ -133,7 +133,8 @@ def logged(folder: Path, given: dict[str, Any]) -> list[str]:
     folder.mkdir()
     with serving(folder, given) as node:
         assert node.end(signal.SIGTERM) == 0
-        return node.log()
+        # What it says of its build depends on this machine.
+        return [line for line in node.log() if "this node runs" not in line]
 
 
 @acts("monitoring.json_logging")
@@ -157,7 +158,6 @@ def test_logs_are_json_or_text(tmp_path: Path) -> None:
 @acts("monitoring.log_level")
 @pytest.mark.slow
 def test_less_important_lines_are_dropped(tmp_path: Path) -> None:
-    warnings = logged(tmp_path / "warning", {"monitoring.log_level": "warning"})
-    (warning,) = [one for one in warnings if "runs pure Python" not in one]
+    (warning,) = logged(tmp_path / "warning", {"monitoring.log_level": "warning"})
     assert "the data folder is empty" in warning
     assert logged(tmp_path / "error", {"monitoring.log_level": "error"}) == []

@@ -46,7 +46,7 @@ def test_the_blocking_face_has_every_method_with_the_same_arguments():
         (AsyncTaskHandle, TaskHandle, set()),
     )
     for core, face, inner in pairs:
-        assert public(core) - inner == public(face) - {"worker_id"}, face
+        assert public(core) - inner == public(face), face
         for name in public(core) & public(face):
             ours, theirs = getattr(core, name), getattr(face, name)
             if callable(ours):
