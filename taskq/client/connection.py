@@ -100,7 +100,7 @@ class Connection(asyncio.Protocol):
         self._draining = False
         self._ended = False
         self._pump_handle: asyncio.Handle | None = None
-        self._tick_handle: asyncio.Handle | None = None
+        self._tick_handle: asyncio.TimerHandle | None = None
         self._received = self._awaiting_since = self._urgent_since = self._pinged = 0.0
         self._tick_at = 0.0
         self._buffered = 0
@@ -133,7 +133,7 @@ class Connection(asyncio.Protocol):
             self._pinged = self._loop.time()
             request_id, frame = self._wire.request(Ping())
             self._enter(request_id, [])
-            self._write(frame)
+            self._transport.write(frame)
 
     def abort(self, error: TaskqError) -> None:
         """Closes at once; unanswered calls go back to the owner."""
@@ -277,14 +277,8 @@ class Connection(asyncio.Protocol):
                 chunks = self._encode(calls)
                 if not chunks:
                     break
-                self._write(b"".join(chunks) if len(chunks) > 1 else chunks[0])
-
-    def _write(self, data: bytes) -> None:
-        """A transport closes before `connection_lost` is called. In between, uvloop's raises
-        RuntimeError for a write."""
-        assert self._transport is not None
-        if not self._transport.is_closing():
-            self._transport.write(data)
+                assert self._transport is not None
+                self._transport.write(b"".join(chunks) if len(chunks) > 1 else chunks[0])
 
     def _encode(self, calls: deque[Call]) -> list[bytes]:
         """Frames of the next calls, up to the size of one write and the node's limit."""

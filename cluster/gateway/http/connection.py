@@ -113,6 +113,5 @@ class HttpConnection(H11Protocol):
             f"HTTP/1.1 {status} {code}\r\nContent-Type: {PROBLEM_TYPE}\r\n"
             f"Content-Length: {len(body)}\r\n{retry}Connection: close\r\n\r\n"
         )
-        if not self.transport.is_closing():  # uvloop's would raise RuntimeError
-            self.transport.write(head.encode() + body)
+        self.transport.write(head.encode() + body)
         self.transport.close()

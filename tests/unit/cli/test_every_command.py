@@ -27,6 +27,7 @@ WITHOUT_CLUSTER = {
     "broker",
     "certs init",
     "certs show",
+    "compile",
     "completion",
     "config",
     "demo",

@@ -61,6 +61,16 @@ def test_members_are_shown_with_what_is_known(fake: Any, taskq: Any) -> None:
     assert lines[-1] == "2 of 3 members serve; the loss of another one stops the cluster."
 
 
+def test_members_that_run_pure_python_are_named(fake: Any, taskq: Any) -> None:
+    builds = enumerate(("pure", "compiled", ""), 1)
+    members = [member(n, MemberRole.FOLLOWER)._replace(build=build) for n, build in builds]
+    serve(fake, status(members=members))
+    shown = " ".join(taskq("cluster", "status").stdout.split())
+    assert "pure Python on node1, which is slower: run `taskq compile` there" in shown
+    serve(fake, status(members=members[1:]))
+    assert "pure" not in taskq("cluster", "status").stdout
+
+
 def test_a_whole_cluster_says_what_it_can_lose(fake: Any, taskq: Any) -> None:
     three = [member(n, MemberRole.FOLLOWER) for n in (1, 2, 3)]
     five = [member(n, MemberRole.FOLLOWER) for n in range(1, 6)]
@@ -201,6 +211,7 @@ def test_document(fake: Any, taskq: Any) -> None:
         "level_min": None,
         "level_max": None,
         "condition": "",
+        "build": "",
     }
 
 
