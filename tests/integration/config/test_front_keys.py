@@ -133,7 +133,8 @@ def logged(folder: Path, given: dict[str, Any]) -> list[str]:
     folder.mkdir()
     with serving(folder, given) as node:
         assert node.end(signal.SIGTERM) == 0
-        return node.log()
+        # What it says of its build depends on this machine.
+        return [line for line in node.log() if "this node runs" not in line]
 
 
 @acts("monitoring.json_logging")
