@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from taskq.client.blocking_methods import blocking
-from taskq.client.loop_thread import loop_thread
+from taskq.client.blocking_methods import blocking, run_for
 from taskq.client.moment import Duration, datetime_of, duration_ms
 from taskq.client.warning import warn_caller
 from taskq.duration import duration_warning
@@ -108,7 +107,7 @@ class Limits:
         `concurrency`: how many may run at once. Raises ValueError.
         """
         # The command is made in the caller's thread, so that a warning names the caller's line.
-        loop_thread().run(self.core._client.call(_put_command(name, rate, concurrency)))
+        run_for(self.core, self.core._client.call(_put_command(name, rate, concurrency)))
 
     delete = blocking(AsyncLimits.delete)
     close = blocking(AsyncLimits.close)
