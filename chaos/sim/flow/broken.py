@@ -97,7 +97,7 @@ def _free_while_running(stack: ExitStack) -> None:
     meet = enqueue._meet
 
     def met(state: Any, new: Any, terms: Any, key: bytes, hold: unique.Hold) -> Any:
-        runs = not hold.kept_until and enqueue._waiting(state, hold) is None
+        runs = not hold.kept_until and unique.newest_waiting(state, hold) is None
         return None if runs else meet(state, new, terms, key, hold)
 
     stack.enter_context(patch.object(enqueue, "_meet", met))

@@ -38,12 +38,14 @@ class Keys:
             self._kept_until[task.key] = task.since_ms + int(task.terms["unique_for_ms"])
 
     def check(self) -> None:
-        """After each entry. Only a replacement or a debounce may wait behind a task that ran."""
+        """After each entry. A task may wait behind one that ran if it replaces that, or if that
+        was cancelled. A debounce may wait behind any task."""
         for key, tasks in self._open.items():
             if len(tasks) < 2:
                 continue
             first, second, *more = tasks
-            follows = second.terms.get("on_conflict") == "replace" or "debounce_ms" in second.terms
-            if more or not follows or second.has_run or not first.has_run:
+            replaces = second.terms.get("on_conflict") == "replace" or first.is_cancelled
+            follows = "debounce_ms" in second.terms or (replaces and first.has_run)
+            if more or not follows or second.has_run:
                 ids = ", ".join(task.id.hex() for task in tasks)
                 self._world.violate(f"unique: a second task of {key}: {ids}")

@@ -9,7 +9,7 @@ from chaos.sim.flow.keys import Keys
 from chaos.sim.flow.starts import Starts
 from chaos.sim.flow.task import Known
 from chaos.sim.world import World
-from taskq.commands import ClaimTask, GetStats, ListTasks, QueryStatus, RedriveDead
+from taskq.commands import CancelTask, ClaimTask, GetStats, ListTasks, QueryStatus, RedriveDead
 from taskq.errors import ErrorCode, Refusal
 from taskq.machine.machine import Machine
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
@@ -76,6 +76,8 @@ class Ledger:
                 if done and task_id not in self.unfinished:
                     self._tasks[task_id].since_ms = now
                     self._open(self._tasks[task_id])
+        elif isinstance(command, CancelTask) and command.task_id in self._tasks:
+            self._tasks[command.task_id].is_cancelled = True
         elif isinstance(command, PutSchedule):
             self._due_times.put(command.name, wall)
         else:

@@ -16,6 +16,7 @@ class Known:
     terms: Mapping[str, str]
     since_ms: int  # cluster time of its submit or redrive
     has_run: bool = False
+    is_cancelled: bool = False  # it was asked to stop
 
     @property
     def key(self) -> str:

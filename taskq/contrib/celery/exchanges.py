@@ -81,7 +81,12 @@ class Exchanges:
     def publish_event(self, event: Outgoing) -> None:
         """As `publish`, in order, but nobody waits: a worker sends three events for each task."""
         self._events.append(event)
-        if self._sending is None or self._sending.done():
+        sending = self._sending  # after a fork it is that of the parent's loop
+        if (
+            sending is None
+            or sending.done()
+            or sending.get_loop() is not asyncio.get_running_loop()
+        ):
             self._sending = asyncio.create_task(self._send_events())
 
     async def close(self, seconds: float) -> None:

@@ -1,10 +1,11 @@
-"""Finds the first kind whose limits are open, without telling all kinds when a limit changes.
+"""Finds the first kind that may start, without telling all kinds when a limit or block changes.
 
     root --- gate (a limit) --- gate (a second limit) --- kinds
 
 A gate has the rank of the first thing behind it. It keeps that rank when its limit closes, until a
 search meets it: then it is parked. When the limit opens, only parked gates have to come back. So a
 limit that thousands of queues or names wait for costs no more than the searches that met it.
+A kind is parked in the same way while its name is blocked.
 
 Which gates are parked, and in which order they are nested, differs between nodes. What a search
 finds does not.
@@ -22,19 +23,36 @@ _FEW: Final = 4
 
 
 class Barrier:
-    """Whether a limit lets a run start, and the gates that depend on it."""
+    """Whether a limit or task name lets a run start, and the gates or kinds that depend on it."""
 
     def __init__(self) -> None:
         self.is_open = True
-        self.gates: dict[Gate, None] = {}
-        self.parked: dict[Gate, None] = {}  # in the order in which they were met
+        self.gates: dict[Any, None] = {}
+        self.parked: dict[Any, None] = {}  # in the order in which they were met
+
+    def add(self, gate: Any) -> None:
+        """A new gate or kind depends on it."""
+        self.gates[gate] = None
+        if not self.is_open and len(self.gates) <= _FEW:
+            self.park(gate)
+
+    def remove(self, gate: Any) -> None:
+        """The gate or kind is gone."""
+        del self.gates[gate]
+        self.parked.pop(gate, None)
+
+    def park(self, gate: Any) -> None:
+        """Takes a gate or kind out of its ranking until this barrier opens."""
+        gate.is_parked = True
+        self.parked[gate] = None
+        gate.rerank()
 
     def close(self) -> None:
         """Nothing behind its gates may start from now on."""
         self.is_open = False
         if len(self.gates) <= _FEW:
             for gate in self.gates:
-                gate.park()
+                self.park(gate)
 
     def open(self) -> list[str]:
         """Brings its gates back. Returns the queues of those that have tasks behind them."""
@@ -66,9 +84,7 @@ class Gate:
             inner = gate._gates.get(barrier)
             if inner is None:
                 inner = gate._gates[barrier] = Gate(self.queue, barrier, gate)
-                barrier.gates[inner] = None
-                if not barrier.is_open and len(barrier.gates) <= _FEW:
-                    inner.park()
+                barrier.add(inner)
             inner._kind_count += 1
             gate = inner
         return gate
@@ -80,15 +96,8 @@ class Gate:
             self._kind_count -= 1
             if not self._kind_count:
                 del parent._gates[self.barrier]
-                del self.barrier.gates[self]
-                self.barrier.parked.pop(self, None)
+                self.barrier.remove(self)
             parent.leave()
-
-    def park(self) -> None:
-        """Leaves the ranking until its barrier opens."""
-        self.is_parked = True
-        self.barrier.parked[self] = None
-        self.rerank()
 
     def rerank(self) -> None:
         """What is behind it has changed."""
@@ -109,9 +118,10 @@ class Gate:
             found = self.behind.at[rank]
             while isinstance(found, Gate) and found.barrier.is_open:
                 found = found.behind.at[rank]
-            if not isinstance(found, Gate):
+            barrier: Barrier = found.barrier
+            if barrier.is_open:
                 return found
-            found.park()
+            barrier.park(found)
 
     def some(self, count_max: int) -> list[Any]:
         """Kinds behind open gates, found in at most so many steps. Empty only if there is none."""
@@ -124,9 +134,6 @@ class Gate:
                 count_max -= 1
                 if count_max <= 0:
                     return kinds
-                if not isinstance(found, Gate):
-                    if found is not first:
-                        kinds.append(found)
-                elif found.barrier.is_open:
-                    gates.append(found)
+                if found is not first and found.barrier.is_open:
+                    (gates if isinstance(found, Gate) else kinds).append(found)
         return kinds

@@ -3,9 +3,8 @@
     queue --- Band (a priority) --- gates (limits) --- Kind (a name) --- Line (a lane) --- tasks
 
 Whatever holds back one task of a line holds back all of them. A line is ranked in its kind only
-while its lane has room. A kind is ranked only while its name is not blocked, behind a gate for each
-of its limits (`gates.py`). So the first line of the first kind may be served, however many tasks
-are held back.
+while its lane has room. A kind is found only while its name is not blocked and its limits have room
+(`gates.py`). So the first line of that kind may be served, however many tasks are held back.
 
 A rank is (time that the lane has worked, place of the line's first task) as one number.
 """
@@ -74,15 +73,26 @@ class Band:
         self.without_lane = Gate(queue, Barrier(), None)
 
 
+class Named:
+    """The kinds of one task name, in all queues. Its barrier is closed while the name is blocked."""
+
+    def __init__(self) -> None:
+        self.barrier = Barrier()
+        self.ready = 0
+        self.reserved: set[Line] = set()  # its lines that have a reservation
+
+
 class Kind:
     """The lines of a band whose tasks have the same name and limits."""
 
-    def __init__(self, band: Band, name: KindName, limits: list[RunLimit]) -> None:
+    def __init__(self, band: Band, name: KindName, named: Named, limits: list[RunLimit]) -> None:
+        self.queue = band.queue
+        self.named = named
+        self.barrier = named.barrier
         self.name = name
         self.limits = limits
-        self.is_blocked = False
+        self.is_parked = False
         self.line_count = 0
-        self.reserved: set[Line] = set()  # its lines that have a reservation
         self.ready = 0
         self.free = 0  # ready tasks for which their lanes have room
         self.lines: Ranking[Line] = Ranking()
@@ -92,10 +102,11 @@ class Kind:
             one.for_privileged if name.is_privileged else one.for_all for one in shared_first
         ]
         self.gate = (band.with_lane if name.has_lane else band.without_lane).enter(barriers)
+        self.barrier.add(self)
 
     def rerank(self) -> None:
         """Takes the rank of its first line, or leaves the ranking."""
-        rank = OUT if self.is_blocked else self.lines.first()
+        rank = OUT if self.is_parked else self.lines.first()
         if rank != self.rank:
             self.gate.behind.move(self, self.rank, rank)
             self.rank = rank
@@ -104,6 +115,7 @@ class Kind:
     def count_ready(self, count: int) -> None:
         """So many more of its tasks are ready; `count` may be negative."""
         self.ready += count
+        self.named.ready += count
         for limit in self.limits:
             limit.ready += count
 

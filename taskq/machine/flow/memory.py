@@ -13,7 +13,7 @@ from taskq.machine.flow import records
 from taskq.machine.flow.blocks import Block, BlockOrder
 from taskq.machine.flow.gates import Barrier
 from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Band, Kind, KindName, Lane, Line, LineName
+from taskq.machine.flow.line import Band, Kind, KindName, Lane, Line, LineName, Named
 from taskq.machine.flow.ranking import OUT, Ranking
 from taskq.machine.flow.shares import Share
 from taskq.machine.flow.waits import Waits
@@ -46,10 +46,11 @@ class Flow:
         self.limits: dict[str, RunLimit] = {}
         self.limit_names: list[str] = []  # of those that were put and not deleted, sorted
         self.limits_due: Ranking[RunLimit] = Ranking()
-        # Limits that opened in this entry -> queues in which a search had met them closed.
+        # Limits that opened in this entry -> queues in which a search had met them closed. The empty
+        # name stands for blocks.
         self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
-        self.kinds: dict[str, dict[Kind, None]] = {}  # by task name
+        self.task_names: dict[str, Named] = {}
         self.lanes: dict[str, dict[str, Lane]] = {}  # by name and queue
         self.lane_names: list[tuple[str, str]] = []  # queue and name of each, sorted
         self.idle: list[tuple[int, str, int, str]] = []  # kept until, queue, priority, lane; sorted
@@ -123,17 +124,17 @@ class Flow:
             self._follow(limit)
 
     def _follow(self, limit: RunLimit) -> None:
-        self._set(limit, limit.for_privileged, limit.room() > 0)
-        self._set(limit, limit.for_all, limit.room_for_all() > 0)
+        self._set(limit.name, limit.for_privileged, limit.room() > 0)
+        self._set(limit.name, limit.for_all, limit.room_for_all() > 0)
         due = 0 if limit.for_all.is_open else limit.due()
         rank = due << NUMBER_BITS | limit.number if due else OUT
         if rank != limit.rank:
             self.limits_due.move(limit, limit.rank, rank)
             limit.rank = rank
 
-    def _set(self, limit: RunLimit, barrier: Barrier, is_open: bool) -> None:
+    def _set(self, limit: str, barrier: Barrier, is_open: bool) -> None:
         if is_open and not barrier.is_open:
-            self.opened.setdefault(limit.name, []).extend(barrier.open())
+            self.opened.setdefault(limit, []).extend(barrier.open())
         elif barrier.is_open and not is_open:
             barrier.close()
 
@@ -141,6 +142,10 @@ class Flow:
         """A deleted limit is forgotten when no task names it."""
         if not limit.number and not limit.kind_count:
             del self.limits[limit.name]
+
+    def follow_name(self, name: str) -> None:
+        """A task name that has kinds may have been blocked or unblocked."""
+        self._set("", self.task_names[name].barrier, (name, "") not in self.blocks)
 
     def blocks_lane(self, name: str, lane: str) -> bool:
         """Whether a block that names a lane holds back tasks of this name and lane."""
@@ -157,10 +162,11 @@ class Flow:
             limit.reserved_by = line.number if until else 0
         if line.concurrency:
             line.lane.reserved_by = line if until else None
-        line.kind.reserved.discard(line)
-        self.follow_privilege(line)
         if until:
-            line.kind.reserved.add(line)
+            line.kind.named.reserved.add(line)
+        else:
+            line.kind.named.reserved.remove(line)
+        self.follow_privilege(line)
         self.withhold(line)
 
     def withhold(self, line: Line) -> None:
@@ -241,9 +247,11 @@ class Flow:
         kind = band.kinds.get(name)
         if kind is None:
             limits = [self.limit(one) for one in limit_names(name.limits)]
-            kind = band.kinds[name] = Kind(band, name, limits)
-            kind.is_blocked = (name.name, "") in self.blocks
-            self.kinds.setdefault(name.name, {})[kind] = None
+            named = self.task_names.get(name.name)
+            if named is None:
+                named = self.task_names[name.name] = Named()
+                self.follow_name(name.name)
+            kind = band.kinds[name] = Kind(band, name, named, limits)
             for limit in limits:
                 limit.kind_count += 1
         kind.line_count += 1
@@ -254,9 +262,9 @@ class Flow:
         if kind.line_count:
             return
         del band.kinds[kind.name]
-        del self.kinds[kind.name.name][kind]
-        if not self.kinds[kind.name.name]:
-            del self.kinds[kind.name.name]
+        kind.barrier.remove(kind)
+        if not kind.barrier.gates:
+            del self.task_names[kind.name.name]
         kind.gate.leave()
         for limit in kind.limits:
             limit.kind_count -= 1

@@ -201,6 +201,7 @@ def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> Bloc
 def _held_count(state: State, name: str, lane: str) -> int:
     """Ready tasks in the lines that a block holds back."""
     if not lane:
-        return sum(kind.ready for kind in state.flow.kinds.get(name, ()))
+        named = state.flow.task_names.get(name)
+        return 0 if named is None else named.ready
     lines = (line for one in state.flow.lanes.get(lane, {}).values() for line in one.lines)
     return sum(line.ready for line in lines if name in ("", line.name.name))

@@ -78,13 +78,17 @@ def _sample(limit: RunLimit, token: int) -> list[int]:
 
 def _is_before(other: Line, line: Line, task: Task) -> bool:
     """Whether the first task of `other` has at least the right of `task`, which is of `line`."""
-    if other is line or other.is_blocked or other.kind.is_blocked:
+    if other is line or _is_blocked(other):
         return False
     if other.band is not line.band:
         return other.name.priority >= line.name.priority
     if other.share is not line.share:
         return other.share.worked <= max(line.share.worked, line.band.clock.served)
     return other.front[0] < task.place
+
+
+def _is_blocked(line: Line) -> bool:
+    return line.is_blocked or not line.kind.barrier.is_open
 
 
 def _waits_elsewhere(other: Line, line: Line) -> bool:
@@ -114,8 +118,7 @@ def reserve_for(state: State, queue: str) -> None:
         line = flow.lines[number]
         _unmark(flow, line)
         rivals = _rivals(flow, line)
-        is_blocked = line.is_blocked or line.kind.is_blocked
-        if not is_blocked and all(_order(line) < _order(rival) for rival in rivals):
+        if not _is_blocked(line) and all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
                 end_reservation(flow, rival)
             opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])

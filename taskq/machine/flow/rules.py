@@ -11,7 +11,6 @@ from taskq.limits import RULE_COUNT_MAX
 from taskq.machine.due import NEVER
 from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Line
 from taskq.machine.flow.memory import NUMBER_BITS
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
@@ -186,15 +185,11 @@ def _follow_block(state: State, name: str, lane: str) -> None:
             line.rerank()
             if line.is_blocked:
                 start_anew(flow, line)
-    reserved: list[Line] = []
-    for kind in () if lane else flow.kinds.get(name, ()):
-        state.readied.add(kind.gate.queue)
-        kind.is_blocked = (name, "") in flow.blocks
-        kind.rerank()
-        if kind.is_blocked:
-            reserved += kind.reserved
-    for line in reserved:
-        start_anew(flow, line)
+    named = None if lane else flow.task_names.get(name)
+    if named is not None:
+        flow.follow_name(name)
+        for line in [] if named.barrier.is_open else list(named.reserved):
+            start_anew(flow, line)
 
 
 def _no_limit(name: str) -> Refusal:

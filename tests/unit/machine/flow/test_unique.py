@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from taskq.commands import CancelTask, Configure, GetStats, RedriveDead, SubmitTask
+from taskq.commands import CancelTask, Configure, GetStats, RedriveDead, Retain, SubmitTask
 from taskq.limits import WEBHOOK_QUEUE
 from taskq.machine.task import shown
-from taskq.messages.flow import Enqueue, RetryAfter
+from taskq.messages.flow import BlockTasks, Enqueue, RetryAfter, UnblockTasks
 from taskq.results import TaskState
 
 
@@ -139,3 +139,35 @@ def test_a_retry_at_a_time_of_the_workers_choice_counts(twins):
     assert twins.claim() == []
     twins.wait(1)
     assert twins.do(RetryAfter(*twins.claim()[0][:2], "429", 1)).state == TaskState.DEAD
+
+
+def test_the_id_of_a_submit_that_joined_is_known_as_long_as_its_task(twins):
+    day = 86_400_000
+    twins.do(Configure({"dedup_window_ms": 1_000, "retention_ms": day}))
+    first, second = twins.submit(unique="k"), twins.new(unique="k")
+    twins.send(second)
+    for hours in range(30):
+        twins.now += day // 24 if hours else 0
+        twins.do(Retain())
+        if hours == 1:
+            twins.complete(*twins.claim())
+        if hours < 25:
+            assert twins.send(second) == (first.task_id, True)
+    twins.now += day // 4
+    twins.do(Retain())
+    assert twins.machine.state.flow.records.joined_count == 0
+    assert twins.send(second) == (second.id, False)
+
+
+def test_a_debounce_in_another_lane_does_not_pass_the_block_of_the_first(twins):
+    twins.do(BlockTasks("", "a"))
+    twins.submit(b"a", unique="k", debounce_ms=10, lane="a")
+    assert not twins.submit(b"b", unique="k", debounce_ms=10, lane="b").joined
+    twins.wait(10)
+    assert twins.claim() == []
+    twins.do(UnblockTasks("", "a"))
+    for payload in (b"a", b"b"):
+        (run,) = twins.claim()
+        assert run.payload == payload
+        twins.complete(run)
+        twins.wait(0)

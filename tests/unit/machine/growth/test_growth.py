@@ -83,6 +83,9 @@ ROWS = {
     "Enqueue lane": lambda w: flow.Enqueue([w.task("lanes", {"lane": w.new_name()})]),
     "Enqueue limit": lambda w: flow.Enqueue([w.task("limits", {"limits": "all"})]),
     "Enqueue unique": lambda w: flow.Enqueue([w.task("lanes", {"unique": w.one("lane")})]),
+    "Enqueue debounce": lambda w: flow.Enqueue(
+        [w.task("lanes", {"unique": w.one("lane"), "debounce_ms": "1"})]
+    ),
     "ClaimTask": lambda w: w.claim("ready"),
     "ClaimTask drained": lambda w: w.claim("done"),
     "ClaimTask lanes": lambda w: w.claim("lanes"),
@@ -96,6 +99,9 @@ ROWS = {
     "RetryAfter": lambda w: flow.RetryAfter(*w.lease(), "later", DAY),
     "PauseRun": lambda w: flow.PauseRun(
         *w.lease(w.new_name(), {"limits": w.one("limit")}), w.one("limit"), 1
+    ),
+    "NoteWait": lambda w: flow.NoteWait(
+        w.one("in lane"), [w.lease("extra", {"lane": w.new_name()})[1]]
     ),
     "ExtendLease": lambda w: c.ExtendLease(*w.lease()),
     "Heartbeat": lambda w: c.Heartbeat(WORKER, [w.lease()[1]]),
@@ -142,17 +148,13 @@ ROWS = {
     "DeclareSchedules": lambda w: schedules.DeclareSchedules(
         "app", [list(schedules.PutSchedule(w.new_name(), "ready", every_ms=DAY))]
     ),
+    "DeclareRelease": lambda w: schedules.DeclareRelease(
+        "release", [list(schedules.PutSchedule(w.new_name(), "ready", every_ms=DAY))], modules=["m"]
+    ),
     "Retain": lambda w: w.after(c.Configure({"retention_ms": 0}), then=c.Retain(2)),
     "Retain dead": lambda w: w.after(c.Configure({"dead_retention_ms": 0}), then=c.Retain(1)),
     "SkipTokens": lambda w: c.SkipTokens(1),
     "RaiseLevel": lambda w: c.RaiseLevel(w.machine.level),
-}
-
-# Rows whose cost still grows, with the number of lanes, limits or blocks.
-GROWS_IN_FLOW = {
-    *("ListLimits", "ListLanes", "ListLanes queue", "ListBlocks", "PurgeQueue lanes"),
-    *("CloseLimit shared", "Advance shared limit opens"),
-    *("BlockTasks", "UnblockTasks", "BlockTasks lane", "UnblockTasks lane"),
 }
 
 # Constants of the machine that bound a piece of work.
@@ -237,15 +239,12 @@ def growing(make_id, level, patch):
 )
 def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
     found = growing(make_id, level, monkeypatch)
-    lines = [
-        f"{when}: {row}: {both}" for (when, row), both in found.items() if row not in GROWS_IN_FLOW
-    ]
+    lines = [f"{when}: {row}: {both}" for (when, row), both in found.items()]
     assert not lines, "\n".join(lines)
 
 
 def test_every_command_and_question_has_a_row():
     assert {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)} == {n.split()[0] for n in ROWS}
-    assert ROWS.keys() >= GROWS_IN_FLOW
 
 
 @pytest.mark.slow
