@@ -11,7 +11,7 @@ NAME = b"s" * id_sets.SET_SIZE
 @pytest.mark.parametrize("seed", range(10))
 def test_ids_in_any_of_their_places_are_read_in_order(seed, monkeypatch):
     monkeypatch.setattr(id_records, "RECORD_COUNT_MAX", 3)
-    monkeypatch.setattr(id_sets, "_SCAN_COUNTS", (1, 2, 3))
+    monkeypatch.setattr(id_sets, "_SCAN_COUNTS", (1, 2, 3, 3))
     chance, view = random.Random(seed), CountingView()
     parts = ([0], [0], [0], [0], [0, 1], [0, 1, 0x10, 0x1F], [0x40, 0x70, 0x71, 0x80])
     made = [bytes(map(chance.choice, parts)) + chance.randbytes(9) for _ in range(300)]
