@@ -74,7 +74,7 @@ class Band:
 
 
 class Named:
-    """The kinds of one task name, in all queues. Its barrier is closed while the name is blocked."""
+    """The kinds of one task name, in all queues. A block of the name closes its barrier."""
 
     def __init__(self) -> None:
         self.barrier = Barrier()

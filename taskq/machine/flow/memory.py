@@ -46,8 +46,8 @@ class Flow:
         self.limits: dict[str, RunLimit] = {}
         self.limit_names: list[str] = []  # of those that were put and not deleted, sorted
         self.limits_due: Ranking[RunLimit] = Ranking()
-        # Limits that opened in this entry -> queues in which a search had met them closed. The empty
-        # name stands for blocks.
+        # Limits that opened in this entry -> queues in which a search had met them closed. The
+        # empty name stands for blocks.
         self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
         self.task_names: dict[str, Named] = {}

@@ -97,3 +97,37 @@ async def test_every_kind_of_handle_says_that_it_joined(app: taskq.App) -> None:
     later += [*app.submit_many(specs), *await app.submit_many_async(specs)]
     assert [(one.id, one.joined) for one in later] == [(first.id, True)] * 4
     assert not first.joined
+
+
+@pytest.mark.parametrize("batch", [None, 3])
+async def test_a_unique_task_submits_its_own_successor(app, broker, batch):
+    runs = []
+
+    def again(feeds):
+        runs.append(feeds)
+        if len(runs) == 1:
+            for feed in feeds if batch else [feeds]:
+                assert not poll.submit(feed).joined
+
+    poll = app.task(again, name="poll", unique=True, batch=batch, max_retries=0)
+    handles = [poll.submit(feed) for feed in "abc"[: batch or 1]]
+    async with working(app):
+        await asyncio.gather(*handles)
+        await eventually(lambda: broker.advance(0.01) or len(runs) > 1)
+
+
+async def test_a_parent_that_fills_the_lane_of_its_child_fails_with_the_reason(app):
+    fetch = app.task(name="fetch", lane="customer", lane_concurrency=1)(lambda customer: "rows")
+
+    @app.task(lane="customer", lane_concurrency=1)
+    def report(customer):
+        return fetch.submit(customer).result()
+
+    worker = app.worker(executor="thread", concurrency=2)
+    serving = asyncio.create_task(worker.serve())
+    try:
+        with pytest.raises(taskq.TaskFailed, match=r"its lane north \(1 of 1 running\).*deadlock"):
+            await report.submit("north")
+    finally:
+        worker.stop()
+        await serving

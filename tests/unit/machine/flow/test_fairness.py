@@ -53,6 +53,14 @@ def test_a_lane_that_comes_late_has_saved_nothing_up():
     assert abs(total[b"a"] - total[b"b"]) <= 20
 
 
+def test_one_long_run_of_a_new_lane_does_not_make_the_next_lane_wait(twins):
+    twins.fill(50, b"a", lane="a")
+    twins.submit(b"b", lane="b")
+    worked(twins, {b"a": 10, b"b": 600_000}, 1_000, slots=1)
+    twins.submit(b"c", lane="c")
+    assert b"c" in worked(twins, {b"a": 10, b"c": 10}, twins.now + 150, slots=1)
+
+
 def test_priority_comes_before_fairness(twins):
     twins.submit(b"4", lane="b", priority=1)
     twins.submit(b"3", priority=100)

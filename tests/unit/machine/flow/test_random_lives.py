@@ -17,9 +17,9 @@ KEYS = [{}, {"unique_for_ms": 900}, {"on_conflict": "replace"}, {"debounce_ms": 
 
 
 class Life:
-    def __init__(self, seed):
+    def __init__(self, seed, level):
         self.random = random.Random(seed)
-        self.twins = Twins(restart_every=1 + seed % 7)
+        self.twins = Twins(restart_every=1 + seed % 7, level=level)
         self.limits, self.blocks, self.runs, self.ids = {}, set(), [], [bytes(16)]
 
     def pick(self, *values):
@@ -49,23 +49,37 @@ class Life:
             )
         )
 
+    def is_reserved(self):
+        memory = self.twins.machine.state.flow
+        return bool(memory.reservations.at or memory.asking)
+
+    def wait(self):
+        if self.runs:
+            awaited, run = self.pick(*self.ids[-10:]), self.pick(*self.runs)
+            self.twins.do(flow.NoteWait(awaited, [run.token], self.pick(True, True, False)))
+
     def claim(self):
         twins, queue, count = self.twins, self.pick("q", "r"), self.pick(1, 3)
         tasks = tasks_of(twins.view)
         running = [one for one in tasks if one.state == LEASED]
         ready = {one.id: one for one in tasks if one.state == READY and one.queue == queue}
         promised = twins.machine.ready_count(queue)
+        was_reserved = self.is_reserved()
         runs = twins.claim(count, queue, 1_000)
+        is_plain = not (was_reserved or self.is_reserved())  # else any free task may be next
         assert promised or not runs
         for run in runs:
             free = [one for one in ready.values() if self.may_start(one, running)]
             task = ready.pop(run.task_id)
-            assert task.priority == max(one.priority for one in free)
+            assert task in free
             lane = (task.terms or NO_TERMS).lane
-            assert task.place == min(o.place for o in free if (o.terms or NO_TERMS).lane == lane)
+            first = min(o.place for o in free if (o.terms or NO_TERMS).lane == lane)
+            best = max(one.priority for one in free)
+            assert not is_plain or (task.priority, task.place) == (best, first)
             running.append(task)
         if len(runs) < count:
-            assert not any(self.may_start(one, running) for one in ready.values())
+            free = [one.id for one in ready.values() if self.may_start(one, running)]
+            assert all("is reserved" in twins.why(task_id, queue) for task_id in free)
             assert twins.machine.ready_count(queue) == 0
         keys = [(one.queue, one.terms.unique) for one in running if one.terms and one.terms.unique]
         assert len(keys) == len(set(keys))
@@ -100,18 +114,19 @@ class Life:
             check_legal(question, self.twins.machine.ask(question))
 
 
-@pytest.mark.parametrize("seed", range(7))
-def test_a_life(seed, monkeypatch):
+@pytest.mark.parametrize(("seed", "level"), [(seed, 3 if seed > 1 else 2) for seed in range(7)])
+def test_a_life(seed, level, monkeypatch):
     monkeypatch.setattr(memory, "FRONT_MAX", 2)
-    life = Life(seed)
+    life = Life(seed, level)
     twins = life.twins
-    steps = [life.submit, life.claim, life.end] * 3
+    steps = [life.submit, life.claim, life.end] * 3 + [life.wait] * (level > 2)
     for _ in range(250):
         life.pick(*steps, life.operate, life.limit, life.block, life.ask)()
         twins.wait(life.pick(0, 0, 1, 150))
     twins.do(*(commands.CancelTask(one, True) for one in life.ids), flow.WeighLane("a"))
     twins.do(*map(flow.DeleteLimit, "xy"), *(flow.UnblockTasks(*one) for one in life.blocks))
-    twins.wait(1_000)
+    twins.wait(30_000)
     assert [key for key in twins.view.values if key[:1] in b"FJKr"] == [b"F"]
     left = twins.machine.state.flow
-    assert [left.limits, left.bands, left.lanes, left.lines, left.named] == [{}] * 5
+    assert not any([left.limits, left.bands, left.lanes, left.lines, left.named, left.lines_of])
+    assert not any([left.task_names, left.lane_names, left.idle, left.asking, left.waits.count])

@@ -106,7 +106,7 @@ class Twins:
     def status(self, task_id):
         return self.machine.ask(commands.QueryStatus(task_id))
 
-    def why(self, task_id):
-        self.machine.note_claim(WORKER, ["q"])
+    def why(self, task_id, queue="q"):
+        self.machine.note_claim(WORKER, [queue])
         told = self.machine.ask(commands.ExplainTasks([task_id]))
         return waiting_text(told.causes[0], WALL + self.now)
