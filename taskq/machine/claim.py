@@ -177,7 +177,7 @@ def _in_turn(
 ) -> Task | None:
     """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
     if queue.name in state.flow.asking:
-        reserve_for(state, queue.name)
+        reserve_for(state, queue.name, plain)
     line = next_line(state, state.flow.bands[queue.name], plain)
     if line is None:
         return plain

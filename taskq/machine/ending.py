@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
 from taskq.machine import age, keys
 from taskq.machine.flow.traffic import quit_line
-from taskq.machine.flow.unique import free_key, replacement_of
+from taskq.machine.flow.unique import after_run, free_key
 from taskq.machine.flow.webhooks import note_end
 from taskq.machine.ready import leave_ready, make_ready
 from taskq.machine.record import pack
@@ -97,7 +97,7 @@ def expire_if_over(state: State, task: Task) -> bool:
 def cancel_if_replaced(state: State, task: Task) -> bool:
     """A task would be tried again after a run. Cancels it instead if a later submit of its unique
     key has replaced it meanwhile, and returns whether it did. The caller saves it."""
-    successor: bytes = b"" if task.terms is None else replacement_of(state, task)
+    successor: bytes = b"" if task.terms is None else after_run(state, task)
     if successor:
         cancel_now(state, task, f"replaced by {shown(successor)}")
     return bool(successor)

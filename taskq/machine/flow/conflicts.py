@@ -16,9 +16,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from taskq.machine.draft import Draft
+from taskq.machine.due import NEVER
 from taskq.machine.ending import expire_if_over
-from taskq.machine.flow.unique import Hold, find_hold, newest_waiting
-from taskq.machine.task import NO_TTL, Task, save_task
+from taskq.machine.flow.unique import Hold, find_hold, newest_waiting, save_hold
+from taskq.machine.task import LEASED, NO_TTL, Task, load_task, save_task
 from taskq.machine.ttl import start_ttl, stop_ttl
 from taskq.terms import Tokens
 
@@ -44,15 +46,25 @@ def will_not_do_it(state: State, hold: Hold, submitter: Tokens) -> bool:
     return lease.cancel_requested or any(low <= lease.token <= high for low, high in submitter)
 
 
-def outlast(state: State, hold: Hold, new: Task) -> None:
-    """A submit joins a task. If that waits, it does not expire before the submit would have."""
-    task = newest_waiting(state, hold)
+def outlast(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
+    """A submit joins a task, which must not expire before the submit would have."""
+    task = None if hold.kept_until else load_task(state, hold.newest)
     if task is None or task.ttl_left == NO_TTL:
         return
-    left = task.ttl_deadline - state.elapsed if task.ttl_deadline else task.ttl_left
-    if new.ttl_left == NO_TTL or new.ttl_left > left:
-        set_ttl(state, task, new.ttl_left, is_running=bool(task.ttl_deadline))
+    until: int = NEVER
+    if draft.task.ttl_left != NO_TTL:
+        until = state.elapsed + max(0, delay_ms_of(state, draft)) + draft.task.ttl_left
+    if task.state == LEASED:  # its head is not written while it runs
+        save_hold(state, key, hold._replace(wanted_until=max(until, hold.wanted_until)))
+    elif until > (task.ttl_deadline or state.elapsed + task.ttl_left):
+        ttl_ms = NO_TTL if until == NEVER else until - state.elapsed
+        set_ttl(state, task, ttl_ms, is_running=bool(task.ttl_deadline))
         save_task(state, task)
+
+
+def delay_ms_of(state: State, draft: Draft) -> int:
+    """How long a submit asks to wait; negative for a date in the past."""
+    return draft.delay_ms if draft.run_at_wall_ms is None else draft.run_at_wall_ms - state.wall
 
 
 def set_ttl(state: State, task: Task, ttl_ms: int, *, is_running: bool) -> None:

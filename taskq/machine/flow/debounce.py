@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from taskq.errors import Refusal
+from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine import keys
 from taskq.machine.draft import Draft
 from taskq.machine.ending import end_waiting, leave_waiting
-from taskq.machine.flow.conflicts import set_ttl
+from taskq.machine.flow.conflicts import delay_ms_of, set_ttl
 from taskq.machine.flow.traffic import is_blocked, join_line, line_name, quit_line
-from taskq.machine.flow.unique import Hold, save_hold
+from taskq.machine.flow.unique import Hold, newest_waiting, save_hold
 from taskq.machine.record import pack_raw
 from taskq.machine.schedule import set_due, wait_until
 from taskq.machine.submit import why_full
@@ -55,6 +55,18 @@ def must_stay(state: State, task: Task, new: Task) -> bool:
     return is_moved and (is_blocked(state, task) or state.flow.blocks_lane(task.name, old.lane))
 
 
+def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
+    """Refuses a submit that would have to wait behind a successor: a key has only one."""
+    task = newest_waiting(state, hold) if hold.successor and state.runs(3) else None
+    if task is None or not must_stay(state, task, new):
+        return None
+    text = (
+        f"task {shown(task.id)} has the same unique key, but is blocked or has too many other"
+        " limits, and waits for an earlier task itself"
+    )
+    return refuse(ErrorCode.ALREADY_EXISTS, text)
+
+
 def can_stand_for(task: Task, new: Task) -> bool:
     """Whether a task can become the one that a submit asks for. It has one name and one webhook."""
     old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
@@ -71,15 +83,11 @@ def take_over(state: State, hold: Hold, task: Task, draft: Draft) -> None:
     new = draft.task
     assert new.terms is not None
     clock, due = _due_of_both(state, hold, task, new.terms)
-    if clock == BY_WALL and due - state.wall > _delay_ms(state, draft):
+    if clock == BY_WALL and due - state.wall > delay_ms_of(state, draft):
         draft.delay_ms, draft.run_at_wall_ms = 0, due
-    elif clock == BY_ELAPSED and due - state.elapsed > _delay_ms(state, draft):
+    elif clock == BY_ELAPSED and due - state.elapsed > delay_ms_of(state, draft):
         draft.delay_ms, draft.run_at_wall_ms = due - state.elapsed, None
     _take_on_terms(state, new, task, new.terms.notify)
-
-
-def _delay_ms(state: State, draft: Draft) -> int:
-    return draft.delay_ms if draft.run_at_wall_ms is None else draft.run_at_wall_ms - state.wall
 
 
 def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
@@ -130,7 +138,7 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     task.keep_result = task.keep_result or new.keep_result
     task.retries = task.expiries = task.unknown_releases = 0
     set_ttl(state, task, new.ttl_left, is_running=task.state == READY)
-    hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token)
+    hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:
         hold = hold._replace(due_clock=clock, due_ms=due, keeps_holder=False)
     elif task.state != READY:  # once it is due, it keeps its turn

@@ -173,6 +173,8 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
             holder = taken.setdefault(key, hold.newest if hold else new.id)
             if terms.on_conflict == REFUSE and holder != new.id:
                 terms = key_is_taken(holder)
+            elif terms.debounce_ms and hold is not None:
+                terms = debounce.why_no_place(state, hold, new) or terms
         if isinstance(terms, Refusal):
             return terms._replace(message=f"tasks[{position}]: {terms.message}")
         lines += _new_lines(state, new, terms)
@@ -203,6 +205,8 @@ def _meet(
     if terms.on_conflict == REFUSE:
         return key_is_taken(hold.newest)
     if terms.debounce_ms:
+        if (refusal := debounce.why_no_place(state, hold, new)) is not None:
+            return refusal
         task = newest_waiting(state, hold)
         if task is None or task.name != new.name:
             return None
@@ -216,7 +220,7 @@ def _meet(
         if refusal is not None:
             return refusal
     elif state.runs(3):
-        outlast(state, hold, new)
+        outlast(state, key, hold, draft)
     keep_joined(state, new.id, hold.newest)
     return Enqueued(hold.newest, joined=True)
 
@@ -227,7 +231,7 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
     is_debounced = state.runs(3) and new.terms is not None and bool(new.terms.debounce_ms)
     while hold is not None and (old := newest_waiting(state, hold)) is not None:
         if is_debounced:
-            if not hold.successor and debounce.must_stay(state, old, new):
+            if debounce.must_stay(state, old, new):
                 break
             debounce.take_over(state, hold, old, draft)
         end_waiting(state, old, CANCELLED, f"replaced by {shown(new.id)}")
@@ -249,4 +253,5 @@ def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
         replaces = terms.on_conflict == REPLACE or bool(terms.debounce_ms)
         keeps_holder = not (replaces and hold.holder in state.leases.by_task)
         new = new._replace(keeps_holder=keeps_holder, holder_since_ms=hold.since_ms)
+        new = new._replace(wanted_until=hold.wanted_until)
     save_hold(state, key, new)

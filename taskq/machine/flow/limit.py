@@ -42,7 +42,9 @@ class RunLimit:
         self.kind_count = 0
         self.for_all = Barrier()
         self.for_privileged = Barrier()  # for lines that may use what a reservation withholds
-        self.contenders: list[int] = []  # lines with ready tasks that need more than it, sorted
+        # The numbers of its lines with ready tasks, sorted; and of those that need more than it.
+        self.waiting: list[int] = []
+        self.contenders: list[int] = []
         self.reserved_by = 0  # the number of a line
         self.is_withheld = False  # room for a run of that line is kept free
         self.waiting_runs: set[int] = set()  # tokens; see `waits.py`

@@ -155,6 +155,7 @@ class Line:
         self._ranked_worked = 0
         # Since its last start; see `reservations.py`.
         self.overtaken = 0  # a bit for each limit, and for the lane, that another task took first
+        self.missed = 0  # times that the last room of a limit went to a task that it cannot rival
         self.lapses = 0  # reservations that ended unused
         self.reserved_until = 0  # cluster time; 0: it has no reservation
         self.wait_count = 0  # runs that wait for one of its tasks; see `waits.py`
@@ -162,8 +163,8 @@ class Line:
     def encode(self) -> bytes:
         """Its record."""
         first = self.front[:1]
-        if self.overtaken or self.lapses or self.reserved_until:
-            more = (self.overtaken, self.lapses, self.reserved_until)
+        if self.is_marked:
+            more = (self.overtaken, self.missed, self.lapses, self.reserved_until)
             return pack(self.name, self.tasks, self.ready, self.running, first, *more)
         return pack(self.name, self.tasks, self.ready, self.running, first)
 
@@ -171,7 +172,7 @@ class Line:
         """Takes over the fields of its record."""
         self.tasks, self.ready, self.running, self.front = fields[1:5]
         if len(fields) > 5:
-            self.overtaken, self.lapses, self.reserved_until = fields[5:]
+            self.overtaken, self.missed, self.lapses, self.reserved_until = fields[5:]
 
     def push(self, place: bytes, task_id: bytes, front_max: int) -> None:
         """A task became ready."""
@@ -203,18 +204,25 @@ class Line:
         self.band.ready += count
         if self.ready == count:
             self.band.waiting[self] = None
-            if self.needs_several():
-                for limit in self.kind.limits:
-                    insort(limit.contenders, self.number)
+            for numbers in self._lists():
+                insort(numbers, self.number)
         elif not self.ready:
             del self.band.waiting[self]
-            if self.needs_several():
-                for limit in self.kind.limits:
-                    del limit.contenders[bisect_left(limit.contenders, self.number)]
+            for numbers in self._lists():
+                del numbers[bisect_left(numbers, self.number)]
 
-    def needs_several(self) -> bool:
-        """Whether its tasks need room in more than one of lane and limits."""
-        return len(self.kind.limits) > (0 if self.concurrency else 1)
+    def _lists(self) -> list[list[int]]:
+        """The lists of its limits in which it stands while it has ready tasks."""
+        limits = self.kind.limits
+        lists = [limit.waiting for limit in limits]
+        if len(limits) > (0 if self.concurrency else 1):
+            lists += [limit.contenders for limit in limits]
+        return lists
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether it was overtaken or had a reservation since its last start."""
+        return bool(self.overtaken or self.missed or self.lapses or self.reserved_until)
 
     def change_kind(self, kind: Kind) -> None:
         """Moves to a kind with the same name and limits."""
@@ -256,3 +264,9 @@ class Line:
             kind.lines.move(self, self.rank, rank)
             self.rank = rank
             kind.rerank()
+
+
+def first_line(root: Gate) -> Line | None:
+    """The first line behind a root whose first task may start."""
+    kind: Kind | None = root.first()
+    return None if kind is None else kind.lines.at[kind.rank]

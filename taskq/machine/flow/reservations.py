@@ -8,9 +8,12 @@ A line is overtaken if a task that is not before it takes room in one of its lim
 while it waits for room elsewhere. A reservation keeps room for one run free in all of them
 (`Flow.withhold`). Each limit and lane has at most one; the line that is first in order gets it.
 
-Only a claim makes a reservation, so a queue without workers holds nothing up. One that is not used
-in time ends, and the next lasts twice as long: the overtakes grow with the logarithm of the longest
-run. All this came with feature level 3.
+A line with one limit asks, too, if it keeps missing room that it cannot win by its rank: because
+the others are of another queue, or because its lane is ahead through work outside of that limit.
+
+Only a claim makes a reservation, and only for a line whose turn it is. So a queue without workers
+holds nothing up. One that is not used in time ends, and the next lasts twice as long: the overtakes
+grow with the logarithm of the longest run. All this came with feature level 3.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine import keys
 from taskq.machine.due import NEVER
 from taskq.machine.flow.limit import PLENTY, RunLimit
-from taskq.machine.flow.line import Line
+from taskq.machine.flow.line import Line, first_line
 from taskq.machine.flow.memory import NUMBER_BITS, Flow, asks
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.task import Task
@@ -36,6 +39,8 @@ FIRST_MS: Final = 30_000
 _DOUBLINGS_MAX: Final = 12
 # Of the lines that wait for a limit, a start looks at so many. Which ones changes with each start.
 _SEEN_COUNT: Final = 4
+# So many times a line misses the last room of a limit before it asks.
+MISSED_COUNT: Final = 4
 # Lines that get or are refused a reservation before a claim takes its next task.
 _ASKING_COUNT: Final = 8
 # In `Line.overtaken`. The bits below stand for its limits.
@@ -48,10 +53,38 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
     if len(line.lane.lines) > 1:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
-        for number in _sample(limit, task.token):
+        for number in _sample(limit.contenders, task.token):
             other = state.flow.lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
                 _mark(state, other, 1 << other.kind.limits.index(limit))
+        if limit.room() == 1:
+            for number in _sample(limit.waiting, task.token):
+                _note_missed(state, state.flow.lines[number], line, limit)
+
+
+def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None:
+    """A task of `line` takes the last room of a limit that `other` waits for."""
+    if other is line or not other.free or other.running or _is_blocked(other):
+        return
+    if other.name.priority < line.name.priority or other.reserved_until or asks(other):
+        return
+    if other.name.queue == line.name.queue and not _works_elsewhere(state, other, line, limit):
+        return
+    other.missed += 1
+    state.flow.records.changed[other.key] = other.encode
+    if other.missed >= MISSED_COUNT:
+        _mark(state, other, _EVERYWHERE)
+
+
+def _works_elsewhere(state: State, other: Line, line: Line, limit: RunLimit) -> bool:
+    """Whether the lane of `other` is ahead of that of `line`, with work outside of a limit."""
+    if other.band is not line.band or other.share.worked <= line.share.worked:
+        return False
+    if not other.has_lane:
+        ready: int = state.queues.by_name[other.name.queue].ready
+        return other.share.running > 0 or ready > other.band.ready
+    inside = [one for one in other.lane.lines if limit in one.kind.limits]
+    return len(inside) < len(other.lane.lines) and not any(one.running for one in inside)
 
 
 def _note_in_lane(state: State, line: Line, task: Task) -> None:
@@ -68,8 +101,7 @@ def _note_in_lane(state: State, line: Line, task: Task) -> None:
                 _mark(state, other, _IN_LANE)
 
 
-def _sample(limit: RunLimit, token: int) -> list[int]:
-    numbers = limit.contenders
+def _sample(numbers: list[int], token: int) -> list[int]:
     if len(numbers) <= _SEEN_COUNT:
         return numbers
     first: int = crc32(keys.u64(token))
@@ -111,18 +143,41 @@ def _mark(state: State, line: Line, bits: int) -> None:
         state.readied.add(line.name.queue)
 
 
-def reserve_for(state: State, queue: str) -> None:
-    """A worker claims from a queue in which lines ask for a reservation."""
+def reserve_for(state: State, queue: str, plain: Task | None) -> None:
+    """A worker claims from a queue in which lines ask for a reservation. `plain`: the first ready
+    task outside of lines."""
     flow = state.flow
     for number in flow.asking[queue][:_ASKING_COUNT]:
         line = flow.lines[number]
         _unmark(flow, line)
         rivals = _rivals(flow, line)
-        if not _is_blocked(line) and all(_order(line) < _order(rival) for rival in rivals):
+        if _is_blocked(line) or _is_behind(flow, line, plain):
+            continue
+        if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
                 end_reservation(flow, rival)
             opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
             flow.set_reservation(line, opens + (FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)))
+
+
+def _is_behind(flow: Flow, line: Line, plain: Task | None) -> bool:
+    """Whether a task that could start is before the line's first: by priority, or in its lane."""
+    first, band = line.front[0], line.band
+    takes_turns = line.has_lane and plain is not None and plain.priority == band.priority
+    if plain is not None and plain.place < first and not takes_turns:
+        return True
+    before = [one for one in line.lane.lines if one.band is band and one.free and _is_open(one)]
+    for other in flow.bands[band.queue].values():
+        roots = [other.with_lane, other.without_lane]
+        if other is band:
+            roots = [] if line.has_lane else [band.without_lane]
+        before += filter(None, map(first_line, roots))
+    return any(one.front[0] < first for one in before)
+
+
+def _is_open(line: Line) -> bool:
+    kind = line.kind
+    return kind.barrier.is_open and all(kind.room_of(limit) > 0 for limit in kind.limits)
 
 
 def _rivals(flow: Flow, line: Line) -> list[Line]:
@@ -145,7 +200,7 @@ def _unmark(flow: Flow, line: Line) -> None:
         del numbers[bisect_left(numbers, line.number)]
         if not numbers:
             del flow.asking[line.name.queue]
-    line.overtaken = 0
+    line.overtaken = line.missed = 0
     flow.records.changed[line.key] = line.encode
 
 
@@ -158,7 +213,7 @@ def end_reservation(flow: Flow, line: Line) -> None:
 
 def start_anew(flow: Flow, line: Line) -> None:
     """A task of the line has started, or none is ready any more."""
-    if line.overtaken or line.lapses or line.reserved_until:
+    if line.is_marked:
         end_reservation(flow, line)
         _unmark(flow, line)
         line.lapses = 0

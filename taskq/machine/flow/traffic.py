@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from taskq.machine import keys
-from taskq.machine.flow.gates import Gate
-from taskq.machine.flow.line import Band, Kind, Line, LineName
+from taskq.machine.flow.line import Band, Kind, Line, LineName, first_line
 from taskq.machine.flow.reservations import note_overtakes, start_anew
 from taskq.machine.flow.shares import UNITS, Share
 from taskq.machine.task import Task
@@ -144,26 +143,21 @@ def next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line 
 
 def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
     """Tasks without a lane keep their order, and take turns with the lanes as one more lane."""
-    bare = _first(band.without_lane)
+    bare = first_line(band.without_lane)
     if bare is not None and plain_place and plain_place < bare.front[0]:
         bare = None
     bare_place = plain_place if bare is None else bare.front[0]
-    line = _first(band.with_lane)
+    line = first_line(band.with_lane)
     while line is not None and line.share.running and line.share.charged_ms < state.elapsed:
         _charge(state, band, line.share, line.lane.weight, 0)
         for one in line.lane.lines:
             one.rerank()
-        line = _first(band.with_lane)
+        line = first_line(band.with_lane)
     if line is None or not bare_place:
         return line or bare
     rest = band.shares[""]
     _charge(state, band, rest, 1, 0)
     return line if line.share.worked <= rest.worked else bare
-
-
-def _first(root: Gate) -> Line | None:
-    kind: Kind | None = root.first()
-    return None if kind is None else kind.lines.at[kind.rank]
 
 
 def startable_count(bands: dict[int, Band], ready: int) -> int:

@@ -12,10 +12,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.due import NEVER
 from taskq.machine.flow.records import KEY
 from taskq.machine.record import pack, unpack
 from taskq.machine.schedule import set_due
-from taskq.machine.task import COMPLETED, NO_DUE, WAITING_STATES, Task, load_task, save_task, shown
+from taskq.machine.task import (
+    COMPLETED,
+    NO_DUE,
+    NO_TTL,
+    WAITING_STATES,
+    Task,
+    load_task,
+    save_task,
+    shown,
+)
 from taskq.terms import Terms
 
 if TYPE_CHECKING:
@@ -39,6 +49,7 @@ class Hold(NamedTuple):
     keeps_holder: bool = False  # the holder is tried again although it has a successor
     token: int = 0  # that of the newest task at `since_ms`
     holder_since_ms: int = 0  # `since_ms` before there was a successor
+    wanted_until: int = 0  # submits that joined a run of the holder would not expire before
 
     def encode(self) -> bytes:
         """The record."""
@@ -83,10 +94,17 @@ def holder_before(state: State, task: Task) -> bytes:
     return hold.holder if hold is not None and hold.successor == task.id else b""
 
 
-def replacement_of(state: State, task: Task) -> bytes:
-    """The successor that runs instead of another try of a task; empty if there is none."""
+def after_run(state: State, task: Task) -> bytes:
+    """A task would be tried again. Returns the successor that runs instead; empty if there is none.
+    Extends its TTL for submits that have joined it meanwhile."""
     hold = _hold_of(state, task) if state.runs(3) else None
-    return b"" if hold is None or hold.keeps_holder else hold.successor
+    if hold is None:
+        return b""
+    if hold.wanted_until == NEVER:
+        task.ttl_left = NO_TTL
+    elif hold.wanted_until and task.ttl_left != NO_TTL:
+        task.ttl_left = max(task.ttl_left, hold.wanted_until - state.elapsed)
+    return b"" if hold.keeps_holder else hold.successor
 
 
 def save_hold(state: State, key: bytes, hold: Hold) -> None:
@@ -129,7 +147,8 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
     assert hold is not None, "a task without its key"
     until = hold.since_ms + terms.unique_for_ms
     if hold.successor == task.id:
-        save_hold(state, key, Hold(hold.holder, hold.holder_since_ms or hold.since_ms))
+        since_ms = hold.holder_since_ms or hold.since_ms
+        save_hold(state, key, Hold(hold.holder, since_ms, wanted_until=hold.wanted_until))
     elif hold.successor:
         successor = load_task(state, hold.successor)
         assert successor is not None, "a key without its successor"

@@ -112,7 +112,7 @@ class Life:
         others = self.of_key(submit)
         submit.answer = twins.send(submit.task)
         if isinstance(submit.answer, Refusal):
-            assert submit.term("on_conflict") == "refuse"
+            assert submit.term("on_conflict") == "refuse" or (self.blocks and len(others) == 2)
             self.seen.add("refused")
             return
         self.submits.append(submit)
@@ -146,8 +146,7 @@ class Life:
         assert not work.is_cancelled, "it joined a task that is being cancelled"
         if not submit.term("debounce_ms"):
             self.seen.add("joined")
-            if task_id not in self.runs:
-                work.joiners.append(submit)
+            work.joiners.append(submit)
             return
         self.seen.add(f"debounced {TaskState(view.state).name}")
         assert view.state in WAITING
@@ -221,7 +220,7 @@ class Life:
             if view.state == TaskState.EXPIRED:
                 for one in (work.owner, *work.joiners):
                     assert one.task.ttl_ms, "it inherited a TTL"
-                    assert self.twins.now >= one.at + one.task.ttl_ms, "it inherited a TTL"
+                    assert self.twins.now >= one.date + one.task.ttl_ms, "it inherited a TTL"
             elif view.state == TaskState.DEAD:
                 assert work.is_fatal or work.failures > work.owner.task.max_retries, "no retries"
                 self.dead[task_id] = work

@@ -144,3 +144,41 @@ def test_a_deadlock_needs_all_runs_of_the_lane_to_wait(twins):
     assert deadlocks(twins, *children, between.task_id) == [True] * 3
     twins.complete(second)
     assert deadlocks(twins, *children, between.task_id) == [False] * 3
+
+
+def starts_of_needy(twins, needy, rival, busy):
+    """The needy tasks wait for a limit that a rival uses, while their worker has other work."""
+    twins.fill(3, b"needy", **needy)
+    twins.fill(120, b"busy", **busy)
+    twins.fill(60, b"rival", **rival)
+    count = 0
+    for _ in range(24):
+        runs = twins.claim(1, rival.get("queue", "q")) + twins.claim(3)
+        count += sum(run.payload == b"needy" for run in runs)
+        twins.wait(1_000)
+        twins.complete(*runs)
+    return count
+
+
+@pytest.mark.parametrize(
+    ("needy", "rival", "busy"),
+    [
+        (A | {"lane": "x"}, A | {"lane": "y"}, {"lane": "x"}),
+        (A, A | {"lane": "y"}, {}),
+        (A, A | {"queue": "other"}, {}),
+    ],
+)
+def test_a_task_with_one_limit_starts_although_its_lane_or_queue_is_busy(needy, rival, busy):
+    twins = with_limits()
+    twins.restart_every = 11
+    assert starts_of_needy(twins, needy, rival, busy) == 3
+
+
+def test_nothing_is_reserved_for_a_task_behind_a_backlog():
+    twins = with_limits()
+    twins.fill(30)
+    twins.submit(**A)
+    twins.fill(20, queue="other", **A)
+    for _ in range(20):
+        (run,) = twins.claim(queue="other")
+        twins.complete(run, *twins.claim(1))

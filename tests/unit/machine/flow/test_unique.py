@@ -171,3 +171,11 @@ def test_a_debounce_in_another_lane_does_not_pass_the_block_of_the_first(twins):
         assert run.payload == payload
         twins.complete(run)
         twins.wait(0)
+
+
+def test_a_debounce_that_cannot_wait_behind_a_blocked_successor_is_refused(twins):
+    twins.submit(unique="k", lane="a")
+    twins.claim()
+    twins.do(BlockTasks("", "a"))
+    blocked, _ = twins.submit(unique="k", debounce_ms=10, lane="a")
+    assert shown(blocked) in twins.submit(unique="k", debounce_ms=10, lane="b").message
