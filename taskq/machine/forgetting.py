@@ -27,6 +27,8 @@ _TOGETHER_LEVEL: Final = 2
 TOGETHER_COUNT: Final = 32
 # The longest step: a joined id is known for at most this much longer than its task. Six hours.
 _STEP_MS_MAX: Final = 21_600_000
+# Follows the task's id in the record of a joined id that is known for one window only.
+_BRIEF: Final = b"-"
 
 
 class RemovedIds:
@@ -70,9 +72,10 @@ class RemovedIds:
             self._ids = []
 
 
-def keep_joined(state: State, task_id: bytes, joined_id: bytes) -> None:
-    """Keeps the id of a submit known that joined an earlier task by its unique key."""
-    state.forgotten_ids.add(task_id, joined_id)
+def keep_joined(state: State, task_id: bytes, joined_id: bytes, *, briefly: bool) -> None:
+    """Keeps the id of a submit known that joined an earlier task by its unique key. `briefly`: only
+    for the repeat window."""
+    state.forgotten_ids.add(task_id, joined_id + _BRIEF if briefly else joined_id)
     state.forgotten.add(_window_end(state, state.elapsed), task_id)
 
 
@@ -84,7 +87,7 @@ def joined_by(state: State, task_id: bytes) -> bytes:
 def _keep_longer(state: State, task_id: bytes) -> bool:
     """The time of an id is over. Gives it more if it has joined a task that is still known."""
     record = state.view.get(keys.FORGOTTEN + task_id)
-    if not record:
+    if not record or record[ID_SIZE:] == _BRIEF:
         return False
     records, joined, since = state.flow.records, record[:ID_SIZE], record[ID_SIZE:]
     if not _is_needed(state, joined):

@@ -42,6 +42,7 @@ from taskq.machine.submit import (
 )
 from taskq.machine.task import BY_ELAPSED, BY_WALL, CANCELLED, NO_DUE, SCHEDULED, Task, shown
 from taskq.messages.flow import Enqueue, Enqueued
+from taskq.messages.schedules import DUE_HEADER
 from taskq.results import BatchReply
 from taskq.terms import (
     NO_TERMS,
@@ -221,7 +222,8 @@ def _meet(
             return refusal
     elif state.runs(3):
         outlast(state, key, hold, draft)
-    keep_joined(state, new.id, hold.newest)
+    # A due time that has no task of its own can get one in a later backfill.
+    keep_joined(state, new.id, hold.newest, briefly=state.runs(3) and DUE_HEADER in new.headers)
     return Enqueued(hold.newest, joined=True)
 
 

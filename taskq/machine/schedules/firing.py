@@ -162,6 +162,8 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
     template = unpack(state.schedules.template(schedule.name))
     headers, terms = template[_HEADERS_AT], template.pop()
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
+    if "debounce_ms" in terms and state.runs(3):  # or each due time could put the task off again
+        terms["debounce_max_ms"] = terms.get("debounce_max_ms") or terms["debounce_ms"]
     at_once = [task_id, schedule.queue, schedule.task, template[0], template[1], 0, None]
     before = state.counters.submitted
     draft = Draft(at_once + template[2:])

@@ -8,6 +8,7 @@ An app's name usually has one program. It has several if unrelated apps share th
 
 from __future__ import annotations
 
+from collections.abc import Set
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
@@ -92,6 +93,11 @@ class Program:
         `DeclareSchedules` only the schedules are known, so one is enough."""
         shared = len(set(marks).intersection(self.marks))
         return 2 * shared >= min(len(marks), len(self.marks)) or bool(shared and not self.current)
+
+    def is_continued_by(self, version: str, names: Set[str]) -> bool:
+        """Whether a higher version declares all its schedules, as after a queue was renamed."""
+        is_higher = compare(version, self.version) > 0
+        return is_higher and bool(self.owners) and self.owners.keys() <= names
 
     def absorb(self, other: Program) -> None:
         """Takes over a program that has turned out to be the same."""

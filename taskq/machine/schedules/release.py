@@ -106,6 +106,7 @@ class _Declaration:
         others: list[Program] = []
         for one in programs:
             is_own = self._command.force or one.release(self._release) or one.resembles(self._marks)
+            is_own = is_own or one.is_continued_by(self._command.version, self._modules.keys())
             (own if is_own else others).append(one)
         program = max(own, key=lambda one: one.started, default=Program())
         for one in own:

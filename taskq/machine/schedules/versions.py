@@ -11,8 +11,10 @@ from typing import Any
 
 _DIRTY = re.compile(r"[-+._](dirty|broken)$")
 _DESCRIBED = re.compile(r"(.+)-([0-9]+)-g[0-9a-f]{4,}")
-# A commit's hash, and whatever follows it. It says nothing about order.
-_HASH = re.compile(r"(^|[-+._])(g[0-9a-f]{7,}|(?=[0-9]*[a-f])[0-9a-f]{7,})([-+._].*)?$")
+# A commit's hash, and whatever follows it. It says nothing about order. One short hash in 27 has
+# only digits; a date has eight.
+_HASH = re.compile(r"(^|[-+._])(g[0-9a-f]{7,}|(?=[0-9]*[a-f])[0-9a-f]{7,}|[0-9]{7})([-+._].*)?$")
+_LAST_ZEROS = re.compile(r"(\.0+)+(?![.]?[0-9])")
 _PEP_440 = re.compile(
     r"(?:(?P<epoch>[0-9]+)!)?(?P<release>[0-9]+(?:\.[0-9]+)*)"
     r"(?:[-_.]?(?P<stage>alpha|a|beta|b|preview|pre|c|rc)[-_.]?(?P<pre>[0-9]*))?"
@@ -32,7 +34,7 @@ def compare(one: str, other: str) -> int:
         return 0
     ranks: list[Any] = [_pep_440_rank(number), _pep_440_rank(its_number)]
     if None in ranks:
-        ranks = [plain_rank(number), plain_rank(its_number)]
+        ranks = [plain_rank(_LAST_ZEROS.sub("", one)) for one in (number, its_number)]
     first, second = (ranks[0], commits), (ranks[1], its_commits)
     return (first > second) - (first < second)
 

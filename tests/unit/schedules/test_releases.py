@@ -45,6 +45,7 @@ OTHER_ORDERS = [
     "v1.4rc1-9-g1a2b3c4 v1.4 v1.4-5-gffffff0 v1.4-12-g0000001-dirty v1.4.1 v1.4.1-1-g1234567",
     "1.4+build7 1.4+build10 1.4+5.g1a2b3c4 1.4+12.g0a2b3c4.dirty 1.5.dev3+gf00ba47.d20270101",
     "1.0.0-alpha.1 1.0.0-beta.2 1.0.0-rc.1 1.0.0 1.1.0-SNAPSHOT 1.1.0",
+    "1.4.0-SNAPSHOT 1.4 1.4.1-SNAPSHOT",
     "shop-1.9 shop-1.9-3-gabcdef0 shop-1.10",
     "2026-12-31 2027-01-04-f00ba47 2027-01-05",
 ]
@@ -61,6 +62,7 @@ def test_versions_in_order(versions):
     "pair",
     [
         *("1.4 V1.4.0", "v1.4 v1.4-dirty", "v1.4 v1.4-0-g1a2b3c4", "1.4-5-gaaaaaaa 1.4-5-gbbbbbbb"),
+        *("9381205 4410273", "1.4+9381205 1.4+4410273"),
         *("1a2b3c4 9f00ba4", "123456a 1.0", "main-1a2b3c4 main-9f00ba4", "latest 1.0", " 1.0"),
     ],
 )
@@ -256,3 +258,10 @@ def test_a_probe_changes_nothing(cluster):
 
 def test_each_schedule_needs_its_module(cluster):
     assert cluster.do(code("1", "a", modules=[])).code == "INVALID_REQUEST"
+
+
+def test_a_higher_version_may_rename_the_queue():
+    leader = Leader(level=3)
+    leader.do(code("old", "a", queue="old", version="1.0"))
+    leader.do(code("new", "a", tasks="uvw", queue="new", version="2.0"))
+    assert leader.get("a").queue == "new"

@@ -8,7 +8,9 @@ from taskq.commands import CancelTask, Configure, GetStats, RedriveDead, Retain,
 from taskq.limits import WEBHOOK_QUEUE
 from taskq.machine.task import shown
 from taskq.messages.flow import BlockTasks, Enqueue, RetryAfter, UnblockTasks
+from taskq.messages.schedules import BackfillSchedule, PutSchedule, TriggerSchedule
 from taskq.results import TaskState
+from tests.unit.machine.flow.twins import WALL
 
 
 def test_a_key_comes_and_goes_with_its_task(twins):
@@ -179,3 +181,16 @@ def test_a_debounce_that_cannot_wait_behind_a_blocked_successor_is_refused(twins
     twins.do(BlockTasks("", "a"))
     blocked, _ = twins.submit(unique="k", debounce_ms=10, lane="a")
     assert shown(blocked) in twins.submit(unique="k", debounce_ms=10, lane="b").message
+
+
+def test_due_times_do_not_put_a_debounced_task_off_and_can_be_backfilled_later(twins):
+    terms = {"unique": "k", "debounce_ms": "90000"}
+    backfill = BackfillSchedule([WALL - 2, WALL - 1], "s")
+    twins.do(PutSchedule("s", "q", every_ms=60_000, terms=terms), backfill)
+    twins.wait(60_000)
+    twins.do(TriggerSchedule("s"))
+    twins.wait(30_000)
+    twins.complete(twins.claim()[0])
+    twins.wait(3_600_000)
+    twins.do(Retain(), PutSchedule("s", "q", every_ms=60_000))
+    assert [answer.made for _, answer in twins.do(backfill).answers] == [False, True]
