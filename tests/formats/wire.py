@@ -25,6 +25,8 @@ ONE = Introduction("n1", "c" * 32, "d" * 32, b"1" * 16, 7)
 TWO = Introduction("n2", "c" * 32, "e" * 32, b"2" * 16, 0)
 # The recordings of released versions keep the names that these classes had then.
 RECORDED_AS: dict[type, str] = {messages.AppendAck: "Ack", messages.LeaderHeartbeat: "Heartbeat"}
+# The fields of a note that released versions read. They ignore those that follow.
+NOTE_FIELD_COUNT = 12
 SAMPLES: dict[type, Any] = {int: 5, bool: True, str: "text"}
 
 
@@ -82,8 +84,8 @@ def _between_nodes() -> dict[str, bytes]:
         snapshots.Stop(stream, snapshots.Why.NOT_NEEDED, 9),
     ):
         found[f"snapshot {type(message).__name__}"] = snapshots.encode(message)
-    note = Note(*(SAMPLES[kind] for kind in get_type_hints(Note).values()))
-    found["note"] = msgpack.packb(note)
+    kinds = list(get_type_hints(Note).values())[:NOTE_FIELD_COUNT]
+    found["note"] = msgpack.packb(Note(*(SAMPLES[kind] for kind in kinds))[:NOTE_FIELD_COUNT])
     found["forward answers"] = pack_answers(1, [b"\0\0\0\1\2"])
     found["forward reset"] = pack_reset(1)
     return found

@@ -17,6 +17,7 @@ from taskq.machine import advance, claim, ending, outcome, queue, ready, schedul
 from taskq.machine.machine import HANDLERS
 from taskq.machine.task import MOVES, NEW, Task, move
 from taskq.results import TaskState
+from tests.unit.machine.flow.twins import Twins
 from tests.unit.machine.script import Script, parse, write
 
 FOLDER = Path(__file__).parent / "scripts"
@@ -146,6 +147,11 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
             monkeypatch.setattr(module, "move", seen.move)
         run(path, monkeypatch, watch=seen.watch)
         monkeypatch.undo()
+    # Scripts have no terms. Only a debounce that changes its line schedules a ready task again.
+    monkeypatch.setattr(schedule, "move", seen.move)
+    twins = Twins()
+    twins.submit(unique="k")
+    twins.submit(unique="k", debounce_ms=1, lane="a")
     legal = {(origin, to) for origin, targets in MOVES.items() for to in targets}
     assert seen.moves == legal
     every = {(origin, to.value) for origin in MOVES for to in TaskState}

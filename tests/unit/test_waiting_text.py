@@ -92,6 +92,12 @@ SENTENCES = [
         "It waits for the end of task acme, which has the same unique key.",
         "key held: acme",
     ),
+    (
+        HELD._replace(code="reserved", held_by="limit api"),
+        "The last room in its limit api is reserved for a task that was overtaken before;"
+        " that ends in 3 s at the latest.",
+        "reserved: limit api",
+    ),
     (Cause("no_leader", "q"), "No node leads the cluster, so no task is handed out.", "no leader"),
     (Cause("of_a_later_version"), "It waits: of_a_later_version.", "of a later version"),
 ]

@@ -180,6 +180,7 @@ LEFT_OUT = {
     commands.Ping: "it keeps a connection",
     commands.SubmitTasks: "`tasks` in the body of a submit",
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
+    flow.NoteWait: "only clients inside a worker's run send it",
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,
     commands.ReadBackup: _BACKUP,
