@@ -8,14 +8,15 @@ before the patch would block all greenlets, and one that was held at a fork woul
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import sys
 import threading
-from collections.abc import Coroutine
-from concurrent.futures import Future
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from taskq.client.runtime.bell import Bell
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
 from taskq.client.runtime.watch import Patience, Watch
 
@@ -73,49 +74,57 @@ class LoopThread:
         if sys.is_finalizing() and self._has_thread.locked():
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
-        watch = self._watch(coroutine, patience)
-        future = watch.future
+        bell = Bell()
+        watch = self._watch(coroutine, patience, bell.ring)
         try:
+            watch.start()
             while True:
                 seconds = min(watch.pause(), _STEP_SECONDS_MAX)
                 if self._has_thread.locked():
-                    _wait(future, seconds)
+                    bell.wait(seconds)
                 elif not self._take_turn(watch, seconds):
-                    _wait(future, _TURN_SECONDS)
-                if future.done():
+                    bell.wait(_TURN_SECONDS)
+                if watch.is_done:
                     break
                 watch.check()
         except BaseException:
             watch.abandon()
             raise
-        return future.result()
+        return watch.result()
 
     async def run_async(
         self, coroutine: Coroutine[Any, Any, Reply], patience: Patience = _PATIENCE
     ) -> Reply:
         """The same for a caller on an event loop, which goes on meanwhile."""
-        watch = self._watch(coroutine, patience)
-        outcome = asyncio.wrap_future(watch.future)
+        own_loop = asyncio.get_running_loop()
+        ended: asyncio.Future[None] = own_loop.create_future()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # the caller has left, and closed its loop
+                own_loop.call_soon_threadsafe(ended.set_result, None)
+
+        watch = self._watch(coroutine, patience, wake)
         try:
+            watch.start()
             while True:
                 seconds = watch.pause()
                 if not self._has_thread.locked():
                     seconds = 0 if self._take_turn(watch, _TURN_SECONDS) else _TURN_SECONDS
-                await asyncio.wait((outcome,), timeout=seconds)
-                if outcome.done():
+                await asyncio.wait((ended,), timeout=seconds)
+                if watch.is_done:
                     break
                 watch.check()
         except BaseException:
             watch.abandon()
-            if not outcome.cancel() and not outcome.cancelled():
-                outcome.exception()  # retrieved, so that asyncio does not report it
             raise
-        return outcome.result()
+        return watch.result(asyncio.CancelledError)
 
-    def _watch(self, coroutine: Coroutine[Any, Any, Reply], patience: Patience) -> Watch[Reply]:
+    def _watch(
+        self, coroutine: Coroutine[Any, Any, Reply], patience: Patience, on_end: Callable[[], None]
+    ) -> Watch[Reply]:
         if not self._has_thread.locked() and not _uwsgi_will_fork():
             self._start()
-        return Watch(self._made_loop(), coroutine, patience)
+        return Watch(self._made_loop(), coroutine, patience, on_end)
 
     def _start(self) -> None:
         if self._has_thread.acquire(blocking=False):
@@ -178,13 +187,6 @@ class LoopThread:
         finally:
             self._other.resume()
             self._runner = None
-
-
-def _wait(future: Future[Any], seconds: float) -> None:
-    try:
-        future.exception(seconds)
-    except TimeoutError:
-        pass  # the caller looks at the future
 
 
 def _uwsgi_will_fork() -> bool:

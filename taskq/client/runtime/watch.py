@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Coroutine
-from concurrent.futures import Future
+from collections.abc import Callable, Coroutine
+from concurrent.futures import CancelledError
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from taskq.client.moment import Duration, seconds_of
@@ -56,13 +56,17 @@ def result_patience(default: float, timeout: Duration | None) -> Patience:
 
 
 class Watch(Generic[Reply]):
-    """Runs a coroutine on the loop of another thread. Its outcome comes in `future`."""
+    """Runs a coroutine on the loop of another thread. That thread calls `on_end` at the end.
+
+    The two threads share no lock; see `Bell`.
+    """
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
         coroutine: Coroutine[Any, Any, Reply],
         patience: Patience,
+        on_end: Callable[[], None],
     ) -> None:
         self._loop = loop
         self._patience = patience
@@ -75,7 +79,20 @@ class Watch(Generic[Reply]):
         self._has_responded = False
         self._missed_count = 0
         self._stops_loop = False
-        self.future: Future[Reply] = asyncio.run_coroutine_threadsafe(self._run(), loop)
+        self._on_end = on_end
+        self._task: asyncio.Task[Reply] | None = None
+        self._returned: list[Reply] = []
+        self._raised: BaseException | None = None
+        self._is_abandoned = False
+        self.is_done = False
+
+    def start(self) -> None:
+        """Hands the coroutine to the loop."""
+        self._loop.call_soon_threadsafe(self._begin)
+
+    def _begin(self) -> None:
+        self._task = self._loop.create_task(self._run())
+        self._task.add_done_callback(self._end)
 
     async def _run(self) -> Reply:
         try:
@@ -84,11 +101,32 @@ class Watch(Generic[Reply]):
             raise asyncio.CancelledError from None
         return await coroutine
 
+    def _end(self, task: asyncio.Task[Reply]) -> None:
+        # The task is freed here. That runs callbacks of weak references, which in the caller's
+        # thread would swallow the exception of a signal handler.
+        self._task = None
+        if not task.cancelled():
+            self._raised = task.exception()
+            self._returned = [] if self._raised is not None else [task.result()]
+        self.is_done = True
+        self._on_end()
+        if self._stops_loop:
+            self._loop.stop()
+
+    def result(self, cancelled: type[BaseException] = CancelledError) -> Reply:
+        """What the coroutine has returned or raised, once it `is_done`."""
+        if self._returned:
+            return self._returned[0]
+        try:
+            raise cancelled if self._raised is None else self._raised
+        finally:
+            self._raised = None  # its traceback refers to this object
+
     def stop_loop_at_end(self) -> None:
-        """For a caller that runs the loop itself: `run_forever` returns when the future is done."""
-        if not self._stops_loop:
-            self._stops_loop, loop = True, self._loop
-            self.future.add_done_callback(lambda _: loop.call_soon_threadsafe(loop.stop))
+        """For a caller that runs the loop itself: `run_forever` returns when the call is done."""
+        self._stops_loop = True
+        if self.is_done:
+            self._loop.stop()
 
     def pause(self) -> float:
         """Seconds until the next `check`."""
@@ -111,7 +149,7 @@ class Watch(Generic[Reply]):
             self._loop.call_soon_threadsafe(self._respond)
             return
         self._missed_count += 1
-        is_stalled = self._missed_count >= MISSED_COUNT_MAX and not self.future.done()
+        is_stalled = self._missed_count >= MISSED_COUNT_MAX and not self.is_done
         if is_stalled and now >= self._deadline:
             raise self._error(is_started=not self.abandon())
 
@@ -120,12 +158,20 @@ class Watch(Generic[Reply]):
 
     def abandon(self) -> bool:
         """Cancels the coroutine. Returns True if it had not started: then it never will."""
-        self.future.cancel()
+        if self._is_abandoned:
+            return False  # a second cancellation would interrupt its clean-up
+        self._is_abandoned = True
         try:
             self._unstarted.pop().close()
         except IndexError:
+            if not self.is_done and not self._loop.is_closed():
+                self._loop.call_soon_threadsafe(self._cancel)
             return False
         return True
+
+    def _cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
 
     def _error(self, *, is_started: bool) -> Exception:
         within = f"within {self._patience.seconds:g} s"

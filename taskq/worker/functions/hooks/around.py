@@ -14,12 +14,18 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import queue
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextvars import copy_context
+from contextvars import Token, copy_context
+from functools import partial
 from typing import Any, NamedTuple
+
+from taskq.client.runtime.bell import Bell
+
+# Each wait has a limit: gevent raises LoopExit for one without it in a thread of its pool.
+_WAIT_SECONDS = 1.0
 
 Function = Callable[..., Any]
 FindLoop = Callable[[], asyncio.AbstractEventLoop]
@@ -89,13 +95,13 @@ async def capture_async(function: Function, *arguments: Any) -> Outcome:
 
 
 class _Request:
-    """A hook in another thread has called `call_next`."""
+    """A hook in another thread has called `call_next`. `answer` gets the outcome."""
 
-    def __init__(self, arguments: tuple[Any, ...]) -> None:
+    def __init__(self, arguments: tuple[Any, ...], answer: Callable[[Outcome], object]) -> None:
         self._arguments = arguments
         self._context = copy_context()
-        self.answer: Future[Outcome] = Future()
-        self.answer.set_running_or_notify_cancel()  # the hook cannot take it back
+        self._answer = answer
+        self._tokens: list[Token[Any]] = []
 
     def call(self, function: Function) -> Any:
         # Those that the hook has set. They end with the call.
@@ -105,7 +111,7 @@ class _Request:
     def end(self, outcome: Outcome) -> None:
         for token in self._tokens:
             token.var.reset(token)
-        self.answer.set_result(outcome)
+        self._answer(outcome)
 
 
 def on_loop(
@@ -114,22 +120,39 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
-    events: queue.SimpleQueue[_Request | Outcome] = queue.SimpleQueue()
+    events: deque[_Request | Outcome] = deque()
+    bell = Bell()
+    running: list[asyncio.Task[None]] = []
+
+    def send(event: _Request | Outcome) -> None:
+        events.append(event)
+        bell.ring()
+
+    def receive() -> _Request | Outcome:
+        while not events:
+            bell.wait(_WAIT_SECONDS)
+        return events.popleft()
 
     async def bridge(*arguments: Any) -> Any:
-        request = _Request(arguments)
-        events.put(request)
-        return (await asyncio.wrap_future(request.answer)).unwrap()
+        answer: asyncio.Future[Outcome] = loop.create_future()
+        send(_Request(arguments, partial(loop.call_soon_threadsafe, answer.set_result)))
+        return (await asyncio.shield(answer)).unwrap()  # the hook cannot take the call back
 
     async def run() -> None:
-        events.put(await capture_async(hook, bridge))
+        send(await capture_async(hook, bridge))
 
-    running = asyncio.run_coroutine_threadsafe(run(), loop)
+    def begin() -> None:
+        running.append(loop.create_task(run()))
+        running[0].add_done_callback(running.remove)
+
     try:
-        while isinstance(event := events.get(), _Request):
+        loop.call_soon_threadsafe(begin)
+        while isinstance(event := receive(), _Request):
             event.end(_capture(event.call, call_next))
-    finally:
-        running.cancel()
+    except BaseException:
+        if not loop.is_closed():
+            loop.call_soon_threadsafe(lambda: running and running[0].cancel())
+        raise
     return event.unwrap()
 
 
@@ -144,10 +167,10 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
             loop.call_soon_threadsafe(events.put_nowait, event)
 
     def bridge(*arguments: Any) -> Any:
-        request = _Request(arguments)
-        send(request)
-        wait([request.answer, abandoned], return_when=FIRST_COMPLETED)
-        return (request.answer if request.answer.done() else abandoned).result().unwrap()
+        answer: Future[Outcome] = Future()
+        send(_Request(arguments, answer.set_result))
+        wait([answer, abandoned], return_when=FIRST_COMPLETED)
+        return (answer if answer.done() else abandoned).result().unwrap()
 
     # Not of a pool: its size would limit how many coroutines run at a time.
     threading.Thread(

@@ -1,0 +1,55 @@
+"""A signal handler may raise an exception anywhere in a blocking call."""
+
+import asyncio
+import itertools
+import signal
+import sys
+import threading
+
+import pytest
+
+from taskq.client.loop_thread import LoopThread
+from taskq.client.runtime.watch import Patience
+from taskq.worker.functions.hooks.around import on_loop
+
+
+class Interrupt(BaseException):
+    pass
+
+
+def test_a_handlers_timeout_error_reaches_the_caller():
+    def ring(*_):
+        raise TimeoutError("mine")
+
+    before = signal.signal(signal.SIGUSR1, ring)
+    try:
+        threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1)).start()
+        with pytest.raises(TimeoutError, match="mine"):
+            LoopThread().run(asyncio.sleep(5))
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("is_hook", [False, True])
+def test_the_loop_goes_on_wherever_the_caller_is_interrupted(is_hook):
+    thread = LoopThread()
+    loop = thread.loop
+    for place in itertools.count():
+        steps = itertools.count()
+
+        def interrupt(_frame, event, _argument, steps=steps, place=place):
+            if event in ("call", "c_return") and next(steps) == place:
+                raise Interrupt
+
+        try:
+            sys.setprofile(interrupt)
+            if is_hook:
+                on_loop(lambda call_next: call_next(), loop)
+            else:
+                thread.run(asyncio.sleep(0.001))
+            sys.setprofile(None)
+            break
+        except Interrupt:
+            assert thread.run(asyncio.sleep(0.002, "alive"), Patience(2)) == "alive"
+    assert place > 10
