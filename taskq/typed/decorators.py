@@ -8,6 +8,9 @@ wrapper's source is read, never run, for its calls of the function:
     function(session, *args, **kwargs)       without the first parameter
     function(*args, session=..., **kwargs)   without `session`
 
+A parameter that the wrapper passes on as it is has the annotation of the function below, and so has
+a result that it returns as it is. Otherwise the wrapper's own annotation counts.
+
 If that tells nothing, the claimed signature counts, and `Callee.doubt` names the decorator.
 """
 
@@ -15,14 +18,16 @@ from __future__ import annotations
 
 import ast
 import contextlib
-import functools
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from inspect import Parameter, Signature
-from types import CodeType, FunctionType
-from typing import Any, NamedTuple
+from types import FunctionType
+from typing import Any, NamedTuple, TypeVar, get_origin
 
+from taskq.typed.annotations import evaluate
 from taskq.typed.declarations import declared_signature
+from taskq.typed.shape import Shape
+from taskq.typed.wrapper_source import as_direct_call, is_assigned, returns_only, tree_of
 
 Function = Callable[..., Any]
 
@@ -44,31 +49,38 @@ class Callee(NamedTuple):
     doubt: str = ""
 
 
-def callee_of(function: Function) -> Callee:
-    """Raises ValueError for a function that does not tell its signature."""
-    inner = wrapped_by(function)
+def callee_of(function: Function, above: tuple[int, ...] = ()) -> Callee:
+    """Raises ValueError for a function that does not tell its signature. `above` has the ids of
+    the wrappers that have led here."""
+    inner = None if id(function) in above else _called_by(function)
     if inner is None or getattr(function, "__signature__", None) or inspect.ismethod(function):
         return Callee(declared_signature(function))
-    below, wrapper = callee_of(inner), _Wrapper(function)
+    below, wrapper = callee_of(inner, (*above, id(function))), _Wrapper(function)
+    if _is_async_to_sync(function):
+        return below
     try:
         return below._replace(signature=wrapper.signature(inner, below.signature))
     except ValueError:
-        return Callee(below.signature, below.doubt or wrapper.title)
+        if wrapped_by(function) is None:
+            return Callee(wrapper.own_signature())
+        return Callee(wrapper.claimed(inner, below.signature), below.doubt or wrapper.title)
 
 
-def layers(function: Function) -> Iterator[Function]:
+def layers(
+    function: Function, below: Callable[[Function], Function | None] | None = None
+) -> Iterator[Function]:
     """A function, and each one below it."""
     found: Function | None = function
     seen = set()
     while found is not None and id(found) not in seen:
         seen.add(id(found))
         yield found
-        found = wrapped_by(found)
+        found = (below or wrapped_by)(found)
 
 
 def innermost(function: Function) -> Function:
-    """The function below all decorators."""
-    return list(layers(function))[-1]
+    """The function below all decorators, whose annotations `callee_of` has."""
+    return list(layers(function, _called_by))[-1]
 
 
 def wrapped_by(function: Function) -> Function | None:
@@ -76,31 +88,48 @@ def wrapped_by(function: Function) -> Function | None:
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or not inspect.isfunction(function):
         return inner
-    code = function.__code__
-    if not (code.co_freevars and code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)):
-        return None
+    is_variadic = function.__code__.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+    return _called_by(function) if is_variadic else None
+
+
+def _called_by(function: Function) -> Function | None:
+    """Like `wrapped_by`, but also for an object, or a closure with fixed parameters, that passes
+    its arguments to a function it holds. Such a one keeps its own name."""
+    inner: Function | None = getattr(function, "__wrapped__", None)
+    if inner is not None or (inspect.isfunction(function) and not function.__closure__):
+        return inner
+    if _is_async_to_sync(function):
+        return getattr(function, "awaitable", None)
     wrapper = _Wrapper(function)
-    called = [
+    called: list[Function] = [
         one
         for one in wrapper.known.values()
-        if inspect.isfunction(one) and one is not function
+        if one is not function
+        if inspect.isfunction(one) or (callable(one) and _is_wrapper_object(one))
         if any(wrapper.forwards(call) for call in wrapper.calls_of(one))
     ]
+    if len(called) > 1:
+        called = [one for one in called if wrapper.returns_result_of(one)]
     return called[0] if len(called) == 1 else None
 
 
-@functools.lru_cache(maxsize=256)
-def _tree_of(code: CodeType, file: str) -> ast.FunctionDef | ast.AsyncFunctionDef | None:
-    """`file` is part of the key: equal code objects may come from different files."""
-    try:
-        source = inspect.getsource(code)
-        # Not dedented: a string in it may have lines that begin at the margin.
-        tree = ast.parse(f"if 1:\n{source}" if source[0].isspace() else source, file)
-    except (OSError, SyntaxError):
-        return None
-    kinds = (ast.FunctionDef, ast.AsyncFunctionDef)
-    found = next((node for node in ast.walk(tree) if isinstance(node, kinds)), None)
-    return found if found is not None and found.name == code.co_name else None
+def _is_async_to_sync(function: Function) -> bool:
+    """asgiref's adapter passes everything on, though its source does not show that."""
+    return (type(function).__module__, type(function).__name__) == ("asgiref.sync", "AsyncToSync")
+
+
+def _is_wrapper_object(one: object) -> bool:
+    return inspect.getattr_static(one, "__wrapped__", None) is not None
+
+
+def _tells(annotation: Any) -> bool:
+    """Whether a wrapper's annotation names a type. Most are written to fit any function."""
+    return not (
+        any(annotation is vague for vague in (Parameter.empty, Any, object))
+        or isinstance(annotation, TypeVar | Shape)
+        or getattr(annotation, "__parameters__", ())
+        or get_origin(annotation) in (Awaitable, Coroutine)
+    )
 
 
 class _Wrapper:
@@ -110,7 +139,9 @@ class _Wrapper:
         self._function = function
         body = function if type(function) is FunctionType else type(function).__call__
         code = getattr(body, "__code__", None)
-        self._tree = code and _tree_of(code, code.co_filename)
+        self._tree = tree_of(code, code.co_filename) if code else None
+        self._names = getattr(body, "__globals__", {})
+        self._has_wraps = hasattr(function, "__wrapped__")
         # What the expressions in its source stand for.
         self.known: dict[str, Any] = {}
         if body is function:
@@ -134,27 +165,89 @@ class _Wrapper:
 
     def calls_of(self, inner: Function) -> list[ast.Call]:
         """The calls of `inner` in its source."""
-        calls = (node for node in self._nodes() if isinstance(node, ast.Call))
-        return [call for call in calls if self.known.get(ast.unparse(call.func)) is inner]
+        calls = (self._as_call_of(inner, node) for node in self._nodes())
+        return [call for call in calls if call is not None]
+
+    def _as_call_of(self, inner: Function, node: ast.AST) -> ast.Call | None:
+        call = as_direct_call(node) if isinstance(node, ast.Call) else None
+        return call if call and self.known.get(ast.unparse(call.func)) is inner else None
+
+    def returns_result_of(self, inner: Function) -> bool:
+        """Whether it returns what `inner` has returned, as it is."""
+        return self._tree is not None and returns_only(
+            self._tree, lambda node: self._as_call_of(inner, node) is not None
+        )
 
     def forwards(self, call: ast.Call) -> bool:
-        """Whether a call passes on the wrapper's `*args` or `**kwargs`."""
-        passed = {ast.unparse(one) for one in (*call.args, *call.keywords)}
-        return bool(passed & {f"*{self._args}", f"**{self._kwargs}"})
+        """Whether a call passes on the wrapper's `*args` or `**kwargs`, or, if it has neither, one
+        of its parameters."""
+        if self._tree is None or self._args or self._kwargs:
+            passed = {ast.unparse(one) for one in (*call.args, *call.keywords)}
+            return bool(passed & {f"*{self._args}", f"**{self._kwargs}"})
+        passed = {ast.unparse(one) for one in (*call.args, *(one.value for one in call.keywords))}
+        return bool(passed & self._written().keys())
+
+    def _written(self) -> dict[str, ast.expr | None]:
+        """The annotations in its source, by parameter and for "return"."""
+        if self._tree is None:
+            return {}
+        named = (node for node in ast.walk(self._tree.args) if isinstance(node, ast.arg))
+        return {one.arg: one.annotation for one in named} | {"return": self._tree.returns}
+
+    def own_signature(self) -> Signature:
+        """Its signature as it is written, with evaluated annotations."""
+        signature, written = declared_signature(self._function, follow=False), self._written()
+
+        def own(name: str, annotation: Any) -> Any:
+            if self._has_wraps:  # that has overwritten them
+                source = written.get(name)
+                annotation = Parameter.empty if source is None else ast.unparse(source)
+            if annotation is Parameter.empty:
+                return annotation
+            return evaluate(annotation, self._names)
+
+        return signature.replace(
+            parameters=[
+                one.replace(annotation=own(name, one.annotation))
+                for name, one in signature.parameters.items()
+            ],
+            return_annotation=own("return", signature.return_annotation),
+        )
+
+    def claimed(self, inner: Function, below: Signature) -> Signature:
+        """`below`, with the result that the wrapper returns."""
+        try:
+            own = self.own_signature().return_annotation
+        except ValueError:
+            return below
+        is_same = self.returns_result_of(inner)
+        return below.replace(return_annotation=self._choose(own, below.return_annotation, is_same))
+
+    def _choose(self, own: Any, below: Any, is_same: bool) -> Any:
+        """The annotation of a value. `is_same`: the wrapper passes it on as it is. If it does not,
+        `functools.wraps` still claims the annotation below."""
+        if below is Parameter.empty:
+            return own if _tells(own) or not self._has_wraps else below
+        if self._has_wraps:
+            return own if _tells(own) and not is_same else below
+        return below if is_same and not _tells(own) else own
 
     def signature(self, inner: Function, below: Signature) -> Signature:
         """What the wrapper takes. Raises ValueError if its source does not tell."""
         calls = self.calls_of(inner)
-        own = {
-            name: one.replace(annotation=below.parameters.get(name, one).annotation)
-            for name, one in declared_signature(self._function, follow=False).parameters.items()
-            if one.kind not in _VARIABLE
-        }
+        written = self.own_signature().parameters
+        own = {name: one for name, one in written.items() if one.kind not in _VARIABLE}
+        # For each of these: the parameter below that stands for it, and whether it gets its value.
+        targets = {name: (below.parameters.get(name), False) for name in own}
         left = dict(below.parameters)
         for name, value in self._given(calls, below).items():
             filled = left.pop(name, None)
             if filled and isinstance(value, ast.Name) and value.id in own:
-                own[value.id] = own[value.id].replace(annotation=filled.annotation)
+                targets[value.id] = filled, not is_assigned(value.id, self._nodes())
+        for name, (target, is_same) in targets.items():
+            other = target.annotation if target else Parameter.empty
+            annotation = self._choose(own[name].annotation, other, is_same)
+            own[name] = own[name].replace(annotation=annotation)
         for name in self._keys("pop") - left.keys() - own.keys():
             own[name] = Parameter(name, Parameter.KEYWORD_ONLY, default=_Supplied())
         optional = self._keys("setdefault", "update") | {
@@ -162,16 +255,14 @@ class _Wrapper:
         }
         reachable = self._reachable(calls[0], below, left, optional)
         parameters = [*own.values(), *(one for one in reachable if one.name not in own)]
-        return below.replace(parameters=sorted(parameters, key=lambda one: one.kind))
+        parameters.sort(key=lambda one: one.kind)
+        return self.claimed(inner, below).replace(parameters=parameters)
 
     def _given(self, calls: list[ast.Call], below: Signature) -> dict[str, ast.expr]:
         """The parameters that each of the calls fills in, with their expressions."""
         places = [name for name, one in below.parameters.items() if one.kind in _POSITIONAL]
         forms = {tuple(isinstance(one, ast.Starred) for one in call.args) for call in calls}
-        stored = (node for node in self._nodes() if isinstance(node, ast.Name))
-        if len(forms) != 1 or any(
-            node.id == self._args and isinstance(node.ctx, ast.Store) for node in stored
-        ):
+        if len(forms) != 1 or is_assigned(self._args, self._nodes()):
             raise ValueError("no call, or calls that differ")
         call = calls[0]
         spread = [ast.unparse(one) for one in call.args if isinstance(one, ast.Starred)]

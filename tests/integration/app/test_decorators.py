@@ -7,8 +7,12 @@ import functools
 from datetime import date
 
 import pytest
+from asgiref.sync import async_to_sync
 
 import taskq
+from taskq.app.arguments import read_result
+from taskq.typed.signature import Types
+from taskq.worker.functions.codec import JSON
 from taskq.worker.functions.hooks.hooks import client_loop
 from taskq.worker.functions.workload import Workload
 
@@ -105,6 +109,89 @@ def test_a_submit_takes_what_a_direct_call_takes(function, args, kwargs):
     assert outcome(app, task, *args, **kwargs).result.decode() == f'"{task(*args, **kwargs)}"'
     with pytest.raises(TypeError, match="unexpected keyword argument 'other'"):
         task.spec(*args, **kwargs, other=1)
+
+
+def echo(day: date) -> date:
+    assert type(day) is date
+    return day
+
+
+async def echo_later(day: date) -> date:
+    return echo(day)
+
+
+def fixed(function):
+    def wrapper(when):
+        result = function(when)
+        return result  # noqa: RET504
+
+    return wrapper
+
+
+def threaded(function):
+    async def wrapper(*args, **kwargs):
+        return await asyncio.to_thread(function, *args, **kwargs)
+
+    return wrapper
+
+
+def logged(function, log=lambda *_: None):
+    def wrapper(*args, **kwargs):
+        def attempt():
+            return function(*args, **kwargs)
+
+        log(*args, **kwargs)
+        return attempt()
+
+    return wrapper
+
+
+def anonymous(function):
+    return lambda *args, **kwargs: function(*args, **kwargs)  # noqa: PLW0108
+
+
+class Holding(Injecting):
+    def __call__(self, *args, **kwargs):
+        return self.function(*args, **kwargs)
+
+
+def converting(function):
+    def wrapper(day: int, *args, **kwargs) -> str:
+        return function(date.fromordinal(day), *args, **kwargs).isoformat()
+
+    return wrapper
+
+
+def printing(function):
+    def wrapper(*args, **kwargs):
+        return str(function(*args, **kwargs))
+
+    return wrapper
+
+
+def dated(function):
+    def wrapper(since: date, *args, **kwargs):
+        return function(DAY + (since - since), *args, **kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    ("function", "argument", "result"),
+    [
+        *((one(echo), DAY, DAY) for one in (fixed, threaded, logged, anonymous, Holding)),
+        (passing(functools.lru_cache(echo)), DAY, DAY),
+        (async_to_sync(echo_later), DAY, DAY),
+        (converting(echo), DAY.toordinal(), str(DAY)),
+        (wrapping(converting, echo), DAY.toordinal(), str(DAY)),
+        (printing(echo), DAY, str(DAY)),
+        (wrapping(dated, echo), date.min, DAY),
+    ],
+)
+def test_a_value_has_the_annotation_of_the_function_that_uses_it(function, argument, result):
+    app = taskq.App()
+    ended = outcome(app, app.task(name="echo")(function), argument)
+    assert read_result(ended.result, JSON, Types(function)) == result
 
 
 def test_a_decorator_that_cannot_be_read_is_named():
