@@ -89,6 +89,16 @@ def returns_only(function: Definition, is_call: Callable[[ast.AST], bool]) -> bo
     return _all_results([node.value for node in nodes if isinstance(node, ast.Return)], is_result)
 
 
+def uses_value_of_yield(function: object) -> bool:
+    """Whether a generator function has a statement such as `result = yield`."""
+    code = getattr(function, "__code__", None)
+    tree = tree_of(code, code.co_filename) if isinstance(code, CodeType) else None
+    assignments = ast.Assign | ast.AnnAssign | ast.NamedExpr
+    return tree is not None and any(
+        isinstance(node, assignments) and isinstance(node.value, ast.Yield) for node in _scope(tree)
+    )
+
+
 def _is_name(value: ast.expr) -> bool:
     return isinstance(value.value if isinstance(value, ast.Await) else value, ast.Name)
 

@@ -368,3 +368,34 @@ def test_what_would_never_run_is_refused_when_it_is_defined():
     ]:
         with pytest.raises(TypeError, match=reason):
             define(generator)
+
+
+def test_a_hook_may_yield_another_submission():
+    app = taskq.App()
+
+    @app.around_submit
+    def stamp(submission):
+        yield submission.options(headers={"release": "1.4"})
+
+    assert app.task(report).spec("db").headers["release"] == "1.4"
+
+
+def test_hooks_that_cannot_do_what_they_say_fail_with_the_reason():
+    app = taskq.App()
+
+    def wants_result(run):
+        result = yield
+        print(result)
+
+    async def around(_, call_next, extra):
+        return await call_next()
+
+    with pytest.raises(TypeError, match="gives this hook no result"):
+        app.around_run(wants_result)
+    with pytest.raises(TypeError, match="this hook is only called"):
+        app.on_process_stop(functools.partial(contextlib.contextmanager(wants_result), 1))
+    app.around_submit(functools.partial(around, extra=1))
+    assert app.task(report).spec("db").payload
+    app.around_submit(lambda submission, call_next: around(submission, call_next, 1))
+    with pytest.raises(TypeError, match="a plain hook has returned the coroutine"):
+        app.task(slow).spec(0)

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextvars import Token, copy_context
 from functools import partial
+from types import CoroutineType
 from typing import Any, NamedTuple
 
 from taskq.client.runtime.bell import Bell
@@ -50,7 +51,10 @@ def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) 
 
     if is_coroutine(hooks[0]):
         return on_loop(lambda bridge: hooks[0](subject, bridge), loop(), call_next)
-    return hooks[0](subject, call_next)
+    made = hooks[0](subject, call_next)
+    if type(made) is CoroutineType:
+        _refuse(made)
+    return made
 
 
 async def around_async(hooks: list[Function], subject: Any, call: Function) -> Any:
@@ -63,7 +67,19 @@ async def around_async(hooks: list[Function], subject: Any, call: Function) -> A
 
     if is_coroutine(hooks[0]):
         return await hooks[0](subject, call_next)
-    return await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
+    made = await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
+    if type(made) is CoroutineType:
+        _refuse(made)
+    return made
+
+
+def _refuse(made: CoroutineType[Any, Any, Any]) -> None:
+    """It cannot be awaited: its `call_next` is the blocking one."""
+    made.close()
+    raise TypeError(
+        f"a plain hook has returned the coroutine {made.__qualname__}; write the hook with "
+        "`async def`, or bind its other arguments with functools.partial"
+    )
 
 
 class Outcome(NamedTuple):

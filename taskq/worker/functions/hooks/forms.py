@@ -10,9 +10,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+from collections.abc import Iterator
 from typing import Any
 
 from taskq.typed.decorators import callee_of, layers
+from taskq.typed.wrapper_source import uses_value_of_yield
 from taskq.worker.functions.hooks.around import Function, is_coroutine
 
 
@@ -36,6 +38,11 @@ def called_with(hook: Function, *parameters: str) -> Function:
 def around_hook(hook: Function, subject: str) -> Function:
     """The hook as a function of `(subject, call_next)`. Raises TypeError."""
     if _is_manager(hook):
+        if any(map(uses_value_of_yield, _parts(hook))):
+            raise TypeError(
+                f"{title_of(hook)}: `yield` gives this hook no result; to get it, write a function "
+                f"of ({subject}, call_next)"
+            )
         if not _takes(hook, subject):
             raise TypeError(
                 f"{title_of(hook)}: as a context manager or a generator, this hook is a function "
@@ -43,7 +50,7 @@ def around_hook(hook: Function, subject: str) -> Function:
             )
         return _within(hook)
     called_with(hook, subject, "call_next")
-    if is_coroutine(hook) or not any(map(is_coroutine, layers(hook))):
+    if is_coroutine(hook) or not any(map(is_coroutine, _parts(hook))):
         return hook
 
     @functools.wraps(hook)
@@ -69,15 +76,28 @@ def title_of(hook: Function) -> str:
 
 def _within(hook: Function) -> Function:
     def plain(subject: Any, call_next: Function) -> Any:
-        with as_manager(hook(subject)):
-            return call_next()
+        with as_manager(hook(subject)) as given:
+            return call_next(_chosen(given, subject))
 
     async def awaited(subject: Any, call_next: Function) -> Any:
-        async with as_manager(hook(subject)):
-            return await call_next()
+        async with as_manager(hook(subject)) as given:
+            return await call_next(_chosen(given, subject))
 
-    is_async = any(map(_is_async_manager, layers(hook)))
+    is_async = any(map(_is_async_manager, _parts(hook)))
     return functools.update_wrapper(awaited if is_async else plain, hook, updated=())
+
+
+def _chosen(given: Any, subject: Any) -> Any:
+    """A hook may yield another subject. Anything else that it yields, such as a span, is not."""
+    return given if type(given) is type(subject) else subject
+
+
+def _parts(hook: Function) -> Iterator[Function]:
+    """The hook, and what is below its decorators and `functools.partial`."""
+    for one in layers(hook):
+        yield one
+        if isinstance(one, functools.partial):
+            yield from _parts(one.func)
 
 
 def _is_manager(hook: Function) -> bool:
@@ -85,7 +105,7 @@ def _is_manager(hook: Function) -> bool:
         inspect.isgeneratorfunction(one)
         or _is_async_manager(one)
         or (isinstance(one, type) and hasattr(one, "__enter__"))
-        for one in layers(hook)
+        for one in _parts(hook)
     )
 
 
