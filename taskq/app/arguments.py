@@ -109,6 +109,20 @@ class Arguments:
                     f"annotation{self._hint()}"
                 )
 
+    def check_certain(
+        self, option: str, names: Sequence[str], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> None:
+        """Raises TypeError if one of `names` seems to have its default, but gets the last of `args`
+        if a decorator passes a first argument of its own. Different calls would share a key."""
+        places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
+        if not (self._types.doubt and 0 < len(args) < len(places)) or places[0].name in names:
+            return
+        if (name := places[len(args)].name) in names and name not in kwargs:
+            raise TypeError(
+                f"{self._title}: {option}: pass {name!r} by keyword; it is not known which "
+                f"arguments the decorator {self._types.doubt} adds"
+            )
+
     def _hint(self) -> str:
         if not self._types.doubt:
             return ""

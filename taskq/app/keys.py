@@ -162,6 +162,7 @@ class Keys:
     def _find(self, option: str, name: str, named: Sequence[str]) -> _Argument | None:
         """The argument of this name; None if the call leaves it out. `named`: all names that the
         option has."""
+        self._arguments.check_certain(option, named, self._args, self._kwargs)
         data, parameters = self._plain(), self._arguments.parameters
         keywords = data.get(self._keywords, {}) if self._keywords else {}
         if name in data:

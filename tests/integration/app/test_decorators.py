@@ -201,6 +201,16 @@ def test_a_decorator_that_cannot_be_read_is_named():
             task.spec(*args)
 
 
+def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace():
+    def sync(session=None, user=None):
+        pass
+
+    task = taskq.App().task(name="sync", unique=["user"])(wrapping(unreadable, sync))
+    with pytest.raises(TypeError, match="unique: pass 'user' by keyword"):
+        task.spec(1)
+    assert task.spec(user=1).unique != task.spec(user=2).unique
+
+
 def test_the_name_of_a_wrapper_still_finds_its_task():
     app = taskq.App()
     task = app.task(first(report))
