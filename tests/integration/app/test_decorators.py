@@ -7,8 +7,12 @@ import functools
 from datetime import date
 
 import pytest
+from asgiref.sync import async_to_sync
 
 import taskq
+from taskq.app.arguments import read_result
+from taskq.typed.signature import Types
+from taskq.worker.functions.codec import JSON
 from taskq.worker.functions.hooks.hooks import client_loop
 from taskq.worker.functions.workload import Workload
 
@@ -107,11 +111,104 @@ def test_a_submit_takes_what_a_direct_call_takes(function, args, kwargs):
         task.spec(*args, **kwargs, other=1)
 
 
+def echo(day: date) -> date:
+    assert type(day) is date
+    return day
+
+
+async def echo_later(day: date) -> date:
+    return echo(day)
+
+
+def fixed(function):
+    def wrapper(when):
+        result = function(when)
+        return result  # noqa: RET504
+
+    return wrapper
+
+
+def threaded(function):
+    async def wrapper(*args, **kwargs):
+        return await asyncio.to_thread(function, *args, **kwargs)
+
+    return wrapper
+
+
+def logged(function, log=lambda *_: None):
+    def wrapper(*args, **kwargs):
+        def attempt():
+            return function(*args, **kwargs)
+
+        log(*args, **kwargs)
+        return attempt()
+
+    return wrapper
+
+
+def anonymous(function):
+    return lambda *args, **kwargs: function(*args, **kwargs)  # noqa: PLW0108
+
+
+class Holding(Injecting):
+    def __call__(self, *args, **kwargs):
+        return self.function(*args, **kwargs)
+
+
+def converting(function):
+    def wrapper(day: int, *args, **kwargs) -> str:
+        return function(date.fromordinal(day), *args, **kwargs).isoformat()
+
+    return wrapper
+
+
+def printing(function):
+    def wrapper(*args, **kwargs):
+        return str(function(*args, **kwargs))
+
+    return wrapper
+
+
+def dated(function):
+    def wrapper(since: date, *args, **kwargs):
+        return function(DAY + (since - since), *args, **kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    ("function", "argument", "result"),
+    [
+        *((one(echo), DAY, DAY) for one in (fixed, threaded, logged, anonymous, Holding)),
+        (passing(functools.lru_cache(echo)), DAY, DAY),
+        (async_to_sync(echo_later), DAY, DAY),
+        (converting(echo), DAY.toordinal(), str(DAY)),
+        (wrapping(converting, echo), DAY.toordinal(), str(DAY)),
+        (printing(echo), DAY, str(DAY)),
+        (wrapping(dated, echo), date.min, DAY),
+    ],
+)
+def test_a_value_has_the_annotation_of_the_function_that_uses_it(function, argument, result):
+    app = taskq.App()
+    ended = outcome(app, app.task(name="echo")(function), argument)
+    assert read_result(ended.result, JSON, Types(function)) == result
+
+
 def test_a_decorator_that_cannot_be_read_is_named():
     task = taskq.App().task(wrapping(unreadable, report))
     for args in ([], [DAY]):
         with pytest.raises(TypeError, match="If the decorator unreadable changes the arguments"):
             task.spec(*args)
+
+
+def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace():
+    def sync(session=None, user=None):
+        pass
+
+    task = taskq.App().task(name="sync", unique=["user"])(wrapping(unreadable, sync))
+    with pytest.raises(TypeError, match="unique: pass 'user' by keyword"):
+        task.spec(1)
+    assert task.spec(user=1).unique != task.spec(user=2).unique
 
 
 def test_the_name_of_a_wrapper_still_finds_its_task():
@@ -281,3 +378,34 @@ def test_what_would_never_run_is_refused_when_it_is_defined():
     ]:
         with pytest.raises(TypeError, match=reason):
             define(generator)
+
+
+def test_a_hook_may_yield_another_submission():
+    app = taskq.App()
+
+    @app.around_submit
+    def stamp(submission):
+        yield submission.options(headers={"release": "1.4"})
+
+    assert app.task(report).spec("db").headers["release"] == "1.4"
+
+
+def test_hooks_that_cannot_do_what_they_say_fail_with_the_reason():
+    app = taskq.App()
+
+    def wants_result(run):
+        result = yield
+        print(result)
+
+    async def around(_, call_next, extra):
+        return await call_next()
+
+    with pytest.raises(TypeError, match="gives this hook no result"):
+        app.around_run(wants_result)
+    with pytest.raises(TypeError, match="this hook is only called"):
+        app.on_process_stop(functools.partial(contextlib.contextmanager(wants_result), 1))
+    app.around_submit(functools.partial(around, extra=1))
+    assert app.task(report).spec("db").payload
+    app.around_submit(lambda submission, call_next: around(submission, call_next, 1))
+    with pytest.raises(TypeError, match="a plain hook has returned the coroutine"):
+        app.task(slow).spec(0)
