@@ -123,7 +123,7 @@ def _fired_twice(stack: ExitStack) -> None:
 @build("a leader that goes on from now", "missed")
 def _from_now(stack: ExitStack) -> None:
     def next_run(batch: Any, schedule: Any) -> Any:
-        return planner._firing(schedule, since=batch.wall, run=schedule.due)
+        return planner._firing(schedule, batch.effort, since=batch.wall, run=schedule.due)
 
     stack.enter_context(patch.object(planner._Batch, "_next_run", next_run))
 
