@@ -118,7 +118,10 @@ def _expression(text: str) -> str:
         raise ValueError("has too many fields. Write only the times, without a user or a command")
     if len(fields) < 5:
         return text
+    if any(one.endswith(",") or one.startswith(",") for one in fields):
+        raise ValueError("has a space in a list. Remove the space beside the comma")
     if len(fields) == 6 and _ends_with_second(fields):
+        _without_year(fields)
         moved = " ".join([fields[5], *fields[:5]])
         raise ValueError(f"does not end with a weekday. The second comes first: {moved!r}")
     pairs = zip(FIELDS[-len(fields) :], fields, strict=True)

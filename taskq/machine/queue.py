@@ -262,6 +262,8 @@ def _set_paused(state: State, name: str, *, paused: bool) -> Done | Refusal:
     if queue is None:
         return refuse(ErrorCode.NOT_FOUND, f"there is no queue {name}")
     queue.paused = paused
+    if paused:
+        state.flow.end_reservations_in(name)
     queue.touch()
     state.queues.spare.add(queue)
     return Done()

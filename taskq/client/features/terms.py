@@ -31,11 +31,18 @@ def with_terms(command: SubmitTask, arguments: Mapping[str, Any]) -> SubmitTask 
             terms[name] = text
     if not terms:
         return command
+    if terms.get("debounce_ms") == "0" and _may_debounce(command, terms):
+        terms["debounce_ms"] = "1"  # 0 means none on the wire, and the submit would only join
     try:
         read_terms(terms)
     except ValueError as error:
         raise ValueError(str(error).replace("_ms", "")) from None
     return tuple.__new__(NewTask, (*command, terms))  # the call takes twice as long
+
+
+def _may_debounce(command: SubmitTask, terms: dict[str, str]) -> bool:
+    has_time = bool(command.delay_ms) or command.run_at_wall_ms is not None
+    return "unique" in terms and not (has_time or terms.keys() & {"unique_for_ms", "on_conflict"})
 
 
 def _text(name: str, value: Any) -> str:

@@ -169,6 +169,17 @@ class Flow:
         self.follow_privilege(line)
         self.withhold(line)
 
+    def end_reservations_in(self, queue: str) -> None:
+        """The queue is paused."""
+        for line in [one for one in self.reservations.at.values() if one.name.queue == queue]:
+            self.end_reservation(line)
+
+    def end_reservation(self, line: Line) -> None:
+        """What was kept free for a line is free for all again."""
+        if line.reserved_until:
+            self.set_reservation(line, 0)
+            self.records.changed[line.key] = line.encode
+
     def withhold(self, line: Line) -> None:
         """Keeps room free for a reserved line: in its rates, the longest period first, and then in
         the rest. While it has to wait for one rate, nothing behind that rate is kept free."""
@@ -205,7 +216,9 @@ class Flow:
         for lane in ("", name.lane):
             share = band.shares.get(lane)
             if share is None:
-                share = Share(name.queue, name.priority, lane, band.clock.entry(now))
+                share = Share(name.queue, name.priority, lane, band.clock.admit(now))
+                if keeps_sums:
+                    self.records.changed[band.clock.key] = band.clock.encode
                 share.owed = max(0, band.clock.served - share.worked)
                 share.is_new = keeps_sums and bool(lane)
                 band.shares[lane] = share

@@ -155,7 +155,7 @@ def reserve_for(state: State, queue: str, plain: Task | None) -> None:
             continue
         if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
-                end_reservation(flow, rival)
+                flow.end_reservation(rival)
             opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
             flow.set_reservation(line, opens + (FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)))
 
@@ -204,17 +204,10 @@ def _unmark(flow: Flow, line: Line) -> None:
     flow.records.changed[line.key] = line.encode
 
 
-def end_reservation(flow: Flow, line: Line) -> None:
-    """What was kept free for a line is free for all again."""
-    if line.reserved_until:
-        flow.set_reservation(line, 0)
-        flow.records.changed[line.key] = line.encode
-
-
 def start_anew(flow: Flow, line: Line) -> None:
     """A task of the line has started, or none is ready any more."""
     if line.is_marked:
-        end_reservation(flow, line)
+        flow.end_reservation(line)
         _unmark(flow, line)
         line.lapses = 0
 
@@ -231,6 +224,6 @@ def end_overdue(state: State, count_max: int) -> int:
     while count < count_max and reservations_due(flow) <= state.elapsed:
         line = flow.reservations.at[flow.reservations.first()]
         line.lapses += 1
-        end_reservation(flow, line)
+        flow.end_reservation(line)
         count += 1
     return count

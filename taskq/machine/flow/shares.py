@@ -5,7 +5,7 @@ lower than the lane that was served last. Feature level 3 adds three rules:
 
 - A lane that runs out of tasks keeps its sum for a while, and goes on from there if it comes back.
 - An unknown lane starts where the last short-lived lane has ended, if that was a moment ago. So a
-  row of lanes with one task each counts like one lane.
+  row of lanes with one task each counts like one lane. Many rows at once count like eight.
 - If others were served because a lane's only task was running, the lane may catch up with them, by
   at most the length of one long run.
 """
@@ -29,7 +29,9 @@ KEPT_MS_MAX: Final = 3_600_000
 # one long task does not make the next tenant wait.
 _STEP_GROWTH: Final = 4
 _STEP_MIN: Final = 25 * UNITS
-# That start holds for as long as the step is, and at least for this time.
+# New lanes that keep coming count together like at most so many lanes.
+_CROWD_COUNT: Final = 8
+# That start holds for twice as long as a step is, and at least for this time.
 _ENTRY_MS_MIN: Final = 1_000
 # A long run is forgotten when all lanes have worked so many times as long.
 _STRIDE_DECAY: Final = 8
@@ -79,12 +81,13 @@ class Clock:
         self._entry = 0  # the sum with which unknown lanes start
         self._entry_until = 0  # cluster time up to which they do
         self._usual_step = 0  # about what short-lived lanes work
+        self._crowd = 0  # as `_entry`, but it grows with each unknown lane that comes
         self._stride = 0  # about how far a long run takes its lane ahead of the others
 
     def encode(self) -> bytes:
         """Its record."""
         if self._entry_until or self._stride:
-            more = (self._entry, self._entry_until, self._usual_step, self._stride)
+            more = (self._entry, self._entry_until, self._usual_step, self._stride, self._crowd)
             return pack(self.served, self.since_token, *more)
         return pack(self.served, self.since_token)
 
@@ -92,13 +95,16 @@ class Clock:
         """Takes over the fields of its record."""
         self.served, self.since_token = fields[:2]
         if len(fields) > 2:
-            self._entry, self._entry_until, self._usual_step, self._stride = fields[2:]
+            self._entry, self._entry_until, self._usual_step = fields[2:5]
+            self._stride, self._crowd = fields[5:]
 
-    def entry(self, now: int) -> int:
-        """The sum with which an unknown lane starts."""
+    def admit(self, now: int) -> int:
+        """An unknown lane comes. Returns the sum with which it starts."""
         if now >= self._entry_until:
             return self.served
-        return max(self.served - self._stride, self._entry)
+        lowest = self.served - self._stride
+        self._crowd = max(lowest, self._crowd + self._usual_step // _CROWD_COUNT)
+        return max(self._entry, self._crowd)
 
     def catch_up(self, share: Share) -> None:
         """A lane may be served again after a time in which it could not."""
@@ -123,9 +129,10 @@ class Clock:
             step_max = _STEP_GROWTH * max(self._usual_step, _STEP_MIN)
             step = min(share.worked - share.first_worked, step_max)
             self._usual_step = (self._usual_step + step) // 2
-            before = self._entry if now < self._entry_until else 0
-            self._entry = max(before, share.first_worked + step)
-            self._entry_until = now + max(step // UNITS, _ENTRY_MS_MIN)
+            if now >= self._entry_until:
+                self._entry = self._crowd = 0
+            self._entry = max(self._entry, share.first_worked + step)
+            self._entry_until = now + max(2 * max(step, self._usual_step) // UNITS, _ENTRY_MS_MIN)
         if share.first_worked >= 0 or not share.is_new:
             ahead_ms = (share.worked - self.served) // UNITS
             until = now + min(max(ahead_ms, KEPT_MS_MIN), KEPT_MS_MAX)

@@ -36,3 +36,8 @@ def test_an_invalid_term_is_named():
     ]:
         with pytest.raises((TypeError, ValueError), match=f"^{name}: "):
             TaskSpec(queue="q", **{name: value}).command()
+
+
+def test_a_debounce_of_zero_still_replaces_the_arguments():
+    spec = TaskSpec(queue="q", unique="k", debounce=0)
+    assert spec.command().terms == {"unique": "k", "debounce_ms": "1"}

@@ -165,3 +165,11 @@ def test_in_the_configuration():
         return config.broker.connection_timeout_secs, len(said)
 
     assert [loaded(text) for text in ("1M", "1m", "PT1M")] == [(60, 1), (60, 0), (60, 0)]
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"), [("0 0 * * MON, TUE", "Remove the space"), ("30 2 * * * 2027", "a year")]
+)
+def test_a_sixth_field_that_is_no_second(line, advice):
+    with pytest.raises(ValueError, match=advice):
+        translate(line)

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from taskq.messages.flow import WeighLane
+from taskq.messages.flow import Enqueue, WeighLane
 from tests.unit.machine.flow.twins import Twins
 
 
@@ -59,6 +59,18 @@ def test_one_long_run_of_a_new_lane_does_not_make_the_next_lane_wait(twins):
     worked(twins, {b"a": 10, b"b": 600_000}, 1_000, slots=1)
     twins.submit(b"c", lane="c")
     assert b"c" in worked(twins, {b"a": 10, b"c": 10}, twins.now + 150, slots=1)
+
+
+def test_a_flood_of_new_lanes_leaves_a_backlog_its_share():
+    twins, served = Twins(restart_every=97), []
+    twins.fill(100, b"a", lane="a")
+    for number in range(200):
+        twins.do(Enqueue([twins.new(b"n", lane=f"{number}-{one}") for one in range(2)]))
+        (run,) = twins.claim(1)
+        twins.now += 100
+        twins.complete(run)
+        served.append(run.payload)
+    assert served[100:].count(b"a") >= 10
 
 
 def test_priority_comes_before_fairness(twins):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskq.commands import ExplainTasks
+from taskq.commands import ExplainTasks, PauseQueue
 from taskq.messages.flow import BlockTasks, CloseLimit, NoteWait, PutLimit
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
@@ -93,10 +93,13 @@ def test_a_queue_without_workers_holds_nothing_up():
     assert twins.machine.ready_count("idle") == 1  # a waiting claim would be woken to reserve
 
 
-@pytest.mark.parametrize("command", [BlockTasks("needy"), CloseLimit("b", 10**6), None])
+@pytest.mark.parametrize(
+    "command", [BlockTasks("needy"), CloseLimit("b", 10**6), PauseQueue("z"), None]
+)
 def test_room_is_not_kept_for_a_task_that_cannot_start(command):
     twins = with_limits()
-    _, of_a, _ = reserved(twins)
+    _, of_a, _ = reserved(twins, queue="z")
+    twins.claim(queue="z")
     twins.complete(of_a)
     task_id, _ = twins.submit(b"next", **A)
     assert twins.payloads() == b""
