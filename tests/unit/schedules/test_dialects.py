@@ -7,6 +7,7 @@ import re
 import pytest
 
 from cluster.config.load import load_config
+from taskq.cron.dialects import translate
 from taskq.cron.schedules import canonical, put_warnings
 from taskq.due_times import check_cron
 from taskq.duration import duration_warning, parse_duration
