@@ -169,6 +169,7 @@ class PoolChild:
         # The listener fills the line and empties it on recall; a ticket says that there may be one.
         self._line: deque[list[Any]] = deque()
         self._tickets: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        self._is_closed = False
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
         self._extensions: dict[int, Future[int]] = {}
@@ -196,6 +197,7 @@ class PoolChild:
                 return self._tickets.get()
             except Exception:  # noqa: BLE001 - for example after an alarm that a run has left set
                 _log.exception("A signal handler of the app failed between two runs.")
+                self._tickets.put(not self._is_closed)  # `get` may have taken one before that
 
     def _run_one(self, fields: list[Any]) -> None:
         token, task_id, queue_name, name, attempt, headers, payload, deadline_wall = fields
@@ -269,6 +271,7 @@ class PoolChild:
                 self._obey(command)
         if self._current is not None:
             os._exit(1)  # nobody is left who wants the outcome
+        self._is_closed = True
         self._tickets.put(False)
 
     def _obey(self, command: list[Any]) -> None:

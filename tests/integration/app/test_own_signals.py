@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 import pytest
 
@@ -43,6 +44,12 @@ def nap(secs):
 
 @app.task(name="alarm")
 def alarm():
+    signal.setitimer(signal.ITIMER_REAL, 0.3)
+
+@app.task(name="late_alarm")
+def late_alarm():
+    # Another thread takes the signal, and the handler runs when the next task wakes this one.
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
     signal.setitimer(signal.ITIMER_REAL, 0.3)
 
 @app.task(name="crash")
@@ -87,6 +94,15 @@ def test_handlers_of_an_import_a_hook_and_a_task(lab):
         worker.send_signal(number)
     assert handle.result(timeout=30) == child
     assert worker.wait(30) == 0
+
+
+def test_a_handler_that_raises_as_a_task_arrives(lab):
+    lab.write(meddling=MEDDLING)
+    lab.work("meddling:app", "--concurrency=1")
+    lab.result("late_alarm")
+    time.sleep(0.6)
+    assert lab.result("nap", 0)
+    assert (lab.folder / "rung").exists()
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
