@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid4
 
@@ -24,7 +24,7 @@ from taskq.client.loop_thread import loop_thread
 from taskq.commands import Ack, ListQueues, Nack, TaskResult
 from taskq.contrib.celery.envelope import HEADER, LIFETIME_HEADER, Outgoing, publishing, unpack
 from taskq.contrib.celery.leases import Leases
-from taskq.contrib.celery.location import OUTAGES, wait_for
+from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
 from taskq.contrib.celery.queues import properties
 from taskq.contrib.celery.queues.bindings import Bindings, Exchange
@@ -100,19 +100,19 @@ class Channel(virtual.Channel):
         exchange, seconds = exchange or f"amq.{kind}", self._session.seconds()
         if given.get("passive"):
             bindings = Bindings(self._location, seconds)
-            known = self._declarations.kind_of(exchange) or wait_for(bindings.exchange(exchange))
-            if not known and not wait_for(bindings.of_exchange(exchange)):
+            known = self._declarations.kind_of(exchange) or self._wait(bindings.exchange(exchange))
+            if not known and not self._wait(bindings.of_exchange(exchange)):
                 raise NoSuchEntity(f"NOT_FOUND - no exchange {exchange!r}")
             return
         if kind not in ("direct", "topic", "fanout"):
             raise NotImplementedError(f"exchange {exchange}: direct, topic or fanout, not {kind}")
         declared = Exchange(kind, properties.read_exchange(exchange, given))
-        wait_for(self._declarations.declare_exchange(exchange, declared, seconds))
+        self._wait(self._declarations.declare_exchange(exchange, declared, seconds))
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
         seconds = self._session.seconds()
-        if not (if_unused and wait_for(Bindings(self._location, seconds).of_exchange(exchange))):
-            wait_for(self._declarations.delete_exchange(exchange, seconds))
+        if not (if_unused and self._wait(Bindings(self._location, seconds).of_exchange(exchange))):
+            self._wait(self._declarations.delete_exchange(exchange, seconds))
             self._forget_declared()
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **given: Any) -> Any:
@@ -122,14 +122,14 @@ class Channel(virtual.Channel):
         if queue == _DIRECT_REPLY:
             return queue_declare_ok_t(queue, 0, 1)
         if passive:
-            state, size = wait_for(self._declarations.look(queue, seconds)), self._size(queue)
+            state, size = self._wait(self._declarations.look(queue, seconds)), self._size(queue)
             if state.record is not None and state.record.ended and not size:
                 raise NoSuchEntity(f"NOT_FOUND - no queue {queue!r}")
-            wait_for(self._declarations.use(queue, seconds))
+            self._wait(self._declarations.use(queue, seconds))
             return queue_declare_ok_t(queue, size, state.consumer_count)
         declared = properties.read_queue(queue, given)
         try:
-            consumer_count = wait_for(self._declarations.declare(queue, declared, seconds))
+            consumer_count = self._wait(self._declarations.declare(queue, declared, seconds))
         except OUTAGES:
             if not properties.is_for_results(queue, declared):
                 raise
@@ -148,14 +148,16 @@ class Channel(virtual.Channel):
     ) -> None:
         properties.warn_arguments(f"binding of queue {queue!r}", arguments)
         if exchange:
-            wait_for(self._declarations.bind(queue, exchange, routing_key, self._session.seconds()))
+            self._wait(
+                self._declarations.bind(queue, exchange, routing_key, self._session.seconds())
+            )
 
     def queue_unbind(
         self, queue: str, exchange: str | None = None, routing_key: str = "", *_: Any, **__: Any
     ) -> None:
         if exchange:
             seconds = self._session.seconds()
-            wait_for(self._declarations.unbind(queue, exchange, routing_key, seconds))
+            self._wait(self._declarations.unbind(queue, exchange, routing_key, seconds))
 
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
@@ -164,12 +166,12 @@ class Channel(virtual.Channel):
         if (if_empty and self._size(queue)) or (if_unused and self._is_used(queue)):
             return 0
         count = self._purge(queue)
-        wait_for(self._declarations.delete(queue, seconds))
+        self._wait(self._declarations.delete(queue, seconds))
         self._forget_declared()
         return count
 
     def _is_used(self, queue: str) -> bool:
-        claimants = wait_for(Records(self._location, self._session.seconds()).claimants(queue))
+        claimants = self._wait(Records(self._location, self._session.seconds()).claimants(queue))
         is_own = any(consumer.queue == queue for consumer in self._by_tag.values())
         return is_own or any(name != self._leases.name for name in claimants)
 
@@ -181,7 +183,7 @@ class Channel(virtual.Channel):
     def _view(self, queue: str) -> QueueView | None:
         name = self._location.name(queue).encode()
         question = ListQueues(name[:-1] + bytes((name[-1] - 1, 0x7F)), 1)  # just before the name
-        page = wait_for(self._location.client.call(question, self._session.seconds()))
+        page = self._wait(self._location.client.call(question, self._session.seconds()))
         return next((view for view in page.queues if view.name.encode() == name), None)
 
     def _size(self, queue: str) -> int:
@@ -191,9 +193,9 @@ class Channel(virtual.Channel):
     def _purge(self, queue: str) -> int:
         if self._declarations.listens(queue):
             return 0
-        wait_for(self._declarations.look(queue, self._session.seconds()))
+        self._wait(self._declarations.look(queue, self._session.seconds()))
         try:
-            return wait_for(self._location.client.purge_queue(self._location.name(queue)))
+            return self._wait(self._location.client.purge_queue(self._location.name(queue)))
         except NotFound:
             return 0
 
@@ -217,17 +219,20 @@ class Channel(virtual.Channel):
                 _soon(session.exchanges.publish_event, sent)
                 return
             is_unknown = mandatory and not exchange and not self._exists(routing_key)
-            if not is_unknown and wait_for(session.exchanges.publish(sent, seconds)):
+            if not is_unknown and wait_for(session.exchanges.publish(sent, seconds), seconds):
                 return
         if mandatory:
             self._return(sent)
         elif not sent.is_transient and not properties.is_mailbox(exchange):
             self._report_unroutable(sent)
 
+    def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
+        return wait_for(request, self._session.seconds())
+
     def _exists(self, queue: str) -> bool:
         if not queue:
             return False
-        record = wait_for(self._declarations.record_of(queue, self._session.seconds()))
+        record = self._wait(self._declarations.record_of(queue, self._session.seconds()))
         return self._view(queue) is not None if record is None else not record.ended
 
     def _report_unroutable(self, sent: Outgoing) -> None:
@@ -271,7 +276,7 @@ class Channel(virtual.Channel):
         if queue == _DIRECT_REPLY:
             queue = self._reply_queue
             self.queue_declare(queue, exclusive=True)
-        wait_for(self._declarations.add_consumer(queue, self._session.seconds()))
+        self._wait(self._declarations.add_consumer(queue, self._session.seconds()))
         if not self._declarations.listens(queue):
             _soon(self._session.upkeep.look_after_all)
         self._by_tag[consumer_tag] = Consumer(queue, no_ack, callback)
@@ -306,10 +311,10 @@ class Channel(virtual.Channel):
                 if (payload := listener.get()) is not None:
                     return self._heard(payload)
             return None
-        wait_for(self._declarations.use(queue, self._session.seconds()))
+        self._wait(self._declarations.use(queue, self._session.seconds()))
         _soon(self._session.upkeep.look_after_all)
         self._has_claimed = True
-        while (task := wait_for(self._leases.get(self._location.name(queue)))) is not None:
+        while (task := self._wait(self._leases.get(self._location.name(queue)))) is not None:
             if (message := self._claimed(queue, task, no_ack)) is not None:
                 return message
         return None
@@ -399,10 +404,10 @@ class Channel(virtual.Channel):
         """Whether the lifetime of a message is over. Then it is sent on."""
         dead_letters, seconds = self._session.dead_letters, self._session.seconds()
         try:
-            if not wait_for(dead_letters.has_expired(task, seconds)):
+            if not self._wait(dead_letters.has_expired(task, seconds)):
                 return False
-            record = wait_for(self._declarations.record_of(queue, seconds))
-            if record and wait_for(dead_letters.expire(record, task, task.payload, seconds)):
+            record = self._wait(self._declarations.record_of(queue, seconds))
+            if record and self._wait(dead_letters.expire(record, task, task.payload, seconds)):
                 _soon(self._leases.settle, Ack(task.task_id, task.token))
             else:
                 self._bury(task, "expired, and its x-dead-letter-exchange leads nowhere")
@@ -449,8 +454,8 @@ class Channel(virtual.Channel):
             self._bury(task, why)
             return
         try:
-            record = wait_for(self._declarations.record_of(queue, seconds))
-            if record and wait_for(self._session.dead_letters.reject(record, task, seconds)):
+            record = self._wait(self._declarations.record_of(queue, seconds))
+            if record and self._wait(self._session.dead_letters.reject(record, task, seconds)):
                 _soon(self._leases.settle, Ack(task.task_id, task.token))
                 return
         except TaskqError as error:

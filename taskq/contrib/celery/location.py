@@ -22,6 +22,7 @@ from taskq.client.address import parse_url
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.features.maps import AsyncMap
 from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.watch import Patience
 from taskq.client.tls import TlsFiles
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.limits import NAME_PATTERN, QUEUE_NAME_PATTERN
@@ -115,9 +116,10 @@ def masked(url: str) -> str:
     return ";".join(with_key(bare, key and "**") for bare, key in parts)
 
 
-def wait_for(coroutine: Coroutine[Any, Any, Reply]) -> Reply:
-    """Runs a coroutine on the event loop of the process's clients."""
-    return loop_thread().run(coroutine)
+def wait_for(coroutine: Coroutine[Any, Any, Reply], seconds: float = TIMEOUT_SECONDS) -> Reply:
+    """Runs a coroutine on the event loop of the process's clients. `seconds`: the deadline of its
+    requests, and so how long to wait if that loop has stalled."""
+    return loop_thread().run(coroutine, Patience(seconds, is_deadline=False))
 
 
 def patience(seconds: float = TIMEOUT_SECONDS) -> float:

@@ -87,7 +87,8 @@ class Transport(virtual.Transport):
             location, options = self.session.location, self.session.options
             self.session = Session(location, options, self.client.connect_timeout)
             self._is_closed = False
-        wait_for(_reach_leader(self.session.location, self.session.connect_seconds))
+        seconds = self.session.connect_seconds
+        wait_for(_reach_leader(self.session.location, seconds), seconds)
         _open.add(self)
         return self
 
