@@ -104,6 +104,13 @@ class Channel:
         """Whether there is an open connection to a node."""
         return self._link is not None and self._link.connected and self._pid == os.getpid()
 
+    @property
+    def payload_size_max(self) -> int | None:
+        """The largest payload that the cluster takes, in bytes; None if not connected."""
+        link = self._link
+        hello = None if link is None else link.hello
+        return None if hello is None else hello.payload_size_max
+
     async def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
         link = self.end()

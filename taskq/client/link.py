@@ -126,6 +126,12 @@ class Link:
         """Whether a node is listening to us now."""
         return self._connection is not None and self._connection.usable
 
+    @property
+    def hello(self) -> HelloReply | None:
+        """What the node of the current connection has announced."""
+        connection = self._connection
+        return None if connection is None else connection.hello
+
     async def close(self) -> None:
         """Ends all calls and connections; nothing can be sent any more."""
         self.end()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -29,10 +30,14 @@ from taskq.contrib.django.framework import (
     signals,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
-from taskq.errors import InvalidRequest, NotFound
-from taskq.limits import FRAME_SIZE_MAX, PRIORITY_DEFAULT
+from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
+from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
 from taskq.results import TaskState
 from taskq.worker.functions.codec import JSON
+
+# For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
+_CHECKED_SIZE_MIN = 64 * KIB
+_CHECK_TIMEOUT_SECS = 2.0
 
 
 class Backend(BaseTaskBackend):
@@ -87,10 +92,23 @@ class Backend(BaseTaskBackend):
             signals.task_enqueued.send(type(self), task_result=result)
 
         if self.configured.of(task, "enqueue_on_commit"):
+            self._check_size(len(spec.payload))
             after_commit(submit)
         else:
             submit()
         return result
+
+    def _check_size(self, size: int) -> None:
+        """Raises now what the commit would raise. There it would also stop the later submits."""
+        if size <= _CHECKED_SIZE_MIN:
+            return
+        channel = self.client.core.channel
+        if not channel.connected:
+            with contextlib.suppress(TaskqError):  # the submit reports it
+                self.client.ping(timeout=_CHECK_TIMEOUT_SECS)
+        if (size_max := channel.payload_size_max) is not None and size > size_max:
+            text = f"the arguments have {size} bytes; at most {size_max} (payload_size_max)"
+            raise as_exception(Refusal(ErrorCode.PAYLOAD_TOO_LARGE, text))
 
     def _spec(self, result: TaskResult[Any]) -> TaskSpec:
         task, at = result.task, result.task.run_after

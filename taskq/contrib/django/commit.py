@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 
 
 def after_commit(act: Callable[[], None]) -> None:
@@ -29,6 +30,25 @@ def after_commit(act: Callable[[], None]) -> None:
             connection.on_commit(waiting[connection])
     if not waiting:
         act()
+
+
+def open_blocks() -> dict[Any, int]:
+    """How many `atomic` blocks are open on each of this thread's connections."""
+    return {one: len(one.atomic_blocks) for one in connections.all(initialized_only=True)}
+
+
+def roll_back_to(before: dict[Any, int]) -> TransactionManagementError | None:
+    """Rolls back the blocks that were opened since `open_blocks`. If there were any, returns the
+    error that says so."""
+    error = None
+    for connection, count in open_blocks().items():
+        for block in reversed(connection.atomic_blocks[before.get(connection, 0) : count]):
+            error = TransactionManagementError(
+                f"the task left an atomic block open on the database {connection.alias!r}, so its "
+                "changes were rolled back; use `with transaction.atomic():`"
+            )
+            block.__exit__(type(error), error, None)
+    return error
 
 
 def _stands_in_test(connection: Any, callback: Callable[[], None]) -> bool:

@@ -22,12 +22,14 @@ from django.utils import timezone
 
 from taskq.client.views import TaskStatus
 from taskq.contrib.django.framework import Task, TaskError, TaskResult, TaskResultStatus
-from taskq.limits import KIB
+from taskq.limits import KIB, MIB
 from taskq.results import TaskState
 from taskq.worker.functions.codec import JSON
 
 # Larger arguments are not repeated: they would take the room of the return value.
 REPEATED_SIZE_MAX = 64 * KIB
+# Nor are any that would take a result over the default of `result_size_max`.
+_BOTH_SIZE_MAX = MIB - KIB
 
 _PRIORITY = "django-priority"
 _RUN_AFTER = "django-run-after"
@@ -119,9 +121,9 @@ def payload_of(result: TaskResult[Any]) -> bytes:
 def kept_result(result: TaskResult[Any], value: Any) -> dict[str, Any]:
     """What the cluster keeps of a run that returned `value`. Keys become text, as in Django's
     database backend. Raises ValueError for a value that is not JSON."""
-    payload = payload_of(result)
-    repeated = JSON.decode(payload) if len(payload) <= REPEATED_SIZE_MAX else {}
-    return {"return_value": JSON.decode(JSON.encode(value)), **repeated}
+    payload, returned = payload_of(result), JSON.encode(value)
+    has_room = len(payload) <= min(REPEATED_SIZE_MAX, _BOTH_SIZE_MAX - len(returned))
+    return {"return_value": JSON.decode(returned), **(JSON.decode(payload) if has_room else {})}
 
 
 def take_status(result: TaskResult[Any], status: TaskStatus) -> None:

@@ -13,7 +13,7 @@ from django.db import close_old_connections, reset_queries
 from django.utils import timezone
 
 from taskq.client.views import TaskStatus
-from taskq.contrib.django import finish, results
+from taskq.contrib.django import commit, finish, results
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import (
     Task,
@@ -103,9 +103,11 @@ class Run:
         self._run = current_task()
         self._task = results.as_enqueued(task, backend.alias, self._run.queue, self._run.headers)
         self._result = results.new_result(self._task, str(self._run.id), args, kwargs)
+        self._blocks: dict[Any, int] = {}  # those that hooks have opened around the run
 
     def begin(self) -> list[TaskContext]:
         """Sends `task_started`. Returns what the function takes before its arguments."""
+        self._blocks = commit.open_blocks()
         finish.wait_for_last()
         # As around a request: a connection that is broken or too old is replaced.
         reset_queries()
@@ -126,7 +128,10 @@ class Run:
 
     def succeed(self, value: Any) -> dict[str, Any]:
         """Returns the result for the cluster. Raises PayloadError for a value that is not JSON: the
-        work is done, and must not be repeated."""
+        work is done, and must not be repeated. Raises TransactionManagementError if the function
+        has left a transaction open, in which the later runs would commit and enqueue nothing."""
+        if (left_open := commit.roll_back_to(self._blocks)) is not None:
+            raise left_open
         try:
             kept = results.kept_result(self._result, normalize_json(value))
         except (TypeError, ValueError, RecursionError) as error:
@@ -140,6 +145,7 @@ class Run:
 
     def fail(self, error: BaseException) -> None:
         """The function has raised an exception."""
+        commit.roll_back_to(self._blocks)
         self._end(error, None)
 
     def _end(self, error: BaseException | None, value: Any) -> None:

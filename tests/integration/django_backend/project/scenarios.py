@@ -125,6 +125,24 @@ def test_large_arguments():
     assert finished(tasks.echo.enqueue(text)).return_value == [[text], {}]
 
 
+def test_arguments_do_not_take_the_room_of_the_return_value():
+    assert len(finished(tasks.repeat.enqueue("x" * 60_000, 17)).return_value) == 1_020_000
+
+
+def test_too_large_arguments_are_refused_before_the_commit():
+    with transaction.atomic():
+        with pytest.raises(taskq.InvalidRequest, match="payload_size_max"):
+            unserved.enqueue("x" * 2_000_000)
+        later = unserved.enqueue()
+    assert exists(later)
+
+
+def test_a_block_that_is_left_open_ends_with_its_run():
+    (error,) = finished(tasks.leave_a_block_open.enqueue()).errors
+    assert "left an atomic block open" in error.traceback
+    assert backend.get_result(finished(tasks.enqueue_another.enqueue()).return_value)
+
+
 def test_a_task_waits_for_all_commits():
     sent = []
     signals.task_enqueued.connect(lambda task_result, **_: sent.append(task_result), weak=False)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import django
 from asgiref.sync import sync_to_async
-from django.db import connection
+from django.db import connection, transaction
 
 if django.VERSION < (6,):
     from django_tasks import signals, task
@@ -21,6 +21,21 @@ class OutOfStock(Exception):
 @task
 def echo(*args, **kwargs):
     return args, kwargs
+
+
+@task
+def leave_a_block_open():
+    transaction.atomic().__enter__()
+
+
+@task
+def enqueue_another():
+    return echo.enqueue().id
+
+
+@task
+def repeat(text, count):
+    return text * count
 
 
 @task
