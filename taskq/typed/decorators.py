@@ -127,7 +127,7 @@ def _tells(annotation: Any) -> bool:
     return not (
         any(annotation is vague for vague in (Parameter.empty, Any, object))
         or isinstance(annotation, TypeVar | Shape)
-        or getattr(annotation, "__parameters__", ())
+        or bool(getattr(annotation, "__parameters__", None))
         or get_origin(annotation) in (Awaitable, Coroutine)
     )
 

@@ -395,7 +395,7 @@ def test_hooks_that_cannot_do_what_they_say_fail_with_the_reason():
 
     def wants_result(run):
         result = yield
-        print(result)
+        assert result
 
     async def around(_, call_next, extra):
         return await call_next()

@@ -19,7 +19,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextvars import Token, copy_context
-from functools import partial
 from types import CoroutineType
 from typing import Any, NamedTuple
 
@@ -151,7 +150,7 @@ def on_loop(
 
     async def bridge(*arguments: Any) -> Any:
         answer: asyncio.Future[Outcome] = loop.create_future()
-        send(_Request(arguments, partial(loop.call_soon_threadsafe, answer.set_result)))
+        send(_Request(arguments, lambda end: loop.call_soon_threadsafe(answer.set_result, end)))
         return (await asyncio.shield(answer)).unwrap()  # the hook cannot take the call back
 
     async def run() -> None:
