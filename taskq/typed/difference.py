@@ -74,11 +74,17 @@ def _of_hidden(sent: Any, came: Any) -> Changed | None:
             return Changed("is a relationship, which does not travel", remedy, f".{name}")
     for part in ("__pydantic_extra__", "__pydantic_private__"):
         ours, theirs = getattr(sent, part, None) or {}, getattr(came, part, None) or {}
-        found = _first((f".{name}", ours[name], theirs.get(name, _ABSENT)) for name in ours)
+        names = [name for name in ours if not _are_locks(ours[name], theirs.get(name))]
+        found = _first((f".{name}", ours[name], theirs.get(name, _ABSENT)) for name in names)
         # A class may define `__eq__` so that its private attributes do not count.
         if found and not _equal(sent, came):
             return found
     return None
+
+
+def _are_locks(sent: Any, came: Any) -> bool:
+    """Each object has a lock of its own, which holds no data."""
+    return type(sent) is type(came) and hasattr(sent, "acquire") and hasattr(sent, "release")
 
 
 def _of_mappings(sent: Mapping[Any, Any], came: Mapping[Any, Any]) -> Changed | None:

@@ -128,10 +128,13 @@ class _Pydantic(_Model):
     def _dump(self, value: Any) -> Any:
         # The first form that comes back equal. If possible, fields that were not set stay so. An
         # alias may be for writing only.
-        forms = ((True, True), (True, False), (False, False))
+        forms: list[tuple[bool, bool, set[str] | None]]
+        forms = [(True, True, None), (True, False, None), (False, False, None)]
+        if unchecked := _unset_tuples(value):
+            forms.append((True, False, unchecked))
         changes: list[Mismatch] = []
         mismatches: list[Mismatch] = []
-        for by_alias, exclude_unset in forms:
+        for by_alias, exclude_unset, exclude in forms:
             if exclude_unset and not _is_patch(value):
                 continue
             data = self._adapter.dump_python(
@@ -139,6 +142,7 @@ class _Pydantic(_Model):
                 mode="json",
                 by_alias=by_alias,
                 exclude_unset=exclude_unset,
+                exclude=exclude,
                 round_trip=True,
                 warnings=False,
             )
@@ -190,6 +194,16 @@ class _TableRow(_Pydantic):
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
         return row
+
+
+def _unset_tuples(value: Any) -> set[str]:
+    """The fields that have a tuple as their fixed default. pydantic does not validate a default, so
+    that of `tags: list[str] = ()` arrives equal only if it is left out."""
+    return {
+        name
+        for name, field in getattr(type(value), "model_fields", {}).items()
+        if isinstance(field.default, tuple) and name not in value.model_fields_set
+    }
 
 
 def _is_patch(value: Any) -> bool:

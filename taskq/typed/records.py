@@ -13,7 +13,7 @@ from typing import Any
 from taskq.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import difference, field_names
-from taskq.typed.shape import Mismatch, Shape, as_base, at, unreadable
+from taskq.typed.shape import Changed, Mismatch, Shape, as_base, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
 
@@ -82,13 +82,15 @@ class Dataclass(Record):
         super().__init__(kind)
         # By field: its name in `__init__`, or None if that does not take it.
         self._parameters = self._parameters_of(kind)
-        # What `__init__` needs, and an object does not keep.
-        self._lost = [
-            name
+        # What `__init__` takes and an object does not keep, and of that what it needs.
+        others = [
+            one
             for name, one in declared_signature(kind).parameters.items()
             if name not in self._parameters.values() and name not in self._parameters
-            if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+            if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
         ]
+        self._unkept = [one.name for one in others]
+        self._lost = [one.name for one in others if one.default is one.empty]
         self._is_passive = _is_passive(kind)
 
     def _parameters_of(self, kind: Any) -> dict[str, str | None]:
@@ -111,7 +113,18 @@ class Dataclass(Record):
         if not self._is_passive:
             compared = field_names(value) or ()
             self._check(value, data, {name: data[name] for name in compared if name in data})
+        if self._unkept:
+            self._check_attributes(value, self.read(data))
         return data
+
+    def _check_attributes(self, value: Any, made: Any) -> None:
+        """Raises Changed for an attribute that is no field, and comes of an InitVar."""
+        for name, one in getattr(value, "__dict__", {}).items():
+            came = getattr(made, name, None)
+            is_data = type(one).__eq__ is not object.__eq__ or type(one) is not type(came)
+            if name not in self._fields and is_data and difference(one, came):
+                remedy = f"make it a field, or {self._unkept[0]}, which does not travel"
+                raise Changed("would arrive with another value", remedy, f".{name}")
 
     def _is_twin(self, kind: type) -> bool:
         """Whether it is the same class defined again: by a notebook, or in an imported script."""
@@ -169,6 +182,9 @@ class NamedRow(Record):
     def write(self, value: Any) -> Any:
         if not isinstance(value, list | tuple) or len(value) > len(self._fields):
             raise self.other(value)
+        if hasattr(value, "_fields") and type(value).__qualname__ != self._kind.__qualname__:
+            problem = f"is {kind_of(value)}, but would arrive as {self.title}"
+            raise Changed(problem, f"name {type(value).__name__} in the annotation")
         row = (
             value if self.owns(value) else self._make(dict(zip(self._fields, value, strict=False)))
         )
