@@ -17,8 +17,10 @@ from typing import Any
 
 from taskq.worker.functions.main_module import main_file
 
-# For the processes that a worker starts: [its target's module, main module, main file, arguments].
+# For the processes that a worker starts: [its target's module, main module, main file, arguments,
+# directory].
 _SCRIPT_VARIABLE = "TASKQ_DJANGO_SCRIPT"
+_OPTIONS_WITH_VALUE = ("-W", "-X", "--check-hash-based-pycs")
 
 
 class _IsSetUp(BaseException):
@@ -30,7 +32,21 @@ def pass_script_on(module: str) -> None:
     if file := main_file():
         spec = sys.modules["__main__"].__spec__
         name = spec.name if spec is not None and spec.name != "__main__" else ""
-        os.environ[_SCRIPT_VARIABLE] = json.dumps([module, name, file, sys.argv])
+        os.environ[_SCRIPT_VARIABLE] = json.dumps([module, name, file, *_as_started()])
+
+
+def _as_started() -> tuple[list[str], str]:
+    """The arguments and the directory with which the script began. It may have changed both."""
+    words = sys.orig_argv[1:]
+    while words and words[0].startswith("-") and not words[0].startswith(("-m", "-c")):
+        words = words[2 if words[0] in _OPTIONS_WITH_VALUE else 1 :]
+    if words and words[0].startswith("-m"):
+        return [sys.argv[0], *words[2 if words[0] == "-m" else 1 :]], os.getcwd()
+    # Python has put the directory before a relative path.
+    path = getattr(sys.modules["__main__"], "__file__", "")
+    if words and path.endswith(os.sep + words[0]):
+        return words, path.removesuffix(words[0])
+    return (words if words[:1] == [path] else sys.argv), os.getcwd()
 
 
 def prepare_django(module: str = "") -> None:
@@ -53,7 +69,7 @@ def prepare_django(module: str = "") -> None:
         django.setup()
 
 
-def _run_until_setup(django: Any, name: str, file: str, arguments: list[str]) -> None:
+def _run_until_setup(django: Any, name: str, file: str, arguments: list[str], folder: str) -> None:
     setup = django.setup
 
     def leaving(*args: Any, **kwargs: Any) -> None:
@@ -62,6 +78,7 @@ def _run_until_setup(django: Any, name: str, file: str, arguments: list[str]) ->
         raise _IsSetUp
 
     django.setup, sys.argv = leaving, arguments
+    os.chdir(folder)
     try:
         if name:
             runpy.run_module(name, run_name="__main__", alter_sys=True)
