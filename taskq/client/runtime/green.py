@@ -37,6 +37,24 @@ def start_thread(target: Callable[[], None], name: str) -> None:
         threading.Thread(target=target, name=name, daemon=True).start()
 
 
+def raise_in_main(check: Callable[[], None]) -> None:
+    """For a signal handler, which runs in any of gevent's greenlets: what `check` raises is raised
+    in the main one."""
+    gevent = sys.modules["gevent"] if green_library() == GEVENT else None
+    if gevent is None or gevent.getcurrent().parent is None:
+        check()
+        return
+    hub = gevent.get_hub()
+
+    def in_hub() -> None:
+        try:
+            check()
+        except BaseException as error:  # noqa: BLE001 - raised again
+            hub.parent.throw(error)
+
+    hub.loop.run_callback_threadsafe(in_hub)
+
+
 class OtherLoop:
     """The event loop and task that were running in this thread before the clients' loop.
 

@@ -16,15 +16,17 @@ import contextlib
 import importlib
 import logging
 import os
-import queue
 import signal
 import sys
 import threading
 import time
+from _thread import start_new_thread
 from collections import deque
 from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any
 
+from taskq.client.runtime.green import raise_in_main
 from taskq.errors import Refusal, as_exception
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
@@ -106,7 +108,7 @@ class Signals:
 
     def _handle(self, number: int, _: object) -> None:
         if number == INTERRUPT_SIGNAL:
-            self.interruption.on_signal()
+            raise_in_main(self.interruption.on_signal)
 
     def _unblock(self) -> None:
         if sys.platform != "win32":
@@ -168,7 +170,7 @@ class PoolChild:
         self._process = os.getpid()
         # The listener fills the line and empties it on recall; a ticket says that there may be one.
         self._line: deque[list[Any]] = deque()
-        self._tickets: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        self._tickets: SimpleQueue[bool] = SimpleQueue()
         self._is_closed = False
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
@@ -179,7 +181,9 @@ class PoolChild:
         """Runs tasks until the parent closes its end."""
         for command in first:
             self._obey(command)
-        threading.Thread(target=self._listen, name="taskq-parent", daemon=True).start()
+        # This and SimpleQueue are imported by name, before the app may let gevent replace them: as
+        # a greenlet, the listener would block the whole process.
+        start_new_thread(self._listen, ())
         stdout = sys.stdout
         while self._next_ticket():
             try:

@@ -12,6 +12,8 @@ import threading
 import time
 from typing import Any
 
+from taskq.client.runtime.green import OtherLoop, green_library, new_loop
+
 _log = logging.getLogger("taskq.worker")
 
 # How long what runs in the background may take to end when the process does; then how long once it
@@ -27,18 +29,25 @@ class SharedLoop:
     def __init__(self) -> None:
         self._closing = False
         self._lock = threading.Lock()
-        self._thread = threading.Thread(target=self._serve, name="taskq-coroutines", daemon=True)
+        self._other = OtherLoop()
+        # Made late: the app may let gevent replace threads.
+        self._thread: threading.Thread | None = None
 
     def loop(self) -> asyncio.AbstractEventLoop:
         """The running loop. For any thread."""
         with self._lock:
-            if self._thread.ident is None:
-                self._loop = asyncio.new_event_loop()
-                self._thread.start()
+            if self._thread is not None:
+                return self._loop
+            self._loop = new_loop(self._other) if green_library() else asyncio.new_event_loop()
+            self._thread = threading.Thread(
+                target=self._serve, name="taskq-coroutines", daemon=True
+            )
+        self._thread.start()  # outside of the lock, as it may switch greenlets
         return self._loop
 
     def _serve(self) -> None:
         asyncio.set_event_loop(self._loop)
+        self._other.suspend()
         # What one task raises or stops must not end the loop of all others.
         while not self._closing:
             try:
@@ -48,7 +57,7 @@ class SharedLoop:
 
     def close(self) -> None:
         """Lets what is left end; cancels what does not, and names it in the log. Blocks."""
-        if self._thread.ident is None:
+        if self._thread is None:
             return
         ending = asyncio.run_coroutine_threadsafe(self._end_all(), self._loop)
         try:

@@ -18,6 +18,9 @@ import threading
 # Why a run is stopped without a fault of its own, in the words of the exception that it gets.
 CANCELLED_REASON = "cancelled while it was running"
 STOPPING_REASON = "its worker stops"
+# Read before the app is imported: gevent would replace it by the identifier of a greenlet.
+_MAIN_THREAD = threading.main_thread().ident
+
 # The signal that interrupts a run in the main thread: one that apps and libraries have no use for.
 # Linux has real-time signals, macOS and the BSDs have SIGEMT, and Windows has neither.
 INTERRUPT_SIGNAL: int = (
@@ -110,9 +113,8 @@ def _signal_main_thread() -> None:
 
         _thread.interrupt_main(signal.Signals(INTERRUPT_SIGNAL))
     else:
-        main = threading.main_thread().ident
-        assert main is not None, "the main thread runs"
-        signal.pthread_kill(main, INTERRUPT_SIGNAL)
+        assert _MAIN_THREAD is not None, "the main thread runs"
+        signal.pthread_kill(_MAIN_THREAD, INTERRUPT_SIGNAL)
 
 
 class ThreadInterruption(Interruption):

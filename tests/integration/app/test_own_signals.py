@@ -138,3 +138,40 @@ def test_an_async_run_does_not_get_a_broken_connection_of_django(lab):
     lab.write(conf=database, shop=WITH_DJANGO)
     lab.work("shop:app", DJANGO_SETTINGS_MODULE="conf")
     assert [lab.result("query") for _ in range(3)] == ["ok"] * 3
+
+
+PATCHING = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, pathlib, time
+app = taskq.App(queue=os.environ["Q"])
+
+@app.task(name="nap")
+def nap(secs):
+    pathlib.Path("begun").touch()
+    try:
+        time.sleep(secs)
+    except taskq.SoftTimeout:
+        return "stopped"
+    finally:
+        pathlib.Path("cleaned").touch()
+    return os.getpid()
+
+@app.task(name="later")
+async def later():
+    await asyncio.sleep(0.01)
+    return bool(await nap.options(queue="nobody").submit_async(0))
+"""
+
+
+def test_an_app_that_lets_gevent_patch_the_pool_process(lab):
+    lab.write(patching=PATCHING)
+    worker = lab.work("patching:app", "--concurrency=1")
+    lab.running("nap", 60).cancel()
+    until((lab.folder / "cleaned").exists)
+    child = lab.result("nap", 0)
+    assert lab.result("later") is True
+    assert lab.result("nap", 20, soft_timeout=0.1) == "stopped"
+    assert lab.result("nap", 0) == child
+    worker.terminate()
+    assert worker.wait(30) == 0
