@@ -121,7 +121,8 @@ class Dataclass(Record):
         """Raises Changed for an attribute that is no field, and comes of an InitVar."""
         for name, one in getattr(value, "__dict__", {}).items():
             came = getattr(made, name, None)
-            is_data = type(one).__eq__ is not object.__eq__ or type(one) is not type(came)
+            is_data = any("__eq__" in vars(owner) for owner in type(one).__mro__[:-1])
+            is_data = is_data or one is None or type(one) is not type(came)
             if name not in self._fields and is_data and difference(one, came):
                 remedy = f"make it a field, or {self._unkept[0]}, which does not travel"
                 raise Changed("would arrive with another value", remedy, f".{name}")

@@ -26,6 +26,8 @@ class SharedLoop:
     """A loop that starts when it is first needed. Its thread is a daemon: it never keeps the
     process from ending."""
 
+    _loop: asyncio.AbstractEventLoop
+
     def __init__(self) -> None:
         self._closing = False
         self._lock = threading.Lock()
