@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import signal
+import subprocess
 import sys
 import threading
 
@@ -30,9 +31,13 @@ def test_a_handlers_timeout_error_reaches_the_caller():
         signal.signal(signal.SIGUSR1, before)
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("is_hook", [False, True])
-def test_the_loop_goes_on_wherever_the_caller_is_interrupted(is_hook):
+def test_the_loop_goes_on_wherever_the_caller_is_interrupted():
+    # In a process of its own: `sys.setprofile` can hang in one in which other tests have run.
+    done = subprocess.run([sys.executable, __file__], capture_output=True, text=True, timeout=30)
+    assert done.returncode == 0, done.stderr
+
+
+def interrupt_everywhere(is_hook):
     thread = LoopThread()
     loop = thread.loop
     for place in itertools.count():
@@ -53,3 +58,8 @@ def test_the_loop_goes_on_wherever_the_caller_is_interrupted(is_hook):
         except Interrupt:
             assert thread.run(asyncio.sleep(0.002, "alive"), Patience(2)) == "alive"
     assert place > 10
+
+
+if __name__ == "__main__":
+    interrupt_everywhere(is_hook=False)
+    interrupt_everywhere(is_hook=True)
