@@ -125,3 +125,17 @@ def test_tls_in_a_process_that_is_patched_after_the_import(run, tmp_path, made: 
         run(before, PATCHES["gevent"], "" if made == "before" else make, USE)
     finally:
         node.kill()
+
+
+def test_an_async_hook_in_a_thread_of_gevents_pool(run) -> None:
+    program = """
+        import gevent, taskq
+        app = taskq.App(URL)
+        @app.around_submit
+        async def hook(submission, call_next):
+            return await call_next()
+        task = app.task(name="hooked", queue="green")(lambda: None)
+        task.submit()
+        assert gevent.get_hub().threadpool.apply(task.submit).id
+    """
+    run(PATCHES["gevent"], program)
