@@ -22,8 +22,8 @@ log = structlog.get_logger(__name__)
 def note_build() -> None:
     """Warns if the node runs pure Python, unless `TASKQ_BUILD` asks for that."""
     if BUILD.is_compiled:
-        log.info("this node runs the compiled build")
-    elif wanted_build() == PURE:
+        return
+    if wanted_build() == PURE:
         log.info("this node runs pure Python", why=BUILD.reason)
     else:
         log.warning(

@@ -339,6 +339,7 @@ async def _until_signal(config: Config, ready_file: ReadyFile | None) -> int:
     files = WatchedFiles(asyncio.get_running_loop())
     gateway = Gateway(config)
     with signals_to(stop, files.reload):
+        note_build()
         if ready_file is None:
             return await serve(config, ready, stop, files, gateway)
         if ready_file.obstacle():
@@ -358,7 +359,6 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     set_up_logging(config.monitoring, node_id=config.raft.node_id)
     for warning in config.warnings():
         log.warning(warning)
-    note_build()
     note_open_files(config)
     sys.setswitchinterval(SWITCH_INTERVAL_SECS)
     gc.set_threshold(*GC_THRESHOLDS)

@@ -125,7 +125,10 @@ def wait_for(coroutine: Coroutine[Any, Any, Reply], seconds: float = TIMEOUT_SEC
 def patience(seconds: float = TIMEOUT_SECONDS) -> float:
     """The deadline of a request: `seconds`, except in a task. A task waits long: it would lose its
     result, or the rest of its chain."""
-    in_worker = current_task and not current_task.request.called_directly
+    try:
+        in_worker = current_task and not current_task.request.called_directly
+    except SystemError:  # Celery asks greenlet, which has shut down when uWSGI ends a worker
+        in_worker = False
     return WORKER_TIMEOUT_SECONDS if in_worker else seconds
 
 

@@ -114,7 +114,8 @@ def words(node: NodeProcess) -> list[str]:
 def test_a_signal_ends_it_cleanly(tmp_path: Path, signals: list[signal.Signals]) -> None:
     with serving(tmp_path) as node:
         assert node.end(*signals) == 0
-        assert words(node)[1:] == ["this node was elected leader", "serving", "stopping", "stopped"]
+        said = [line for line in words(node) if not line.startswith("this node runs pure Python")]
+        assert said[1:] == ["this node was elected leader", "serving", "stopping", "stopped"]
         assert not (tmp_path / "ready.json").exists()
 
 

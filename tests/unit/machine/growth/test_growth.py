@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from cluster.server.access.scope import Scope
+from cluster.storage.gaps.revision import SAMPLE_COUNT
 from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine import task_index
@@ -172,8 +173,9 @@ PIECES = {
     "RECORD_COUNT_MAX": 16,
     "GENERATION_COUNT": 8,
 }
-# Runs of deleted keys that are not known yet are short, but a request may pass several.
-DELETED_SPARE = 600
+# Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
+# seven sets that it reads. They end at a sample, so their lengths vary by chance.
+DELETED_SPARE = 7 * 2 * SAMPLE_COUNT
 
 
 def make_pieces_small(patch):
