@@ -25,7 +25,6 @@ TASKQ = Path(sys.executable).with_name("taskq")
     [
         ("", Build(False, "not compiled"), "warning", "run `taskq compile`"),
         ("pure", Build(False, "TASKQ_BUILD=pure"), "info", "pure Python"),
-        ("", Build(True), "info", "the compiled build"),
     ],
 )
 def test_the_line_at_the_start(monkeypatch, variable, build, level, words) -> None:
@@ -34,6 +33,13 @@ def test_the_line_at_the_start(monkeypatch, variable, build, level, words) -> No
     with capture_logs() as lines:
         machine_notes.note_build()
     assert [(line["log_level"], words in line["event"]) for line in lines] == [(level, True)]
+
+
+def test_a_compiled_node_has_nothing_to_warn_of(monkeypatch) -> None:
+    monkeypatch.setattr(machine_notes, "BUILD", Build(True))
+    with capture_logs() as lines:
+        machine_notes.note_build()
+    assert lines == []
 
 
 def test_the_build_of_an_earlier_version_is_not_known() -> None:
@@ -60,4 +66,4 @@ def test_status_and_metrics_name_the_build(tmp_path: Path) -> None:
             ).text
             assert f'tq_build_info{{build="{build}",version=' in page
             started = [one["message"] for one in node.log_lines() if "node runs" in one["message"]]
-            assert [build in message for message in started] == [True]
+            assert len(started) == (build == "pure")
