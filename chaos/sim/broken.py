@@ -16,6 +16,7 @@ from unittest.mock import patch
 from chaos.sim import directory
 from chaos.sim.directory import InterruptibleHandle, SimDirectory
 from chaos.sim.disk import Disk, SimWitness
+from chaos.sim.leveldb import Cursor, Seeker
 from chaos.sim.oracle import Oracle
 from chaos.sim.plan import HUNTS, WEIGHTS, Fault
 from chaos.sim.seed import Outcome, run_seed
@@ -320,11 +321,11 @@ def _last_blocks(seed: int) -> list[Fault]:
 def _quiet_end(stack: ExitStack) -> None:
     """As plyvel's own iterator does. Nobody counts what is missing, either."""
 
-    def iterate(self: Database, start: Any = None, stop: Any = None, **_: Any) -> Iterator[Any]:
-        with self._handle.iterator(start=start, stop=stop) as pairs:
-            yield from pairs
+    def valid(self: Seeker) -> bool:
+        return not self.unreadable and Cursor.valid(self)
 
-    _put(stack, Database, "iterate", iterate)
+    _put(stack, Seeker, "valid", valid)
+    _put(stack, Seeker, "check", lambda self: None)
     _put(stack, Contents, "check", lambda self: None)
 
 

@@ -216,25 +216,6 @@ class Cursor:
             self._place = min(self._place, 0)
 
 
-class Walk(Cursor):
-    """As `plyvel.DB.iterator`, forwards. At the end it does not ask for the status, so damage with
-    nothing readable behind it looks like the end. `Database` must not use it."""
-
-    def __init__(self, handle: Handle, start: bytes | None, stop: bytes | None) -> None:
-        super().__init__(handle)
-        self._start, self._stop = start, stop
-
-    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        self.to(self._start)
-        while self.valid():
-            self.check()
-            pair = self.item()
-            if self._stop is not None and pair[0] >= self._stop:
-                return
-            yield pair
-            self.forward()
-
-
 class Seeker(Cursor):
     """As `plyvel.DB.raw_iterator`: every move asks for the status."""
 
@@ -346,9 +327,6 @@ class Handle:
         if key in self._files.rotten:
             raise DataDamaged(self.directory, "a block does not match its checksum")
         return self._content.values.get(key)
-
-    def iterator(self, *, start: bytes | None = None, stop: bytes | None = None, **_: Any) -> Walk:
-        return Walk(self, start, stop)
 
     def raw_iterator(self, **_: Any) -> Seeker:
         return Seeker(self)
