@@ -38,7 +38,10 @@ def test_a_write_between_the_end_of_a_connection_and_its_notice(url: str) -> Non
     async def main() -> None:
         async with taskq.AsyncClient(url) as client:
             await client.ping()
-            connection = client.channel._link._connection
+            link = client.channel._link
+            if link._dialing is not None:  # a connection may answer before it is adopted
+                await link._dialing
+            connection = link._connection
             asked = client.send(taskq.commands.GetStats())
             connection._transport.abort()
             connection.ping()
