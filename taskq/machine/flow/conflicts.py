@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def living_hold(state: State, key: bytes) -> Hold | None:
-    """Who has a key, after tasks whose TTL is over have given it up."""
+    """Expires the key's waiting tasks whose TTL has passed, and returns the remaining hold."""
     hold = find_hold(state, key)
     while hold is not None and (task := newest_waiting(state, hold)) is not None:
         if not expire_if_over(state, task):

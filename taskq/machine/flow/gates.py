@@ -124,7 +124,7 @@ class Gate:
             barrier.park(found)
 
     def some(self, count_max: int) -> list[Any]:
-        """Kinds behind open gates, found in at most so many steps. Empty only if there is none."""
+        """Returns kinds behind open gates, in at most `count_max` steps. Empty if none exist."""
         first = self.first()
         if first is None:
             return []

@@ -95,8 +95,8 @@ def holder_before(state: State, task: Task) -> bytes:
 
 
 def after_run(state: State, task: Task) -> bytes:
-    """A task would be tried again. Returns the successor that runs instead; empty if there is none.
-    Extends its TTL for submits that have joined it meanwhile."""
+    """Called before a task is retried. Returns the successor that runs instead, or empty bytes.
+    Extends the task's TTL for submits that have joined it meanwhile."""
     hold = _hold_of(state, task) if state.runs(3) else None
     if hold is None:
         return b""

@@ -66,7 +66,7 @@ def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
 def _value(text: str) -> Any:
     try:
         return json.loads(text)
-    except ValueError:  # somebody wrote the header by hand
+    except ValueError:  # the header is plain text, not JSON
         return text
 
 
