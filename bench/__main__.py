@@ -14,9 +14,9 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from bench.broker import Cluster
-from bench.loads import MEASURED, Measured, Outcome
-from bench.record import circumstances, save
+from bench.harness.broker import Cluster
+from bench.harness.loads import MEASURED, Measured, Outcome
+from bench.report.record import circumstances, save
 from taskq import AsyncClient
 
 SETTLE_SECS = 0.5
@@ -26,7 +26,7 @@ SETTLE_SECS = 0.5
 @click.option("--runs", default=5, show_default=True, help="Runs of each load.")
 @click.option("--secs", default=4.0, show_default=True, help="Length of a run.")
 @click.option("--only", default="", help="Only loads whose name contains this.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(runs: int, secs: float, only: str, keep: bool) -> None:
     """Measure a broker on this machine: durability fsync, client and broker side by side."""
     chosen = [measured for measured in MEASURED if only in measured.name]

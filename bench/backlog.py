@@ -27,9 +27,9 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
-from bench.broker import Cluster
-from bench.earlier import ROOT, cluster_of, export
-from bench.record import circumstances, save
+from bench.harness.broker import Cluster
+from bench.harness.earlier import ROOT, cluster_of, export
+from bench.report.record import circumstances, save
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
 from taskq.commands import ClaimTask, SubmitTask, SubmitTasks, TaskResult, TaskResults
@@ -162,7 +162,7 @@ class Load:
 @click.option("--memory-max", default=0, help="Hard limit of each node in MiB (root only).")
 @click.option("--kills", default=7, show_default=True, type=click.IntRange(1), help="Restarts.")
 @click.option("--against", metavar="COMMIT", help="Measure nodes of this commit, too.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/backlog.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(
     tasks: int,
     size: int,

@@ -22,8 +22,8 @@ from typing import Any
 import click
 
 from bench.backlog import REST_SECS, SETTINGS, TIMEOUT_SECS, Load, Watch
-from bench.broker import Cluster
-from bench.record import circumstances, save
+from bench.harness.broker import Cluster
+from bench.report.record import circumstances, save
 from chaos.live.node import LiveNode
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
@@ -157,7 +157,7 @@ async def _measure(cluster: Cluster, tasks: int, size: int, scratch: Path) -> di
 @click.option("--tasks", default=1_000_000, show_default=True, help="Tasks that wait.")
 @click.option("--size", default=100, show_default=True, help="Bytes of each payload.")
 @click.option("--nodes", default=3, show_default=True, help="Nodes of the cluster.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/backup.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(tasks: int, size: int, nodes: int, keep: bool) -> None:
     """Back up a long backlog under a probe, check it, restore it."""
     scratch = Path(tempfile.mkdtemp(prefix="taskq-bench-"))

@@ -14,17 +14,17 @@ from pathlib import Path
 
 import click
 
-from bench.earlier import ROOT, cluster_of, export
+from bench.harness.earlier import ROOT, cluster_of, export
 from bench.peers import ours
 from bench.peers.comparison import in_turns
 from bench.peers.loads import life_cycles, submits
-from bench.record import circumstances, save
+from bench.report.record import circumstances, save
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
 @click.argument("commit", default="3f17f6a")
 @click.option("--rounds", default=7, type=click.IntRange(1), help="Turns of each cluster.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/before.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(commit: str, rounds: int, keep: bool) -> None:
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-before-")))

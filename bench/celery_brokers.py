@@ -23,8 +23,8 @@ from typing import Any
 
 from celery import Celery
 
-from bench.broker import Cluster, free_port
-from bench.record import circumstances
+from bench.harness.broker import Cluster, free_port
+from bench.report.record import circumstances
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/celery.md"

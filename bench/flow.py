@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from statistics import median
 from typing import Any
 
-from bench.broker import Cluster
-from bench.record import circumstances, save
+from bench.harness.broker import Cluster
+from bench.report.record import circumstances, save
 from taskq import AsyncClient, TaskSpec
 
 PAYLOAD = bytes(100)

@@ -18,9 +18,9 @@ from pathlib import Path
 from statistics import median
 
 from bench.machine_costs import Load, Node
-from bench.record import circumstances, save
+from bench.report.record import circumstances, save
 from cluster.replication.state.overlay import Overlay
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.levels import LEVEL_MAX

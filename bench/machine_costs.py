@@ -32,13 +32,13 @@ from typing import Any, Protocol
 
 from cluster.node import GC_THRESHOLDS
 from cluster.replication.state.overlay import Overlay
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.errors import Refusal
 from taskq.levels import LEVEL_MAX
-from taskq.machine.entry import decode_entry, encode_entry
 from taskq.machine.machine import Machine
+from taskq.machine.records.entry import decode_entry, encode_entry
 from taskq.results import BatchReply, Claimed
 
 BATCH = 100

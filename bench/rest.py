@@ -20,9 +20,9 @@ from typing import Any
 import grpc
 import psutil
 
-from bench.broker import Broker, free_port
-from bench.loads import requests
-from bench.record import circumstances, save
+from bench.harness.broker import Broker, free_port
+from bench.harness.loads import requests
+from bench.report.record import circumstances, save
 from cluster.gateway.grpc.messages import class_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE
 from taskq import AsyncClient

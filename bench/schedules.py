@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.record import circumstances, save
+from bench.report.record import circumstances, save
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient, TaskSpec
 from taskq.messages.schedules import DUE_HEADER, SCHEDULE_HEADER

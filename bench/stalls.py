@@ -18,8 +18,8 @@ from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 from uuid import UUID, uuid4
 
-from bench.broker import RESTART_SECS, Broker, Cluster
-from bench.record import circumstances, save
+from bench.harness.broker import RESTART_SECS, Broker, Cluster
+from bench.report.record import circumstances, save
 from cluster.gateway.page.session import HEADER
 from cluster.gateway.page.views import VIEWS
 from taskq import AsyncClient, Client, commands

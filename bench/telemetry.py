@@ -20,7 +20,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.broker import Broker
+from bench.harness.broker import Broker
 
 KINDS = ("absent", "installed", "recording")
 CLIENT_COUNT = 100
@@ -82,8 +82,8 @@ def points_secs() -> float:
     """Seconds that one task spends at the points of `taskq/telemetry/points.py`; most of those of a
     worker are passed once for many tasks."""
     from taskq.client.submission import submit_command
+    from taskq.functions.context import TaskContext
     from taskq.telemetry.points import running, sending
-    from taskq.worker.functions.context import TaskContext
 
     command = submit_command("noop")
     context = TaskContext(bytes(16), 1, "noop", "", 1, {})

@@ -16,7 +16,7 @@ from bench.peers import ours
 from bench.peers.comparison import SIZES
 from bench.peers.loads import Figures, life_cycles, passing_queue
 from bench.peers.system import System
-from bench.record import circumstances, save
+from bench.report.record import circumstances, save
 
 TURN_COUNT, TURN_SECS = 3, 8.0
 PARTS = (

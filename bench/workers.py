@@ -33,9 +33,9 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
-from bench.broker import free_port
-from bench.earlier import ROOT, cluster_of, export
-from bench.record import circumstances, save
+from bench.harness.broker import free_port
+from bench.harness.earlier import ROOT, cluster_of, export
+from bench.report.record import circumstances, save
 
 PATIENCE_SECS = 180.0
 LOOK_SECS = 0.02
@@ -137,7 +137,7 @@ class Measured:
 @click.option("--theirs", type=click.Path(path_type=Path), help="Environment with the others.")
 @click.option("--before", metavar="COMMIT", help="Also measure taskq as it was at this commit.")
 @click.option("--only", default="", help="Only systems whose name contains one of these: a,b.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/workers.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(
     tasks: int,
     runs: int,

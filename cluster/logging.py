@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import structlog
 
 from cluster.line_writer import LineWriter
-from taskq.visible import visible
+from taskq.text.visible import visible
 
 if TYPE_CHECKING:
     from cluster.config.groups import Monitoring

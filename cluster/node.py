@@ -61,8 +61,8 @@ from cluster.server.monitoring.metrics import Metrics, probes
 from cluster.server.requests.quota import quota_of
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, FolderGone, StorageError
+from cluster.storage.folder.mounts import require_mount
 from cluster.storage.history_file import read_history, write_history
-from cluster.storage.mounts import require_mount
 from cluster.watched_files import WatchedFiles
 
 log = structlog.get_logger(__name__)

@@ -56,15 +56,15 @@ from taskq.errors import (
     TaskqError,
     Unavailable,
 )
+from taskq.functions.context import TaskContext, current_task
+from taskq.functions.function import raw
+from taskq.functions.interruption import RunStopped
+from taskq.functions.rules import NoRetry, Pause, Retry
+from taskq.functions.soft_limit import SoftTimeout
+from taskq.functions.target import WorkerError
 from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.broker.heartbeats import WorkerLost
-from taskq.worker.functions.context import TaskContext, current_task
-from taskq.worker.functions.function import raw
-from taskq.worker.functions.interruption import RunStopped
-from taskq.worker.functions.rules import NoRetry, Pause, Retry
-from taskq.worker.functions.soft_limit import SoftTimeout
-from taskq.worker.functions.target import WorkerError
 from taskq.worker.worker import Worker
 
 __all__ = [

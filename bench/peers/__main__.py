@@ -11,7 +11,7 @@ import click
 from bench.peers import comparison, further, jetstream, rabbitmq
 from bench.peers.picture import picture
 from bench.peers.tables import tables
-from bench.record import HERE, circumstances, save
+from bench.report.record import PAGE, circumstances, save
 
 _COUNT = click.IntRange(1)
 
@@ -22,7 +22,7 @@ _COUNT = click.IntRange(1)
 @click.option("--further", "is_further", is_flag=True, help="Instead, the loads for taskq alone.")
 @click.option("--waiting", default=1_000_000, type=_COUNT, help="With --further: the backlog.")
 @click.option("--idle", default=1_000, type=_COUNT, help="With --further: idle workers.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/peers.jsonl.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(rounds: int, secs: float, is_further: bool, waiting: int, idle: int, keep: bool) -> None:
     """Measure taskq, RabbitMQ and NATS JetStream in turns: three nodes each, on loopback."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
@@ -36,7 +36,7 @@ def main(rounds: int, secs: float, is_further: bool, waiting: int, idle: int, ke
     if keep:
         save("peers", row)
         if not is_further:
-            (HERE / "peers.svg").write_text(picture(row))
+            PAGE.with_name("peers.svg").write_text(picture(row))
     print(*tables(row), json.dumps(row), sep="\n")
 
 

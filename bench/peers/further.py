@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
-from bench.direct import DirectConnection
+from bench.harness.direct import DirectConnection
 from bench.peers import ours
 from bench.peers.comparison import medians_of
 from bench.peers.loads import Figures, Queue, life_cycles, new_queue, passing_queue

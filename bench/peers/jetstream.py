@@ -16,7 +16,7 @@ from typing import Any
 
 import nats
 
-from bench.broker import free_port
+from bench.harness.broker import free_port
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, START_SECS, System, start_server
 
 PROGRAM = "/usr/sbin/nats-server"

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
-from bench.broker import Cluster
+from bench.harness.broker import Cluster
 from bench.peers.system import HELD_COUNT, NODE_COUNT, System
 from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskqError, TaskSpec
 from taskq.client.worker_session import completed

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bench.markdown import Row
 from bench.peers.tables import by_rate
+from bench.report.markdown import Row
 
 # Pixels.
 _WIDTH, _LINE = 720, 26

@@ -13,7 +13,7 @@ from typing import Any
 import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 
-from bench.broker import free_port
+from bench.harness.broker import free_port
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, System, start_server
 
 # Not the wrapper in /usr/sbin, which changes to the user and the folders of the system's service.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.markdown import Row, goal, head, line
+from bench.report.markdown import Row, goal, head, line
 
 # taskq's rate against that of the better peer, by bytes of payload.
 RATIO_GOALS = {"100": 2.0, "1024": 1.5}

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.storage.errors import DataDamaged
-from cluster.storage.table import data_blocks
-from cluster.storage.wal import HEAD_SIZE, Reader
-from cluster.storage.witness import SLOT_SIZE, SLOT_SPACING
+from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
+from cluster.storage.leveldb.table import data_blocks
+from cluster.storage.leveldb.wal import HEAD_SIZE, Reader
 
 # The end of a table tells where its blocks are. Bytes.
 FOOTER_SIZE = 48

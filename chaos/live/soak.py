@@ -46,7 +46,7 @@ from chaos.live.strikes import Strike, Striker
 from chaos.live.unserved import without_service
 from chaos.page import PLOTS
 from chaos.record import RESULTS, append
-from cluster.storage.files import SET_ASIDE
+from cluster.storage.folder.files import SET_ASIDE
 from taskq import AsyncClient
 
 # Retention comes round several times in a run; a repeat is known for longer than clients repeat.

@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 
-from bench.loads import batches
+from bench.harness.loads import batches
 from chaos.live.alike import on_disk
 from chaos.live.cluster import LiveCluster
 from chaos.live.ending import finish

@@ -38,13 +38,13 @@ from cluster.replication.raft.messages import (
 from cluster.replication.raft.raft import Raft
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.state_writer import StateWriter
-from cluster.storage.database import Database
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.flags import NON_VOTING_FLAG
-from cluster.storage.identity import Identity
-from cluster.storage.log_check import read_head
+from cluster.storage.folder.identity import Identity
+from cluster.storage.leveldb.database import Database
+from cluster.storage.log.flags import NON_VOTING_FLAG
+from cluster.storage.log.log_check import read_head
 from taskq.backup.contents import Contents
-from taskq.machine import age
+from taskq.machine.live import age
 
 Patch = Callable[[ExitStack], None]
 

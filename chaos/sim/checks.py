@@ -15,8 +15,8 @@ from chaos.sim.clocks import DRIFT_SECS, WALL_START_SECS, Believable
 from chaos.sim.oracle import Oracle
 from chaos.sim.world import World
 from cluster.storage.errors import DataDamaged
-from cluster.storage.state_records import DATA
-from cluster.storage.state_store import read_state_head
+from cluster.storage.state.state_records import DATA
+from cluster.storage.state.state_store import read_state_head
 from taskq.commands import AddMember, RemoveMember
 from taskq.machine.machine import Applied
 

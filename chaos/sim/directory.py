@@ -15,19 +15,19 @@ from typing import Any
 from chaos.sim.disk import GONE, TORN, Disk, Fence, Interrupted, SimWitness, WitnessFile
 from chaos.sim.leveldb import Files, Handle, SimDatabase, packed
 from chaos.sim.sorted_map import SortedMap
-from cluster.storage.batches import batch_key, check_batches
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
-from cluster.storage.identity import Identity
-from cluster.storage.log_check import check_log, check_witness, read_head
-from cluster.storage.log_records import Head, encode_head, encode_tail
-from cluster.storage.log_store import LogStore, Opened, _mark_uncertain
+from cluster.storage.folder.identity import Identity
+from cluster.storage.folder.witness import Attestation
+from cluster.storage.leveldb.batches import batch_key, check_batches
+from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
+from cluster.storage.log.log_check import check_log, check_witness, read_head
+from cluster.storage.log.log_records import Head, encode_head, encode_tail
+from cluster.storage.log.log_store import LogStore, Opened, _mark_uncertain
 from cluster.storage.member_policy import Found, LogFound, StateFound, Step, plan_member
 from cluster.storage.member_stores import MemberStores
-from cluster.storage.state_records import DATA, encode_state_head
-from cluster.storage.state_store import StateStore, read_state_head
-from cluster.storage.witness import Attestation
-from taskq.pairs import unpack_pairs
+from cluster.storage.state.state_records import DATA, encode_state_head
+from cluster.storage.state.state_store import StateStore, read_state_head
+from taskq.primitives.pairs import unpack_pairs
 
 LOG, STATE = "log", "state"
 # A snapshot that is being received, and one that will be the state from the next opening on.

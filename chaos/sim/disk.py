@@ -14,8 +14,8 @@ from typing import Any
 from chaos.sim.leveldb import Files, Record
 from chaos.sim.world import World
 from cluster.storage.errors import StorageFailed
-from cluster.storage.identity import Identity
-from cluster.storage.witness import Attestation, decode_slot, encode_slot
+from cluster.storage.folder.identity import Identity
+from cluster.storage.folder.witness import Attestation, decode_slot, encode_slot
 
 # A synced write, in seconds: usual, and now and then when the device is busy.
 SYNC_SECS = (0.0003, 0.002)

@@ -15,7 +15,7 @@ from chaos.sim.hunts import Hunts
 from chaos.sim.lines import CLIENT
 from chaos.sim.plan import Fault
 from chaos.sim.world import World
-from cluster.storage.flags import loss_in
+from cluster.storage.log.flags import loss_in
 from taskq.errors import Refusal
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from chaos.sim.sorted_map import SortedMap
-from cluster.storage.database import Database
 from cluster.storage.errors import DataDamaged
+from cluster.storage.leveldb.database import Database
 
 Operation = tuple[bytes, bytes | None]  # key, value; None deletes
 

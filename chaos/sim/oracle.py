@@ -13,11 +13,11 @@ from typing import Any
 from chaos.sim.order import Order
 from cluster.replication.members import voters
 from cluster.replication.members.voters import MEMBERS, Voters
-from taskq.machine import keys
-from taskq.machine.claim import Granted
-from taskq.machine.entry import decode_entry
 from taskq.machine.machine import Applied, Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.entry import decode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.rules.claim import Granted
 
 # The whole map is kept so often; between two of them the changes are.
 COPY_EVERY = 64

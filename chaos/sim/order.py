@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from chaos.sim.tasks import AGEING_MS
 from taskq.commands import ClaimTask, Heartbeat, ListTasks, RegisterWorker, SubmitTask
 from taskq.errors import Refusal
-from taskq.machine.claim import Granted
 from taskq.machine.machine import Machine
+from taskq.machine.rules.claim import Granted
 from taskq.results import TaskState
 
 # Entries of nothing else leave no task ready that was not before.

@@ -18,16 +18,17 @@ from typing import Any
 from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.tasks import QUEUES
 from chaos.sim.world import World
-from taskq.client import AsyncClient, dial
-from taskq.client.names import Names, Place
+from taskq.client import AsyncClient
+from taskq.client.network import dial
+from taskq.client.network.names import Names, Place
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
+from taskq.functions.function import Ended
 from taskq.results import TaskState, TaskView
 from taskq.worker.broker import heartbeats
 from taskq.worker.broker.cluster_link import ClusterLink
 from taskq.worker.broker.heartbeats import WorkerLost
 from taskq.worker.executors.executor import CANCELLED, Run, Runs
-from taskq.worker.functions.function import Ended
 from taskq.worker.worker import Worker
 
 QUEUE = QUEUES[0]

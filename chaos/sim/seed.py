@@ -36,7 +36,7 @@ from chaos.sim.process import PORT
 from chaos.sim.promises import unkept
 from chaos.sim.watching import watching
 from chaos.sim.world import Violation, World
-from cluster.storage.flags import loss_in
+from cluster.storage.log.flags import loss_in
 from taskq.commands import GetStats, QueryStatus
 from taskq.errors import Refusal
 

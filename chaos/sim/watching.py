@@ -22,7 +22,7 @@ from cluster.replication.members.voters import Voters, encode_entry
 from cluster.replication.raft.changes import Changes
 from cluster.replication.state.applier import Applier
 from cluster.server.connections.remote_session import RemoteSession
-from cluster.storage.flags import new_flag_id
+from cluster.storage.log.flags import new_flag_id
 from taskq.commands import AddMember, RemoveMember
 
 
@@ -40,7 +40,7 @@ def watching(world: World) -> Iterator[None]:
     forwarding: Any = import_module("cluster.server.forwarding.forwarding")
     secrets = forwarding.secrets
     keeper: Any = import_module("cluster.replication.keeper")
-    log_store: Any = import_module("cluster.storage.log_store")
+    log_store: Any = import_module("cluster.storage.log.log_store")
     mark, flag_id = keeper.UnsyncedMark, keeper.new_flag_id
     last: dict[int, tuple[bytes, Any]] = {}
 

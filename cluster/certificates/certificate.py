@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from taskq.pem import CERTIFICATE, pem_of
+from taskq.text.pem import CERTIFICATE, pem_of
 
 SERVER, CLIENT = "server", "client"
 _USES = {ExtendedKeyUsageOID.SERVER_AUTH: SERVER, ExtendedKeyUsageOID.CLIENT_AUTH: CLIENT}

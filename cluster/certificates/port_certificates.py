@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cluster.certificates.certificate import Certificate, describe, load_certificates
 from cluster.certificates.errors import CertificatesRefused, Refusals
 from cluster.watched_files import Look, look_at
-from taskq.client.pem_file import pem_path
-from taskq.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
+from taskq.client.network.pem_file import pem_path
+from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 
 
 @dataclass(frozen=True)

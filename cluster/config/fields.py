@@ -15,7 +15,7 @@ from pydantic.fields import FieldInfo
 from cluster.config.numbers import UNITS_MS, misspelt, parse_time, parse_whole
 from cluster.config.places import PORT_MAX
 from cluster.config.units import format_size, parse_size
-from taskq.spelling import plain
+from taskq.text.spelling import plain
 
 # A word or a letter behind a number.
 _HAS_UNIT = re.compile(r"(?!0x).*[0-9]\s*[a-z]+", re.IGNORECASE)

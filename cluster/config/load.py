@@ -22,9 +22,9 @@ from cluster.config.model import LIST_PATHS, SECRET_PATHS, Config, groups, keys,
 from cluster.config.numbers import MISSPELT, UNITS_MS
 from cluster.config.sources import ENV_PREFIX, read_environment, read_file, read_overrides
 from cluster.config.yaml_text import parse_members
-from taskq.duration import duration_warning
 from taskq.limits import NAME_PATTERN
-from taskq.spelling import plain, strange_signs
+from taskq.text.duration import duration_warning
+from taskq.text.spelling import plain, strange_signs
 
 API_KEYS, DATA_DIR = "auth.api_keys", "persistence.data_dir"
 # The parts of a key that a mistake may show, and the longest text: one that is longer may be a

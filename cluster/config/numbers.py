@@ -11,8 +11,8 @@ from fractions import Fraction
 
 from pydantic_core import PydanticCustomError
 
-from taskq.duration import parse_duration_ms
-from taskq.spelling import plain
+from taskq.text.duration import parse_duration_ms
+from taskq.text.spelling import plain
 
 _WITH_BASE = re.compile(r"0(x[0-9a-f_]+|b[01_]+|o[0-7_]+)", re.IGNORECASE)
 # ASCII only, and short: a long number takes time.

@@ -11,8 +11,8 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 
 from cluster.config.numbers import misspelt
-from taskq.host import flaw_of
-from taskq.spelling import plain, trimmed
+from taskq.text.host import flaw_of
+from taskq.text.spelling import plain, trimmed
 
 PORT_MAX = 65_535
 _VARIABLE = re.compile(r"\$\{?[A-Za-z_]")

@@ -17,7 +17,7 @@ from cluster.config.places import (
     join_address,
     split_address,
 )
-from taskq.spelling import plain
+from taskq.text.spelling import plain
 
 A_PEER = "NODE_ID=HOST:PORT"
 

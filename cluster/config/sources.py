@@ -12,8 +12,8 @@ from typing import Any
 from cluster.config.layer import Given, Layer
 from cluster.config.mistakes import Mistake
 from cluster.config.yaml_text import parse_yaml
-from taskq.encoding import NotText, decode
-from taskq.spelling import plain
+from taskq.text.encoding import NotText, decode
+from taskq.text.spelling import plain
 
 ENV_PREFIX = "TASKQ_"
 FILE_SIZE_MAX = 1024 * 1024

@@ -13,7 +13,7 @@ from cluster.config.fields import Number, Whole, count, plain_text, span, text
 from cluster.config.groups import Group
 from cluster.config.numbers import misspelt
 from cluster.config.places import PORT_MAX, as_list, join_address
-from taskq.spelling import plain
+from taskq.text.spelling import plain
 
 USUAL_PORTS = {"https": 443, "http": 80}
 # Libraries for Standard Webhooks write a key as this prefix and base64.

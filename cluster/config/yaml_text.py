@@ -13,7 +13,7 @@ import yaml
 
 from cluster.config.layer import Given, Layer
 from cluster.config.mistakes import Mistake
-from taskq.spelling import with_plain_spaces
+from taskq.text.spelling import with_plain_spaces
 
 _MAPPING = "tag:yaml.org,2002:map"
 _NULL = "tag:yaml.org,2002:null"

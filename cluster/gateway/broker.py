@@ -14,10 +14,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from cluster.gateway.channel import connect
-from taskq.client.address import Address, Target
-from taskq.client.credential import Credential
-from taskq.client.known_cluster import KnownCluster
-from taskq.client.link import Link, Listener
+from taskq.client.network.address import Address, Target
+from taskq.client.network.credential import Credential
+from taskq.client.network.known_cluster import KnownCluster
+from taskq.client.network.link import Link, Listener
 from taskq.errors import ErrorCode, PermissionDenied, Unavailable
 from taskq.registry import MESSAGE_OF, Role
 

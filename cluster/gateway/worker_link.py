@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster.gateway.broker import TIMEOUT_SECS
-from taskq.client.link import Link, Listener
-from taskq.client.moment import Duration, seconds_of
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.network.link import Link, Listener
 
 
 class WorkerLink:

@@ -26,8 +26,8 @@ from cluster.history.series import (
     Slot,
 )
 from taskq.errors import Refusal
-from taskq.machine.activity import Activity
 from taskq.machine.machine import Machine
+from taskq.machine.reads.activity import Activity
 
 TICK_SECS = 10
 # While the state cannot be read, as when a node starts.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import structlog
 
-from taskq.due_times import zone_of
+from taskq.cron.due_times import zone_of
 from taskq.machine.machine import Machine
 from taskq.machine.schedules.planner import Planner
 from taskq.messages.schedules import Fire

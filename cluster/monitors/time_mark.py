@@ -5,8 +5,8 @@ mark every hour is enough, because it counts in days."""
 from __future__ import annotations
 
 from taskq.commands import Advance
-from taskq.machine.due import NEVER
 from taskq.machine.machine import Machine
+from taskq.machine.records.due import NEVER
 
 # The most cluster time that a restart of all nodes may lose.
 MARK_MS = 10_000

@@ -34,8 +34,8 @@ from cluster.replication.snapshots.receiver import SnapshotReceiver
 from cluster.replication.snapshots.sender import SnapshotSender
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.unread_state import UnreadState
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.state_store import StateStore
+from cluster.storage.log.log_store import LogStore, Opened
+from cluster.storage.state.state_store import StateStore
 
 notes = structlog.get_logger(__name__)
 

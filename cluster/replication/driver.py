@@ -40,7 +40,7 @@ from cluster.replication.raft.transfer import Done
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.packing import Proposal, Sink, pack
 from cluster.replication.state.state_writer import StateWriter
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied

@@ -27,11 +27,11 @@ from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.upkeep import Upkeep
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed
-from cluster.storage.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.state_store import StateStore
-from cluster.storage.unsynced import UnsyncedMark
+from cluster.storage.folder.unsynced import UnsyncedMark
+from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore, Opened
+from cluster.storage.state.state_store import StateStore
 
 log = structlog.get_logger(__name__)
 

@@ -32,8 +32,8 @@ from cluster.vitals import Vitals
 from taskq.commands import AddMember, Configure, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied, Machine
+from taskq.machine.records.view import MemoryView
 from taskq.machine.settings import Settings
-from taskq.machine.view import MemoryView
 from taskq.results import ClusterStatus, MemberChange
 
 log = structlog.get_logger(__name__)

@@ -13,9 +13,9 @@ import structlog
 
 from cluster.replication.core import Core
 from cluster.storage.errors import DataDamaged, StorageError
-from taskq.machine import keys
 from taskq.machine.flow.records import KEY_DUE
 from taskq.machine.maps import memory as maps
+from taskq.machine.records import keys
 
 log = structlog.get_logger(__name__)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.progress import Stage
 from cluster.replication.raft.raft import Raft
-from cluster.storage.recovery import Recovery
+from cluster.storage.folder.recovery import Recovery
 from cluster.vitals import Vitals
 
 if TYPE_CHECKING:

@@ -22,27 +22,33 @@ from cluster.storage.errors import (
     OtherNode,
     StorageFailed,
 )
-from cluster.storage.files import SET_ASIDE, is_missing_or_empty, set_aside, sync_directory
-from cluster.storage.gone_mark import put_gone_mark, refuse_gone
-from cluster.storage.held_folder import HeldFolder
-from cluster.storage.identity import (
+from cluster.storage.folder.files import SET_ASIDE, is_missing_or_empty, set_aside, sync_directory
+from cluster.storage.folder.gone_mark import put_gone_mark, refuse_gone
+from cluster.storage.folder.held_folder import HeldFolder
+from cluster.storage.folder.identity import (
     IDENTITY_NAME,
     Identity,
     new_identity,
     read_identity,
     write_identity,
 )
-from cluster.storage.incoming_state import IncomingState
-from cluster.storage.lock import FolderLock
-from cluster.storage.log_store import CheckedLog, LogStore
+from cluster.storage.folder.lock import FolderLock
+from cluster.storage.folder.mounts import mount_point_of
+from cluster.storage.folder.recovery import Recovery
+from cluster.storage.folder.skips import read_skips
+from cluster.storage.folder.swap import (
+    finish_swap,
+    put_received,
+    ready_name,
+    received_name,
+    replaced_name,
+)
+from cluster.storage.folder.unfinished import refuse_unfinished
+from cluster.storage.folder.witness import Attestation, create_witness
+from cluster.storage.log.log_store import CheckedLog, LogStore
 from cluster.storage.member_stores import MemberStores, open_members
-from cluster.storage.mounts import mount_point_of
-from cluster.storage.recovery import Recovery
-from cluster.storage.skips import read_skips
-from cluster.storage.state_store import CheckedState, StateStore
-from cluster.storage.swap import finish_swap, put_received, ready_name, received_name, replaced_name
-from cluster.storage.unfinished import refuse_unfinished
-from cluster.storage.witness import Attestation, create_witness
+from cluster.storage.state.incoming_state import IncomingState
+from cluster.storage.state.state_store import CheckedState, StateStore
 
 
 class DataDirectory:

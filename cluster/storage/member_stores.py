@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.files import is_missing_or_empty
-from cluster.storage.flags import NON_VOTING_FLAG, new_flag_id
-from cluster.storage.log_store import CheckedLog, LogStore, never_written
+from cluster.storage.folder.files import is_missing_or_empty
+from cluster.storage.log.flags import NON_VOTING_FLAG, new_flag_id
+from cluster.storage.log.log_store import CheckedLog, LogStore, never_written
 from cluster.storage.member_policy import Found, LogFound, StateFound, Step, plan_member
-from cluster.storage.state_store import CheckedState, StateStore
+from cluster.storage.state.state_store import CheckedState, StateStore
 
 if TYPE_CHECKING:
     from cluster.storage.directory import DataDirectory

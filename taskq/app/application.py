@@ -36,30 +36,30 @@ from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.calls.moment import Duration
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
 from taskq.client.features.schedules import Schedules
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
-from taskq.exact import exact
+from taskq.functions.codec import CODECS, Codec
+from taskq.functions.django_setup import prepare_django
+from taskq.functions.failure import describe
+from taskq.functions.function import raw
+from taskq.functions.hooks.carry import Carry
+from taskq.functions.hooks.forms import around_hook, called_with, plain_hook
+from taskq.functions.hooks.hooks import Hooks
+from taskq.functions.main_module import import_path, share_main
+from taskq.functions.rules import Rules
+from taskq.functions.target import WorkerError
 from taskq.limits import TASK_NAME_SIZE_MAX
 from taskq.messages.schedules import Declared, DeclareRelease
+from taskq.primitives.exact import exact
 from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
-from taskq.worker.functions.codec import CODECS, Codec
-from taskq.worker.functions.django_setup import prepare_django
-from taskq.worker.functions.failure import describe
-from taskq.worker.functions.function import raw
-from taskq.worker.functions.hooks.carry import Carry
-from taskq.worker.functions.hooks.forms import around_hook, called_with, plain_hook
-from taskq.worker.functions.hooks.hooks import Hooks
-from taskq.worker.functions.main_module import import_path, share_main
-from taskq.worker.functions.rules import Rules
-from taskq.worker.functions.target import WorkerError
 from taskq.worker.worker import Worker
 
 P = ParamSpec("P")

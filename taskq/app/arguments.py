@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter
 from typing import Any
 
+from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types, is_plain
 from taskq.typed.untyped import UNTYPED
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)

@@ -13,11 +13,11 @@ from uuid import UUID
 
 from taskq.app.arguments import read_result
 from taskq.client import Client
-from taskq.client.loop_thread import loop_thread
-from taskq.client.moment import Duration
+from taskq.client.calls.moment import Duration
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_patience, result_patience
 from taskq.client.views import CancelStatus, TaskStatus
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 
 if TYPE_CHECKING:
     import typing_extensions

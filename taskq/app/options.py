@@ -10,14 +10,14 @@ from typing import Any, Final, TypedDict
 
 from taskq.app.arguments import Arguments
 from taskq.app.keys import Keys, Lane, Named, Unique, check_keys
+from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
-from taskq.exact import exact
+from taskq.functions.codec import CONTENT_TYPE_HEADER
+from taskq.functions.rules import Rules, exceptions
+from taskq.functions.soft_limit import SOFT_TIMEOUT_HEADER
 from taskq.limits import BATCH_COUNT_MAX, HIDE_ARGS_HEADER
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER
-from taskq.worker.functions.rules import Rules, exceptions
-from taskq.worker.functions.soft_limit import SOFT_TIMEOUT_HEADER
+from taskq.primitives.exact import exact
 
 # Long enough for several claims, and too short for a person to mind.
 BATCH_WAIT_SECS = 0.2

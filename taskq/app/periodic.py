@@ -19,7 +19,6 @@ from taskq.client.features.schedule_options import (
 )
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, RequestRefused
-from taskq.exact import exact
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
 from taskq.messages.schedules import (
     MODULE_COUNT_MAX,
@@ -29,6 +28,7 @@ from taskq.messages.schedules import (
     older_form,
     probe_of,
 )
+from taskq.primitives.exact import exact
 
 T = TypeVar("T", bound=TaskSpec | WithoutArguments)
 

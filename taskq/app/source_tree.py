@@ -13,8 +13,8 @@ from importlib.machinery import all_suffixes
 from itertools import islice
 from pathlib import Path
 
+from taskq.functions.main_module import main_name
 from taskq.messages.schedules import MODULE_COUNT_MAX, MODULE_NAME_SIZE_MAX
-from taskq.worker.functions.main_module import main_name
 
 # Files that are read at a worker's start, at most: about a second.
 FILE_COUNT_MAX = 20_000

@@ -23,14 +23,14 @@ from taskq.app.handle import AsyncHandle, Handle, Result
 from taskq.app.keys import Keys, Lane, Unique
 from taskq.app.options import UNSET, SubmitOptions, Unset
 from taskq.client.blocking_methods import run_for
+from taskq.client.calls.moment import Duration
 from taskq.client.identifier import TaskIdLike
-from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
-from taskq.worker.functions.codec import Codec
-from taskq.worker.functions.function import is_raw
-from taskq.worker.functions.hooks.around import around, around_async
-from taskq.worker.functions.hooks.hooks import client_loop
-from taskq.worker.functions.rules import Rules
+from taskq.functions.codec import Codec
+from taskq.functions.function import is_raw
+from taskq.functions.hooks.around import around, around_async
+from taskq.functions.hooks.hooks import client_loop
+from taskq.functions.rules import Rules
 
 if TYPE_CHECKING:
     from taskq.app.application import App

@@ -4,7 +4,7 @@
     kind (1)  size (4)  CRC-32 of kind, size and body (4)  body        and again, ...
 
     H  the head, first: JSON, for people, too
-    C  a chunk of pairs of the state (`taskq/pairs.py`)
+    C  a chunk of pairs of the state (`taskq/primitives/pairs.py`)
     E  the end, last: chunks (8), their bytes (8), SHA-256 of everything before this record (32)
 
 Numbers are big-endian. Nothing follows the end: a file that was cut has none.

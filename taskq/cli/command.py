@@ -15,9 +15,8 @@ import click
 from taskq.cli import exits
 from taskq.cli.terminal.output import DEBUG_VARIABLE, debugging, note, print_json_line
 from taskq.client import Client
-from taskq.client.credential import KEY_VARIABLE
-from taskq.client.tls import VARIABLES
-from taskq.duration import duration_warning, parse_duration
+from taskq.client.network.credential import KEY_VARIABLE
+from taskq.client.network.tls import VARIABLES
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -26,7 +25,8 @@ from taskq.errors import (
     TaskError,
     TaskqError,
 )
-from taskq.spelling import strange_signs
+from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.spelling import strange_signs
 
 # A person waits for an answer: shorter than the client library's own deadline.
 REQUEST_TIMEOUT = "5s"

@@ -22,7 +22,7 @@ def package_version() -> str:
 def storage_format() -> str:
     """The format of data folders that this installation writes."""
     try:
-        from cluster.storage.identity import IDENTITY_FORMAT
+        from cluster.storage.folder.identity import IDENTITY_FORMAT
     except ImportError:
         return "none (the broker is not installed)"
     return str(IDENTITY_FORMAT)

@@ -16,9 +16,9 @@ from datetime import datetime
 from typing import Any, Self, Unpack
 from uuid import UUID
 
-from taskq.client.batch import batch_answers, submit_all
 from taskq.client.blocking_methods import PAGE_COUNT
-from taskq.client.channel import Channel
+from taskq.client.calls.batch import batch_answers, submit_all
+from taskq.client.calls.moment import Duration, duration_ms, seconds_of, wall_ms
 from taskq.client.current_run import current_run
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
@@ -31,9 +31,9 @@ from taskq.client.features.term_arguments import TermArguments
 from taskq.client.features.terms import with_terms
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.moment import Duration, duration_ms, seconds_of, wall_ms
-from taskq.client.submission import Submit, TaskSpec, as_command, submit_command
-from taskq.client.tls import FilePath, given_tls
+from taskq.client.network.channel import Channel
+from taskq.client.network.tls import FilePath, given_tls
+from taskq.client.submission import TaskSpec, as_command, submit_command
 from taskq.client.views import (
     CancelStatus,
     QueueStatus,
@@ -80,7 +80,7 @@ from taskq.errors import (
     TaskqError,
 )
 from taskq.limits import BATCH_COUNT_MAX, EXPLAIN_COUNT_MAX, KIB
-from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.results import FINAL_STATES, FailureGroup, Stats, TaskState
 from taskq.telemetry.points import sending
 

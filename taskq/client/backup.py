@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator
 from typing import Self
 
 from taskq.backup.file_format import Head
-from taskq.client.address import (
+from taskq.client.asynchronous import AsyncClient
+from taskq.client.network.address import (
     URL_DEFAULT,
     URL_VARIABLE,
     Address,
@@ -21,8 +22,7 @@ from taskq.client.address import (
     parse_address,
     parse_url,
 )
-from taskq.client.asynchronous import AsyncClient
-from taskq.client.channel import Channel
+from taskq.client.network.channel import Channel
 from taskq.commands import BeginBackup, EndBackup, GetCluster, Ping, ReadBackup
 from taskq.errors import ConnectionFailed, PermissionDenied, ProtocolError, TaskqError
 from taskq.quorum import OUTSIDE

@@ -14,6 +14,7 @@ from typing import Any, Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking_methods import blocking, converting, iterating, run_for
+from taskq.client.calls.moment import Duration
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -21,10 +22,9 @@ from taskq.client.features.maps import Maps
 from taskq.client.features.schedules import Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.loop_thread import loop_thread
-from taskq.client.moment import Duration
+from taskq.client.network.tls import FilePath
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import Patience, call_patience, result_patience
-from taskq.client.tls import FilePath
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError

@@ -10,7 +10,7 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from taskq.client.moment import Duration
+from taskq.client.calls.moment import Duration
 from taskq.client.views import CancelStatus, TaskStatus
 
 if TYPE_CHECKING:

@@ -9,20 +9,17 @@ from operator import attrgetter
 from typing import Any
 
 from taskq import limits
+from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.features.terms import with_terms
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
-from taskq.client.moment import Duration, duration_ms, wall_ms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
-from taskq.exact import all_exact, exact
-from taskq.messages.flow import NewTask
+from taskq.messages.flow import Submit
+from taskq.primitives.exact import all_exact, exact
 from taskq.registry import MESSAGE_OF
 
 PRIORITIES = {"high": 255, "normal": limits.PRIORITY_DEFAULT, "low": 50}
-
-# A task as it goes on the wire: plain, or with terms.
-Submit = SubmitTask | NewTask
 
 _row = MESSAGE_OF[SubmitTask]
 # The very object of the default, which needs no check.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from uuid import UUID
 
-from taskq.client.moment import datetime_of
+from taskq.client.calls.moment import datetime_of
 from taskq.client.waiting import WaitReason, wait_reason
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
 from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
@@ -75,7 +75,7 @@ class TaskStatus:
         if self.payload is None:
             return None
         # The worker's side knows the client: imported at the top, each would wait for the other.
-        from taskq.worker.functions.shown_arguments import shown_arguments
+        from taskq.functions.shown_arguments import shown_arguments
 
         return shown_arguments(self.payload, self.size, self.headers)
 

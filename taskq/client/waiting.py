@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from taskq.client.moment import datetime_of
+from taskq.client.calls.moment import datetime_of
 from taskq.results import Cause, FailureGroup
-from taskq.waiting_text import waiting_text, waiting_words
+from taskq.text.waiting_text import waiting_text, waiting_words
 
 
 @dataclass(frozen=True, slots=True)

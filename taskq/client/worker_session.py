@@ -20,8 +20,8 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
-from taskq.client.batch import outcome_batches, state_of, states_in
-from taskq.client.moment import Duration, duration_ms, seconds_of
+from taskq.client.calls.batch import outcome_batches, state_of, states_in
+from taskq.client.calls.moment import Duration, duration_ms, seconds_of
 from taskq.commands import (
     Ack,
     CancelRequested,

@@ -25,7 +25,7 @@ _MYPY_OPTIONS = (
 )
 # The stub of each package: it may have modules that mypy does not see.
 _ANY_NAME = "def __getattr__(name): ..."
-# The stub of `taskq/hints.py`.
+# The stub of `taskq/primitives/hints.py`.
 _HINTS = "from mypy_extensions import mypyc_attr as mypyc_attr"
 # Most time is spent in the interpreter's own functions, so level 3 only compiles longer.
 _OPTIMISATION = "2"

@@ -5,20 +5,26 @@ the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
-    "taskq": "limits packing shaped terms",
-    "taskq.client": "batch call connection deadlines identifier joining outbox",
+    "taskq": "limits terms",
+    "taskq.client": "identifier",
+    "taskq.client.calls": "batch call deadlines joining outbox",
     "taskq.client.features": "terms",
-    "taskq.machine": (
-        "advance age bundle bundles claim counters deadline_heap draft due ending entry finished"
-        " forgetting forgotten_ids id_records id_sets keys late_writes lease machine made_id"
-        " outcome queue ready record removal settings sorted_keys state state_counts submit task"
-        " task_index ttl worker young"
-    ),
+    "taskq.client.network": "connection",
+    "taskq.machine": "machine settings",
     "taskq.machine.flow": (
-        "blocks conflicts enqueue gates limit line memory ranking records reservations shares"
-        " traffic waits"
+        "blocks gates limit line memory ranking records reservations shares traffic waits"
     ),
+    "taskq.machine.flow.submits": "conflicts enqueue",
+    "taskq.machine.live": "age forgetting lease queue ready state ttl worker",
+    "taskq.machine.records": (
+        "deadline_heap due entry id_records id_sets keys late_writes made_id record sorted_keys"
+    ),
+    "taskq.machine.rules": "advance claim ending outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
+    "taskq.machine.store": (
+        "bundle bundles counters draft finished forgotten_ids state_counts task task_index young"
+    ),
+    "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive spread",
     "cluster.replication": "driver",
     "cluster.replication.links": "links",
@@ -32,7 +38,7 @@ _PACKAGES = {
     "cluster.server.dispatch": "dispatcher",
     "cluster.server.requests": "account intake",
     "cluster.server.waiting": "parked_claims wait_clock",
-    "cluster.storage": "log_plan",
+    "cluster.storage.log": "log_plan",
 }
 
 MODULES = tuple(

@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from taskq.cron.expression import WORDS
-from taskq.duration import parse_duration, parse_duration_ms
-from taskq.spelling import plain
+from taskq.text.duration import parse_duration, parse_duration_ms
+from taskq.text.spelling import plain
 
 WEEKDAYS = ("SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY")
 _MONTHS = (

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from taskq.cron.dialects import FIELDS, WEEKDAYS, Field
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 _HOUR_MS = 3_600_000
 # For each field: the period in which it starts again, and the unit of a duration.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from taskq.cron.dialects import translate
+from taskq.cron.due_times import Timing
 from taskq.cron.misreadings import cron_warnings, interval_warnings
-from taskq.due_times import Timing
-from taskq.duration import duration_warning
 from taskq.messages.schedules import PutSchedule
 from taskq.registry import MESSAGE_OF
+from taskq.text.duration import duration_warning
 
 
 def canonical(put: PutSchedule) -> PutSchedule:

@@ -13,22 +13,25 @@ from typing import Any, NamedTuple
 from taskq import commands
 from taskq.errors import Refusal
 from taskq.levels import LEVEL_MAX
-from taskq.machine import age, keys
-from taskq.machine.activity import Activity, activity_of, oldest_sequence
-from taskq.machine.advance import advance, deregister_worker, next_due
-from taskq.machine.cancel import cancel_task, purge_queue
-from taskq.machine.causes import explain_queues, explain_tasks
-from taskq.machine.claim import Granted, claim_task, with_payloads
-from taskq.machine.dead_letter import delete_dead, redrive_dead
-from taskq.machine.entry import decode_entry
-from taskq.machine.failures import list_failures
 from taskq.machine.features import FEATURES
 from taskq.machine.flow.limit import PLENTY
 from taskq.machine.flow.traffic import startable_count
-from taskq.machine.lease import extend_lease, skip_tokens
-from taskq.machine.level import raise_level
-from taskq.machine.outcome import ack, task_result, task_results
-from taskq.machine.queries import (
+from taskq.machine.live import age
+from taskq.machine.live.lease import extend_lease, skip_tokens
+from taskq.machine.live.level import raise_level
+from taskq.machine.live.queue import (
+    GIVES_WAY_LEVEL,
+    create_queue,
+    delete_queue,
+    pause_queue,
+    resume_queue,
+)
+from taskq.machine.live.state import CancelWanted, LeaseLost, State
+from taskq.machine.live.worker import heartbeat, register_worker
+from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
+from taskq.machine.reads.causes import explain_queues, explain_tasks
+from taskq.machine.reads.failures import list_failures
+from taskq.machine.reads.queries import (
     Limit,
     describe_task,
     find_tasks,
@@ -39,21 +42,19 @@ from taskq.machine.queries import (
     list_workers,
     query_status,
 )
-from taskq.machine.queue import (
-    GIVES_WAY_LEVEL,
-    create_queue,
-    delete_queue,
-    pause_queue,
-    resume_queue,
-)
-from taskq.machine.release import nack
-from taskq.machine.removal import next_retention, retain
+from taskq.machine.records import keys
+from taskq.machine.records.entry import decode_entry
+from taskq.machine.records.view import View
+from taskq.machine.rules.advance import advance, deregister_worker, next_due
+from taskq.machine.rules.cancel import cancel_task, purge_queue
+from taskq.machine.rules.claim import Granted, claim_task, with_payloads
+from taskq.machine.rules.dead_letter import delete_dead, redrive_dead
+from taskq.machine.rules.outcome import ack, task_result, task_results
+from taskq.machine.rules.release import nack
+from taskq.machine.rules.removal import next_retention, retain
+from taskq.machine.rules.submit import is_known, submit_task, submit_tasks
 from taskq.machine.settings import Settings, configure
-from taskq.machine.state import CancelWanted, LeaseLost, State
-from taskq.machine.submit import is_known, submit_task, submit_tasks
-from taskq.machine.task import COMPLETED, load_task
-from taskq.machine.view import View
-from taskq.machine.worker import heartbeat, register_worker
+from taskq.machine.store.task import COMPLETED, load_task
 
 Handler = Callable[[State, Any], Any]
 

@@ -10,13 +10,13 @@ from dataclasses import asdict, dataclass, fields, replace
 from typing import TYPE_CHECKING, Any
 
 from taskq import limits
-from taskq.machine import keys
-from taskq.machine.record import pack, unpack
+from taskq.machine.records import keys
+from taskq.machine.records.record import pack, unpack
 from taskq.results import Done
 
 if TYPE_CHECKING:
     from taskq.commands import Configure
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 _DAY_MS = 86_400_000
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple
 
 from taskq import limits
-from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue
+from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue, SubmitTask
 from taskq.fields import Bytes, Int, ListOf, Maybe, Record, Text
 from taskq.registry import Role, Sort, message
 from taskq.results import (
@@ -60,6 +60,10 @@ def terms_in(task: Sequence[Any]) -> dict[str, str]:
     """The terms of a `NewTask` that is a list, as it came: fields at its end may be missing."""
     terms: dict[str, str] = task[-1] if len(task) == len(NewTask._fields) else {}
     return terms
+
+
+# A task as it goes on the wire: plain, or with terms.
+Submit = SubmitTask | NewTask
 
 
 class Enqueued(NamedTuple):

@@ -13,7 +13,7 @@ from typing import Any
 
 from taskq.explain import explain
 from taskq.fields import ListOf, Record, compile_check, compile_make, counts_of, kinds_of
-from taskq.shaped import shaped
+from taskq.primitives.shaped import shaped
 
 
 def revive(shape: type, body: Any) -> Any:

@@ -30,7 +30,7 @@ TRACEBACK_LENGTH_MAX = 4_000
 OTHER_ERROR = "_OTHER"
 
 # The type at the beginning of an error text, before its message: see
-# `taskq/worker/functions/failure.py`.
+# `taskq/functions/failure.py`.
 _TYPE = re.compile(r"([^\W\d][\w.<>]*)(?=:|\n|$| \()")
 
 

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 if TYPE_CHECKING:
     from taskq.client.current_run import WaitingRun
     from taskq.commands import TaskResult
+    from taskq.functions.function import Ended
     from taskq.results import ClaimedTask
     from taskq.worker.broker.held import Held
-    from taskq.worker.functions.function import Ended
 
 Value = TypeVar("Value")
 

@@ -21,8 +21,8 @@ from taskq.telemetry.points import Told, Value
 
 if TYPE_CHECKING:
     from taskq.client.current_run import WaitingRun
-    from taskq.worker.functions.context import TaskContext
-    from taskq.worker.functions.function import Ended
+    from taskq.functions.context import TaskContext
+    from taskq.functions.function import Ended
 
 # `error.type` of a run whose process died.
 PROCESS_DIED = "process_died"

@@ -9,8 +9,8 @@ from typing import Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking import Client
-from taskq.client.moment import Duration, datetime_of, duration_ms, wall_ms
-from taskq.machine.state import CancelWanted
+from taskq.client.calls.moment import Duration, datetime_of, duration_ms, wall_ms
+from taskq.machine.live.state import CancelWanted
 from taskq.testing.engine import Engine
 from taskq.testing.port import Port
 from taskq.testing.session import Session

@@ -16,15 +16,15 @@ from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
-from taskq.machine.claim import why_no_claim
-from taskq.machine.entry import encode_entry
+from taskq.machine.live.state import CancelWanted
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.maps.questions import awaited
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.rules.claim import why_no_claim
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.settings import Settings
-from taskq.machine.state import CancelWanted
-from taskq.machine.view import MemoryView
 from taskq.messages.maps import GetKeys, ListKeys
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (

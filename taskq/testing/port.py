@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.testing.transport import Connects, Line
 
 HOST = "127.0.0.1"

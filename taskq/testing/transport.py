@@ -9,14 +9,14 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Protocol
 
-from taskq.client.address import Address
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
-from taskq.client.channel import Channel
-from taskq.client.connection import Connection
-from taskq.client.dial import Dialer
-from taskq.client.link import Link
-from taskq.client.moment import Duration, seconds_of
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.network.address import Address
+from taskq.client.network.channel import Channel
+from taskq.client.network.connection import Connection
+from taskq.client.network.dial import Dialer
+from taskq.client.network.link import Link
 
 # No connection is made to it, but a client needs a url, and shows it.
 URL = "taskq://in-memory"

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesView
 from typing import Any
 
-from taskq.exact import exact
+from taskq.primitives.exact import exact
 from taskq.typed.difference import difference
 from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
 from taskq.typed.untyped import Opaque, Untyped

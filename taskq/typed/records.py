@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from types import MemberDescriptorType
 from typing import Any
 
-from taskq.exact import all_exact
+from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import difference, field_names
 from taskq.typed.shape import Changed, Mismatch, Shape, as_base, at, kind_of, unreadable

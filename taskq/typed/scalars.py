@@ -12,7 +12,7 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from taskq.exact import exact
+from taskq.primitives.exact import exact
 from taskq.typed.difference import difference
 from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
 

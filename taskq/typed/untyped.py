@@ -6,7 +6,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
-from taskq.exact import exact
+from taskq.primitives.exact import exact
 from taskq.typed.difference import field_names
 from taskq.typed.models import is_model
 from taskq.typed.scalars import textual

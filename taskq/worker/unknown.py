@@ -2,7 +2,7 @@
 
 While a new version is rolled out its tasks meet workers of the old one. The cluster counts such
 releases and lets each wait longer than the one before, so that a newer worker gets the task; one
-that nobody knows ends as a dead letter (`taskq/machine/release.py`).
+that nobody knows ends as a dead letter (`taskq/machine/rules/release.py`).
 """
 
 from __future__ import annotations

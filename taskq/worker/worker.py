@@ -30,6 +30,9 @@ from typing import Any
 from taskq.client.worker_session import CLAIM_SIZE_DEFAULT
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ErrorCode, RequestRefused, StaleToken, TaskqError, Unavailable
+from taskq.functions.failure import first_line
+from taskq.functions.function import Ended
+from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, LIMITS_HEADER, WORKER_NAME_SIZE_MAX
 from taskq.messages.flow import PauseRun
 from taskq.results import ClaimedTask
@@ -48,9 +51,6 @@ from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
-from taskq.worker.functions.failure import first_line
-from taskq.worker.functions.function import Ended
-from taskq.worker.functions.target import WorkerError, may_begin
 from taskq.worker.functions.workload import Work
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay

@@ -39,7 +39,7 @@ CHANGES = (
     ("taskq/levels.py", "\n}\nLEVEL_MIN", f'\n    {LEVEL}: "marks",\n}}\nLEVEL_MIN'),
     ("taskq/commands.py", "\n# --- dead letters ---", MARK_QUEUE),
     (
-        "taskq/machine/queue.py",
+        "taskq/machine/live/queue.py",
         "    done = _set_paused(state, command.queue, paused=False)\n",
         f"    if state.runs({LEVEL}) and state.queues.find(command.queue) is None:\n"
         "        return Done()\n"
@@ -53,10 +53,10 @@ CHANGES = (
     (
         "taskq/machine/machine.py",
         "\nHandler = Callable",
-        "\nfrom taskq.machine.queue import mark_queue\n\nHandler = Callable",
+        "\nfrom taskq.machine.live.queue import mark_queue\n\nHandler = Callable",
     ),
     (
-        "taskq/machine/queue.py",
+        "taskq/machine/live/queue.py",
         "def pause_queue(",
         "def mark_queue(state: State, command: Any) -> Done:\n"
         "    state.view.put(b'Y' + command.queue.encode(), pack(state.elapsed))\n"

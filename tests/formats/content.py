@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.log_records import Entry
+from cluster.storage.log.log_records import Entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
-from taskq.pairs import unpack_pairs
+from taskq.machine.records.view import MemoryView
+from taskq.primitives.pairs import unpack_pairs
 from tests.formats.work import QUESTIONS, told
 
 CHUNK_SIZE = 1 << 20

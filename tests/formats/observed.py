@@ -5,7 +5,7 @@ Released versions import this module, too (`random_log.py`).
 
 from taskq.errors import Refusal
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.view import MemoryView
 
 
 class NotingView(MemoryView):

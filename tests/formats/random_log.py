@@ -16,7 +16,7 @@ import msgpack
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal
 from taskq.levels import LEVEL_MAX
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
 from taskq.messages import flow, maps, schedules
 from taskq.results import BatchReply

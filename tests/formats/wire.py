@@ -16,7 +16,7 @@ from cluster.replication.raft import messages
 from cluster.replication.snapshots import messages as snapshots
 from cluster.server.forwarding.forward_messages import pack_answers, pack_reset
 from taskq import commands
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from taskq.protocol.codec import encode_reply, encode_request, make_pack
 from taskq.results import Submitted
 

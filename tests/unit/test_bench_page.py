@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bench import record
-from bench.page import page
-from bench.record import PAGE, measurements, save
+from bench.report import record
+from bench.report.page import page
+from bench.report.record import PAGE, measurements, save
 
 
 def test_page_is_made_from_the_results() -> None:
@@ -44,7 +44,7 @@ def test_a_measurement_replaces_the_one_before(
 ) -> None:
     for name, text in measurements().items():
         (tmp_path / f"{name}.jsonl").write_text(text)
-    monkeypatch.setattr(record, "HERE", tmp_path)
+    monkeypatch.setattr(record, "RESULTS", tmp_path)
     monkeypatch.setattr(record, "PAGE", tmp_path / "page.md")
     before = measurements()["results"].splitlines()
     row = {**json.loads(before[0]), "rate": 123_456}

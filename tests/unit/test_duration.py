@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.duration import parse_duration
+from taskq.text.duration import parse_duration
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import codecs
 
 import pytest
 
-from taskq.encoding import NotText, decode
+from taskq.text.encoding import NotText, decode
 
 TEXT = "# the café\nbroker:\n  port: 7000\n"
 MARKS = {"utf-16-le": codecs.BOM_UTF16_LE, "utf-16-be": codecs.BOM_UTF16_BE}

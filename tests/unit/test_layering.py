@@ -18,7 +18,9 @@ ROOT = Path(__file__).parents[2]
 
 # Every module that lies directly in taskq/, but for the facade and its command.
 SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py"}
-CORE_FOLDERS = ("taskq/cron/", "taskq/machine/", "taskq/messages/", "taskq/protocol/")
+CORE_FOLDERS = tuple(
+    f"taskq/{name}/" for name in ("cron", "machine", "messages", "primitives", "protocol", "text")
+)
 # What would let the outside in: clocks, chance, the system, other loops.
 IMPURE = {
     *("asyncio", "threading", "time", "random", "uuid", "os", "socket", "logging"),
@@ -73,6 +75,8 @@ ROOMS = {
         "requests",
         "access",
     ),
+    "cluster/storage/": ("offline", "", "state", "log", "leveldb", "folder"),
+    "taskq/client/": ("", "network", "runtime", "calls"),
     "taskq/worker/": ("", "broker", "executors", "functions", "logs"),
     "taskq/cli/": ("top", "members", "flow", "tasks", "node", "local", "", "terminal"),
 }
@@ -234,7 +238,8 @@ def _rooms(path: str, found: list[Import]) -> Iterator[str]:
         own = _room_of(path.removeprefix(package), rooms)
         for one in found:
             inside = one.module.replace(".", "/")
-            if one.types_only or not inside.startswith(package):
+            is_vocabulary = inside.startswith(f"{package}errors/")
+            if one.types_only or is_vocabulary or not inside.startswith(package):
                 continue
             other = _room_of(inside.removeprefix(package) + "/", rooms)
             if rooms.index(other) < rooms.index(own):
@@ -284,18 +289,18 @@ def test_the_core_exists() -> None:
 
 
 BAD = [
-    *[("taskq/machine/lease.py", f"import {name}") for name in sorted(IMPURE)],
+    *[("taskq/machine/live/lease.py", f"import {name}") for name in sorted(IMPURE)],
     ("taskq/limits.py", "from time import monotonic"),
     ("taskq/protocol/frame.py", "import os.path"),
     ("taskq/protocol/frame.py", "def f():\n    import random"),
     ("taskq/protocol/frame.py", "__import__('socket')"),
     ("taskq/protocol/frame.py", "import importlib\nimportlib.import_module('a' + 'b')"),
     ("taskq/protocol/frame.py", "from taskq.machine import lease"),
-    ("taskq/protocol/frame.py", "import taskq.machine.lease"),
-    ("taskq/machine/lease.py", "from taskq import protocol"),
-    ("taskq/machine/lease.py", "from taskq.protocol.frame import Frame"),
-    ("taskq/machine/lease.py", "from taskq.client import Client"),
-    ("taskq/machine/lease.py", "from taskq import Client"),
+    ("taskq/protocol/frame.py", "import taskq.machine.live.lease"),
+    ("taskq/machine/live/lease.py", "from taskq import protocol"),
+    ("taskq/machine/live/lease.py", "from taskq.protocol.frame import Frame"),
+    ("taskq/machine/live/lease.py", "from taskq.client import Client"),
+    ("taskq/machine/live/lease.py", "from taskq import Client"),
     ("taskq/commands.py", "import taskq"),
     ("taskq/client/shell.py", "import cluster"),
     ("taskq/client/shell.py", "def f():\n    from cluster.node import main"),
@@ -316,7 +321,7 @@ BAD = [
     ("cluster/storage/log.py", "from cluster.replication.driver import Driver"),
     ("cluster/storage/log.py", "from cluster import server"),
     ("cluster/storage/log.py", "def f():\n    import cluster.server.connections.tcp"),
-    ("cluster/server/connections/tcp.py", "from cluster.storage.log_store import LogStore"),
+    ("cluster/server/connections/tcp.py", "from cluster.storage.log.log_store import LogStore"),
     ("cluster/server/connections/tcp.py", "from cluster.replication import driver"),
     ("cluster/monitors/leases.py", "from cluster.replication.driver import Driver"),
     ("cluster/gateway/broker.py", "from cluster.server.access.access import Access"),
@@ -327,10 +332,10 @@ BAD = [
     ("cluster/replication/links/links.py", "from cluster.replication.raft.raft import Raft"),
     ("cluster/replication/raft/raft.py", "from cluster.replication.driver import Driver"),
     ("cluster/server/access/scope.py", "from cluster.server.requests import quota"),
-    ("taskq/worker/functions/target.py", "from taskq.worker.worker import Worker"),
+    ("taskq/worker/functions/workload.py", "from taskq.worker.worker import Worker"),
     (
         "cluster/replication/log/journal.py",
-        "from cluster.storage.log_store import LogStore\nLogStore.open('x')",
+        "from cluster.storage.log.log_store import LogStore\nLogStore.open('x')",
     ),
 ]
 
@@ -340,8 +345,14 @@ def test_bad_snippets_are_caught() -> None:
 
 
 GOOD = [
-    ("taskq/machine/lease.py", "from taskq import limits\nfrom taskq.limits import LEASE_MS_MAX"),
-    ("taskq/machine/lease.py", "from taskq.machine.task import Task\nimport heapq, struct"),
+    (
+        "taskq/machine/live/lease.py",
+        "from taskq import limits\nfrom taskq.limits import LEASE_MS_MAX",
+    ),
+    (
+        "taskq/machine/live/lease.py",
+        "from taskq.machine.store.task import Task\nimport heapq, struct",
+    ),
     ("taskq/protocol/codec.py", "import msgpack\nfrom taskq.registry import COMMANDS"),
     ("taskq/client/shell.py", "import asyncio\nfrom taskq.protocol.frame import Frame"),
     ("taskq/worker/plain.py", "try:\n    import psutil\nexcept ImportError:\n    psutil = None"),
@@ -352,14 +363,14 @@ GOOD = [
     ("taskq/client/shell.py", "from taskq.telemetry.points import sending"),
     ("taskq/telemetry/spans.py", "from opentelemetry import trace"),
     ("taskq/telemetry/points.py", "def f():\n    from taskq.telemetry.spans import begin"),
-    ("cluster/replication/log/journal.py", "from cluster.storage.log_store import LogStore"),
+    ("cluster/replication/log/journal.py", "from cluster.storage.log.log_store import LogStore"),
     ("cluster/server/connections/tcp.py", "from cluster.replication.errors import NoLeader"),
     (
         "cluster/server/connections/tcp.py",
         "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n"
         "    from cluster.replication.driver import Driver",
     ),
-    ("cluster/node.py", "from cluster.storage.log_store import LogStore\nLogStore.open('x')"),
+    ("cluster/node.py", "from cluster.storage.log.log_store import LogStore\nLogStore.open('x')"),
 ]
 
 

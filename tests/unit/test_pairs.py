@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from taskq.pairs import pack_pair, unpack_pairs
+from taskq.primitives.pairs import pack_pair, unpack_pairs
 
 PAIRS = st.dictionaries(st.binary(max_size=9), st.binary(max_size=20), min_size=1, max_size=12)
 

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from cluster.certificates.authority import Authority
 from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
-from taskq.client.tls import ClientTls, TlsFiles
-from taskq.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
+from taskq.client.network.tls import ClientTls, TlsFiles
+from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 
 AUTHORITY = Authority.new()
 PAIR = AUTHORITY.issue_node("node1", ("127.0.0.1",), 30)

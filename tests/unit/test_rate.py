@@ -1,6 +1,6 @@
 import pytest
 
-from taskq.rate import parse_rate, rate_text
+from taskq.text.rate import parse_rate, rate_text
 
 
 def test_rates_as_people_write_them():

@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 from taskq import commands
-from taskq.machine import advance, claim, ending, outcome, queue, ready, schedule, submit, worker
+from taskq.machine.live import queue, ready, worker
 from taskq.machine.machine import HANDLERS
-from taskq.machine.task import MOVES, NEW, Task, move
+from taskq.machine.rules import advance, claim, ending, outcome, schedule, submit
+from taskq.machine.store.task import MOVES, NEW, Task, move
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
 from tests.unit.machine.script import Script, parse, write

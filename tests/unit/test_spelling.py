@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.spelling import plain, strange_signs, trimmed, with_plain_spaces
+from taskq.text.spelling import plain, strange_signs, trimmed, with_plain_spaces
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from taskq.results import Cause, WaitCode
-from taskq.waiting_text import waiting_text, waiting_words
+from taskq.text.waiting_text import waiting_text, waiting_words
 
 NOW = 1_000_000
 QUEUED = Cause("queued", "q", ahead=12, workers=3, busy=3)

@@ -12,10 +12,10 @@ from unittest.mock import patch
 
 from chaos.sim.broken import BUILDS, Build, Decorated, Patch
 from chaos.sim.plan import Fault
-from taskq.machine.flow import enqueue, unique
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.submits import enqueue, unique
 from taskq.machine.machine import HANDLERS
 from taskq.machine.maps import changes
 from taskq.machine.schedules import firing, planner

@@ -18,7 +18,7 @@ from chaos.sim.flow.maps import MapUsers
 from chaos.sim.tasks import QUEUES, ageing_queues, new_task
 from chaos.sim.world import World
 from taskq import commands
-from taskq.machine.id_records import MOMENT_SIZE
+from taskq.machine.records.id_records import MOMENT_SIZE
 from taskq.messages import flow
 
 NAMES = ("mail", "sync")

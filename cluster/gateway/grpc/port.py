@@ -16,7 +16,7 @@ import structlog
 from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.watched_files import WatchedFiles
-from taskq.pem import CERTIFICATE, PRIVATE_KEY, pem_of
+from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
 
 log = structlog.get_logger(__name__)
 

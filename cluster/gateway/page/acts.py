@@ -30,7 +30,7 @@ from taskq.commands import (
     ResumeQueue,
 )
 from taskq.errors import ErrorCode, TaskqError
-from taskq.machine.failures import split_error
+from taskq.machine.reads.failures import split_error
 from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
 from taskq.registry import MESSAGE_OF, Role

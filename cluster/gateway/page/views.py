@@ -27,6 +27,7 @@ from taskq.commands import (
     QueryStatus,
 )
 from taskq.errors import ErrorCode
+from taskq.functions.shown_arguments import shown_arguments
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.results import (
     FINAL_STATES,
@@ -41,8 +42,7 @@ from taskq.results import (
     WaitCode,
     WorkerView,
 )
-from taskq.waiting_text import waiting_text, waiting_words
-from taskq.worker.functions.shown_arguments import shown_arguments
+from taskq.text.waiting_text import waiting_text, waiting_words
 
 # Queues and failures on the first view.
 OVERVIEW_COUNT = 8

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskq.app.arguments import CONTENT_TYPE_BYTES
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, JSON, codec_of
+from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, codec_of
 
 # Half of a character, which no text on the wire may hold, can only come from such an escape.
 _HALF = re.compile(rb"\\u[dD][89a-fA-F]")

@@ -15,9 +15,9 @@ from taskq.errors import Refusal, as_exception
 from taskq.fields import Bytes, Kind, ListOf, Maybe, Record, kinds_of
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.flow import PutLimit
-from taskq.rate import parse_rate
 from taskq.results import BatchReply, Cause, Done
-from taskq.waiting_text import waiting_text
+from taskq.text.rate import parse_rate
+from taskq.text.waiting_text import waiting_text
 
 CONTENTS = ("payload", "result", "value")
 _RATE: Schema = {"type": "string", "maxLength": 40, "description": "With its period: 500/m"}

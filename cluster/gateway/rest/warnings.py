@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from taskq.cron.schedules import put_warnings
-from taskq.duration import duration_warning
 from taskq.messages.flow import PutLimit
 from taskq.messages.schedules import PutSchedule
+from taskq.text.duration import duration_warning
 
 WARNING_HEADER = "Taskq-Warning"
 

@@ -11,9 +11,9 @@ from typing import Any
 
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import MEMBERS
-from cluster.storage.flags import loss_in
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.flags import loss_in
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
 from taskq.limits import MIB
 
 # command, index, term: the order that PySyncObj uses

@@ -12,8 +12,8 @@ from functools import partial
 
 from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.journal import LogJournal
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
 
 
 class LogWriter:

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 from cluster.storage.errors import FolderRefused
-from cluster.storage.identity import Identity
+from cluster.storage.folder.identity import Identity
 
 # A founding member's id, cluster id or disk id; also what `peers` can carry.
 ID_SIZE_MAX = 64

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_entry
-from cluster.storage.flags import is_kept
+from cluster.storage.log.flags import is_kept
 from taskq.limits import MIB
 
 _NOBODY = Voter()

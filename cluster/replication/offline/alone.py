@@ -15,10 +15,10 @@ from cluster.replication.members.founding_record import FoundingRecord, Stage, w
 from cluster.replication.members.voters import Voter
 from cluster.replication.members.voters import encode_entry as encode_members
 from cluster.replication.raft.raft import REGULAR
-from cluster.storage.identity import Identity, new_identity
-from cluster.storage.log_records import Entry
+from cluster.storage.folder.identity import Identity, new_identity
+from cluster.storage.log.log_records import Entry
 from taskq.commands import SkipTokens
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 
 # More claims than any cluster makes between a backup and its loss. It is small enough for eight
 # million restores, because tokens have 63 bits.

@@ -10,15 +10,15 @@ from cluster.replication.members.founding_record import Stage, record_of
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import decode_record, founders
 from cluster.replication.raft.raft import REGULAR
-from cluster.storage.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
-from cluster.storage.identity import Identity
-from cluster.storage.log_records import Entry
-from cluster.storage.looking import look
-from cluster.storage.unfinished import marked
-from taskq.machine import keys
-from taskq.machine.account import Account
-from taskq.machine.entry import decode_entry
-from taskq.machine.record import unpack
+from cluster.storage.folder.identity import Identity
+from cluster.storage.folder.unfinished import marked
+from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
+from cluster.storage.log.log_records import Entry
+from cluster.storage.offline.looking import look
+from taskq.machine.reads.account import Account
+from taskq.machine.records import keys
+from taskq.machine.records.entry import decode_entry
+from taskq.machine.records.record import unpack
 
 
 @dataclass(frozen=True)

@@ -14,15 +14,21 @@ from pathlib import Path
 
 from cluster.replication.offline.alone import entries_alone, identity_alone, stand_ins
 from cluster.replication.offline.looking import Findings, examine
-from cluster.storage.audit_file import note_act
 from cluster.storage.errors import FolderRefused, StorageFailed
-from cluster.storage.files import SET_ASIDE, free_name, make_directory, sync_directory, sync_tree
-from cluster.storage.identity import IDENTITY_NAME, write_identity
-from cluster.storage.lock import FolderLock
-from cluster.storage.log_end import end_log
-from cluster.storage.swap import finish_swap, put_received
-from cluster.storage.unfinished import marked, put_mark, remove_mark
-from cluster.storage.unsynced import UnsyncedMark
+from cluster.storage.folder.audit_file import note_act
+from cluster.storage.folder.files import (
+    SET_ASIDE,
+    free_name,
+    make_directory,
+    sync_directory,
+    sync_tree,
+)
+from cluster.storage.folder.identity import IDENTITY_NAME, write_identity
+from cluster.storage.folder.lock import FolderLock
+from cluster.storage.folder.swap import finish_swap, put_received
+from cluster.storage.folder.unfinished import marked, put_mark, remove_mark
+from cluster.storage.folder.unsynced import UnsyncedMark
+from cluster.storage.offline.log_end import end_log
 
 ACT = "the recovery"
 _REMEDY = "run `taskq cluster recover` on it again"

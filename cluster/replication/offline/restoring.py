@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cluster.replication.offline.alone import entries_alone, identity_alone, stand_ins
 from cluster.storage.errors import FolderRefused
-from cluster.storage.new_folder import NewFolder
+from cluster.storage.offline.new_folder import NewFolder
 from taskq.backup.contents import Contents
 from taskq.backup.file_format import Head
 from taskq.backup.reading import BackupReader

@@ -27,7 +27,7 @@ from cluster.replication.peers.tally import Tally
 from cluster.replication.peers.timings import DENIALS_MIN, Timings
 from cluster.replication.peers.trust import Trust
 from cluster.replication.peers.tuning import tune
-from taskq.client.race import NoneWon, race
+from taskq.client.network.race import NoneWon, race
 
 log = structlog.get_logger(__name__)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskq.client.names import Names, Place, Resolver, look_up
+from taskq.client.network.names import Names, Place, Resolver, look_up
 
 __all__ = ["Names", "Place", "Resolver", "look_up", "parse_address"]
 

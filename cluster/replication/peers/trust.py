@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from taskq.spelling import plain_secret
+from taskq.text.spelling import plain_secret
 
 if TYPE_CHECKING:
     from cluster.certificates.port_certificates import PortCertificates

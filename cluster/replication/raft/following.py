@@ -15,7 +15,7 @@ from cluster.replication.raft.messages import (
 )
 from cluster.replication.raft.outbox import Outbox
 from cluster.replication.raft.raft import Raft
-from cluster.storage.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG, is_kept
+from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG, is_kept
 
 
 class Heard(NamedTuple):

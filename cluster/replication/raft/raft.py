@@ -8,8 +8,9 @@ term, vote and log, and what is committed and applied. Messages between members 
 
     driver --propose--> log (journal) --flush--> commit --> apply (Applier) --> callback
 
-An entry's command is one type byte (PySyncObj's) and our entry (`taskq.machine.entry`), or a set of
-members (`voters.py`). The members in force are always those of the newest set in the log (A10).
+An entry's command is one type byte (PySyncObj's) and our entry (`taskq.machine.records.entry`), or
+a set of members (`voters.py`). The members in force are always those of the newest set in the log
+(A10).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_en
 from cluster.replication.raft import command_codec
 from cluster.replication.raft.majority import reached_by
 from cluster.replication.raft.transport import Courier
-from cluster.storage.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG
+from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG
 from taskq.limits import FRAME_SIZE_MAX, MIB
 
 syncobj.pickle = command_codec  # A1: nothing unpickles

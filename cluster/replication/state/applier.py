@@ -20,15 +20,15 @@ from cluster.replication.raft.digests import Digests
 from cluster.replication.state.overlay import Overlay
 from cluster.replication.state.unread_state import UnreadState
 from cluster.storage.errors import FolderRefused
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from taskq.levels import Build
 from taskq.limits import MIB
-from taskq.machine import keys
-from taskq.machine.entry import UnreadableEntry
-from taskq.machine.level import load_level
+from taskq.machine.live.level import load_level
 from taskq.machine.machine import Applied, Machine
-from taskq.machine.record import format_of
-from taskq.machine.young import HEAD_SIZE_MAX
+from taskq.machine.records import keys
+from taskq.machine.records.entry import UnreadableEntry
+from taskq.machine.records.record import format_of
+from taskq.machine.store.young import HEAD_SIZE_MAX
 
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB

@@ -19,9 +19,9 @@ from zlib import crc32
 
 from cluster.replication.state.frozen_layer import FrozenLayer
 from cluster.replication.state.newest_id import NewestId
-from cluster.storage.state_records import after_prefix
-from taskq.machine import keys
-from taskq.machine.sorted_keys import SortedKeys
+from cluster.storage.state.state_records import after_prefix
+from taskq.machine.records import keys
+from taskq.machine.records.sorted_keys import SortedKeys
 
 # Memory of a changed key, roughly: the key, a small value, the dictionary slot and the objects.
 ENTRY_SIZE: Final = 256
@@ -34,7 +34,7 @@ BUSY_COUNT = 500
 
 
 class Store(Protocol):
-    """What the overlay lies over: `cluster.storage.state_store.StateStore`."""
+    """What the overlay lies over: `cluster.storage.state.state_store.StateStore`."""
 
     def get(self, key: bytes) -> bytes | None: ...
 

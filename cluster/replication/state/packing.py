@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import ENTRY_SIZE_MAX
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.messages.maps import ClearMap
 from taskq.messages.schedules import BackfillSchedule, DeclareRelease, DeclareSchedules, Fire

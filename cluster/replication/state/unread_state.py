@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from cluster.storage.errors import DataDamaged
-from cluster.storage.state_store import StateStore
-from taskq.machine import keys
+from cluster.storage.state.state_store import StateStore
+from taskq.machine.records import keys
 
 
 class UnreadState:

@@ -22,7 +22,7 @@ from typing import Any
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import SCOPE_RULES, Machine
-from taskq.machine.task import shown
+from taskq.machine.store.task import shown
 from taskq.messages.flow import Enqueue, RetryAfter
 from taskq.registry import MESSAGE_OF, Message
 

@@ -29,7 +29,7 @@ from cluster.server.requests.intake import answer_deferred, take, take_backlog
 from cluster.server.requests.requester import Handler, Tag
 from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import MIB
-from taskq.packing import pack_array
+from taskq.primitives.packing import pack_array
 from taskq.protocol.codec import (
     Rejected,
     Request,

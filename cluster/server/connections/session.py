@@ -28,7 +28,7 @@ from cluster.server.requests.quota import PROGRESS_SIZE
 from cluster.server.requests.requester import Handler, Tag
 from taskq.commands import Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
-from taskq.packing import pack_array
+from taskq.primitives.packing import pack_array
 from taskq.protocol.codec import Rejected, Request, join_reply
 from taskq.protocol.connection import ServerConnection
 from taskq.registry import MESSAGE_OF

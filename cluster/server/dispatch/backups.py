@@ -18,7 +18,7 @@ from cluster.server.requests.replica import Export, ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DEADLINE_MS_DEFAULT, MIB
-from taskq.machine import keys
+from taskq.machine.records import keys
 from taskq.results import BackupBegun, BackupChunk, Done
 
 log = structlog.get_logger(__name__)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from cluster.server.requests.requester import Requester
 from taskq.commands import CancelRequested
 from taskq.limits import WORKER_COUNT_MAX
-from taskq.machine.state import CancelWanted
+from taskq.machine.live.state import CancelWanted
 
 
 class WorkerLinks:

@@ -2,7 +2,7 @@
 
 Without this, the worker would be known without its name and with the default interval. If it died
 again, its tasks would wait for longer than it had asked for. Every node keeps the registrations of
-dead workers (`taskq/machine/worker.py`), so the next leader has them, too.
+dead workers (`taskq/machine/live/worker.py`), so the next leader has them, too.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 
 If such a claim were woken later, it would register the worker again, and lease a task to a worker
 that is gone. The deregistration itself gives back the tasks that the worker has
-(`taskq/machine/advance.py`). A claim that is in the log just now and finds no task is not parked
-again (`ParkedClaims.withdraw`).
+(`taskq/machine/rules/advance.py`). A claim that is in the log just now and finds no task is not
+parked again (`ParkedClaims.withdraw`).
 """
 
 from __future__ import annotations

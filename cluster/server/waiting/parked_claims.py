@@ -26,8 +26,8 @@ from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
-from taskq.machine.claim import why_no_claim
 from taskq.machine.machine import Applied
+from taskq.machine.rules.claim import why_no_claim
 from taskq.results import Claimed
 
 # Size of an answer without the payloads.

@@ -10,9 +10,9 @@ import click
 from taskq.cli.command import Command, cluster_options, connected, warn
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, date_text
-from taskq.duration import duration_warning, parse_duration_ms
-from taskq.spelling import plain
-from taskq.waiting_text import block_words
+from taskq.text.duration import duration_warning, parse_duration_ms
+from taskq.text.spelling import plain
+from taskq.text.waiting_text import block_words
 
 
 def end_of(text: str, now: datetime) -> datetime:

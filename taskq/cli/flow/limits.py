@@ -7,10 +7,10 @@ import click
 from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, date_text
-from taskq.duration import duration_text, duration_warning
 from taskq.limits import CONCURRENCY_MAX
-from taskq.rate import parse_rate, rate_text
-from taskq.spelling import plain
+from taskq.text.duration import duration_text, duration_warning
+from taskq.text.rate import parse_rate, rate_text
+from taskq.text.spelling import plain
 
 
 @click.group("limits", cls=CommandGroup)

@@ -8,7 +8,7 @@ from typing import Any
 from taskq.cli.terminal.output import state_text
 from taskq.cli.terminal.quantity import count_text
 from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 
 def schedule_rows(schedules: list[ScheduleStatus]) -> Any:

@@ -23,8 +23,7 @@ from taskq.client.features.schedule_options import ScheduleOptions, put_command,
 from taskq.client.features.schedules import BACKFILL_COUNT
 from taskq.client.submission import TaskSpec
 from taskq.cron.dialects import translate
-from taskq.due_times import zone_of
-from taskq.duration import duration_warning, parse_duration_ms
+from taskq.cron.due_times import zone_of
 from taskq.errors import TaskqError
 from taskq.messages.schedules import (
     CATCH_UPS,
@@ -32,7 +31,8 @@ from taskq.messages.schedules import (
     TIME_COUNT_MAX,
     ListSchedules,
 )
-from taskq.spelling import plain
+from taskq.text.duration import duration_warning, parse_duration_ms
+from taskq.text.spelling import plain
 from taskq.worker.broker.declaration import sentences
 
 

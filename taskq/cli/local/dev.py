@@ -18,7 +18,7 @@ from taskq.cli.local.source_files import folders_of
 from taskq.cli.local.up import start_broker
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.events import Events
-from taskq.worker.functions.target import WorkerError, parse_target
+from taskq.functions.target import WorkerError, parse_target
 
 
 @click.command("dev", cls=Command, context_settings={"ignore_unknown_options": True})

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from taskq.client.moment import datetime_of
-from taskq.duration import duration_text
+from taskq.client.calls.moment import datetime_of
 from taskq.results import ClockState, ClusterStatus
+from taskq.text.duration import duration_text
 
 
 def clock_text(status: ClusterStatus) -> str:

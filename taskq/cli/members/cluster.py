@@ -19,11 +19,10 @@ from taskq.cli.members.upgrade import level_text, upgrade_cluster
 from taskq.cli.terminal.output import note, print_json, print_json_line, print_text, show
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client import Client
-from taskq.client.moment import datetime_of
+from taskq.client.calls.moment import datetime_of
 from taskq.commands import GetCluster, TransferLeadership
 from taskq.compiled.choice import COMMAND, PURE
 from taskq.condition import Condition
-from taskq.duration import duration_text
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
 from taskq.quorum import (
     COUNTED,
@@ -36,6 +35,7 @@ from taskq.quorum import (
     voters,
 )
 from taskq.results import ClusterStatus, MemberRole, MemberView
+from taskq.text.duration import duration_text
 
 # How long to wait for the leader, before the answer of the connected node is shown. Seconds.
 LEADER_TIMEOUT_SECS = 2.0

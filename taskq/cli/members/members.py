@@ -14,9 +14,9 @@ from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, list_text
 from taskq.client import Client
 from taskq.commands import AddMember, RemoveMember
-from taskq.duration import duration_text
 from taskq.errors import ConnectionFailed, ErrorCode, NotFound, OutcomeUnknown, Unavailable
 from taskq.results import ChangeStage, MemberChange
+from taskq.text.duration import duration_text
 
 AGAIN_SECS = 0.3
 # Progress is printed when it has changed, at most this often. Seconds.

@@ -12,7 +12,7 @@ from taskq.cli.command import Command, Failure, json_option
 from taskq.cli.local.process import require_broker
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import count_text, list_text
-from taskq.visible import visible
+from taskq.text.visible import visible
 
 if TYPE_CHECKING:
     from cluster.replication.offline.looking import Findings

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from taskq.client import Client
-from taskq.client.address import Address, parse_address
-from taskq.client.channel import Channel
-from taskq.client.loop_thread import loop_thread
+from taskq.client.network.address import Address, parse_address
+from taskq.client.network.channel import Channel
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import GetCluster
 from taskq.condition import Condition
 from taskq.errors import TaskqError

@@ -24,8 +24,8 @@ from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.progress import Step, progress
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.client.backup import BackupSource, open_backup
-from taskq.duration import duration_text
 from taskq.limits import MIB
+from taskq.text.duration import duration_text
 
 STDOUT = "-"
 # Smaller backups get no progress bar: they are done at once. MiB.
@@ -204,7 +204,7 @@ def restore_backup(
 def _whole_or_none(folder: Path) -> Iterator[Path]:
     """Removes what was written if the block fails. Raises Failure with the storage's message."""
     from cluster.storage.errors import FolderInUse, NotEmpty, StorageError, Unfinished
-    from cluster.storage.new_folder import discard_folder
+    from cluster.storage.offline.new_folder import discard_folder
 
     there = folder.exists()
     try:

@@ -13,10 +13,10 @@ import click
 from taskq.cli.command import CommandGroup, Failure, json_option
 from taskq.cli.local.process import require_broker
 from taskq.cli.terminal.output import note, print_json, print_text, show
-from taskq.client.address import parse_address
-from taskq.client.tls import NO_TLS
+from taskq.client.network.address import parse_address
+from taskq.client.network.tls import NO_TLS
 from taskq.limits import NAME_PATTERN
-from taskq.pem import NotPem
+from taskq.text.pem import NotPem
 
 if TYPE_CHECKING:
     from cluster.certificates.certificate import Certificate

@@ -15,10 +15,10 @@ import click
 from taskq.cli.command import CommandGroup, Failure, Function, json_option
 from taskq.cli.private_file import write_private
 from taskq.cli.terminal.output import note, print_json, print_text
-from taskq.client.credential import FILE_SIZE_MAX
-from taskq.encoding import NotText, decode
+from taskq.client.network.credential import FILE_SIZE_MAX
 from taskq.limits import NAME_PATTERN
-from taskq.spelling import trimmed
+from taskq.text.encoding import NotText, decode
+from taskq.text.spelling import trimmed
 
 ROLES = ("producer", "worker", "admin")
 # By this prefix people, and scanners for leaked secrets, recognise a key.

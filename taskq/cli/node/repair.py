@@ -39,7 +39,7 @@ def repair_command(
     """
     require_broker("repair")
     from cluster.storage.errors import StorageError
-    from cluster.storage.repair import examine, repair
+    from cluster.storage.offline.repair import examine, repair
 
     if not folder.is_dir():
         raise Failure(f"{folder} is not a folder.")

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from taskq.cli.command import Failure
 from taskq.cli.terminal.output import ask, note, print_json, print_text
-from taskq.machine.entry import UnreadableEntry, decode_entry
+from taskq.machine.records.entry import UnreadableEntry, decode_entry
 
 
 def skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> None:
     """Shows the entry, asks, and notes it as skipped. Raises Failure, StorageError."""
-    from cluster.storage.skipping import add_skip, find_entry
+    from cluster.storage.offline.skipping import add_skip, find_entry
 
     found = find_entry(folder, index)
     content = _content(found.entry)

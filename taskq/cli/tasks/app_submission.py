@@ -12,7 +12,7 @@ import click
 from taskq.app.application import App
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec
-from taskq.worker.functions.target import WorkerError, load, parse_target
+from taskq.functions.target import WorkerError, load, parse_target
 
 # Options of `taskq submit` -> those of `Task.options`.
 OPTIONS = {

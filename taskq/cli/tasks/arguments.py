@@ -6,8 +6,8 @@ import json
 import os
 from typing import Any
 
-from taskq.spelling import is_quoted, strange_signs
-from taskq.worker.functions.codec import JSON
+from taskq.functions.codec import JSON
+from taskq.text.spelling import is_quoted, strange_signs
 
 _OTHER_QUOTES = "“”„‘’«»"
 

@@ -20,8 +20,8 @@ from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.errors import TaskqError
+from taskq.functions.failure import first_line
 from taskq.results import TaskState
-from taskq.worker.functions.failure import first_line
 
 # Ids in one request. It limits the work of one log entry.
 CHUNK_COUNT = 500

@@ -12,8 +12,8 @@ from taskq.cli.terminal.output import note, print_json, show
 from taskq.cli.terminal.quantity import age_text, count_text, counted
 from taskq.client import Client
 from taskq.client.views import TaskStatus
-from taskq.machine.failures import split_error
-from taskq.worker.functions.failure import first_line
+from taskq.functions.failure import first_line
+from taskq.machine.reads.failures import split_error
 
 
 def show_dead_by_error(tasks: Iterable[TaskStatus]) -> None:

@@ -22,7 +22,7 @@ from taskq.cli.terminal.output import ask, note, print_json, print_text, show, t
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client.views import QueueStatus
 from taskq.client.waiting import WaitReason
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
 

@@ -11,11 +11,11 @@ from taskq.cli.tasks.queues import queue_rows
 from taskq.cli.tasks.workers import busiest_first, worker_rows
 from taskq.cli.terminal.output import print_json, show, state_text
 from taskq.cli.terminal.quantity import count_text, size_text
-from taskq.client.moment import datetime_of
+from taskq.client.calls.moment import datetime_of
 from taskq.client.views import QueueStatus, WorkerStatus
-from taskq.duration import duration_text
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.results import Stats
+from taskq.text.duration import duration_text
 
 
 def stats_document(

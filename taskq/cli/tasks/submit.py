@@ -21,9 +21,9 @@ from taskq.client.features.terms import with_terms
 from taskq.client.handle import TaskHandle
 from taskq.client.submission import TaskSpec
 from taskq.commands import SubmitTask
-from taskq.spelling import plain
+from taskq.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 from taskq.terms import JOIN, REFUSE, REPLACE
-from taskq.worker.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
+from taskq.text.spelling import plain
 
 BYTES = "application/octet-stream"
 

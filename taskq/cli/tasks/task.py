@@ -25,10 +25,10 @@ from taskq.cli.terminal.quantity import count_text, date_text, moment_text, size
 from taskq.client import Client
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
-from taskq.duration import duration_text
+from taskq.functions.failure import first_line
 from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
-from taskq.worker.functions.failure import first_line
+from taskq.text.duration import duration_text
 
 
 def tier_text(priority: int) -> str:

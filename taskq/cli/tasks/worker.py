@@ -17,8 +17,8 @@ from taskq.cli.local.reloader import run_reloading
 from taskq.cli.tasks.size import SIZE
 from taskq.cli.tasks.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.cli.terminal.output import json_text, note, print_json_line
+from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import EXECUTORS
-from taskq.worker.functions.target import WorkerError
 from taskq.worker.logs.lines import TextLines, configure
 from taskq.worker.logs.stream import make_streams_sturdy, sturdy_stream
 from taskq.worker.worker import Worker

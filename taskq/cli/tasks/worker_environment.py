@@ -10,7 +10,7 @@ import click
 
 from taskq.cli.command import Command
 from taskq.cli.terminal.output import note
-from taskq.spelling import plain
+from taskq.text.spelling import plain
 
 PREFIX = "TASKQ_WORKER__"
 # The key in `ctx.meta` of the arguments as they were typed.

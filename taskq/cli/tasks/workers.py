@@ -11,7 +11,7 @@ from taskq.cli.command import Command, cluster_options, connected
 from taskq.cli.terminal.output import note, print_json, show
 from taskq.cli.terminal.quantity import moment_text, size_text
 from taskq.client.views import WorkerStatus
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 _LOAD = ("CPU", "memory", "seen", "registered")
 # Queues, and names of tasks, in one row.

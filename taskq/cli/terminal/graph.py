@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rich.text import Text
 
 from taskq.cli.terminal.quantity import count_text
-from taskq.visible import visible
+from taskq.text.visible import visible
 
 BAR_SIZE = 10
 

@@ -18,7 +18,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from taskq.visible import visible, visible_json
+from taskq.text.visible import visible, visible_json
 
 if TYPE_CHECKING:
     from rich.console import Console

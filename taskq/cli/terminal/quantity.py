@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from functools import lru_cache
 
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 
 def size_text(size: int) -> str:

@@ -15,7 +15,7 @@ from rich.text import Text
 
 from taskq.cli.terminal.long_table import Cell, LongTable, column_size
 from taskq.cli.terminal.output import console
-from taskq.visible import visible
+from taskq.text.visible import visible
 
 # A column whose cells may be folded is never narrower than this, if they need the width.
 FOLD_SIZE_MIN = 16

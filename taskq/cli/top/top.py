@@ -17,7 +17,7 @@ from taskq.cli.tasks.stats import stats_document
 from taskq.cli.terminal.output import console, note, print_json
 from taskq.cli.top.top_look import Look, Rates, take_look
 from taskq.client import Client
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 if TYPE_CHECKING:
     from rich.console import Group

@@ -22,9 +22,9 @@ from taskq.cli.terminal.graph import BAR_SIZE, Cell, Column, bar, curve, rows_of
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.cli.top.top_look import RATES, Look, Rates
 from taskq.client.views import QueueStatus, WorkerStatus
-from taskq.duration import duration_text
 from taskq.quorum import voters
 from taskq.results import ClusterStatus, MemberRole, MemberView, Stats, WaitCode
+from taskq.text.duration import duration_text
 
 WIDTH_MIN = 60
 CURVE_SIZE = 20

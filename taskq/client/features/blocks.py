@@ -7,13 +7,13 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
-from taskq.client.moment import datetime_of, wall_ms
-from taskq.exact import exact
+from taskq.client.calls.moment import datetime_of, wall_ms
 from taskq.messages.flow import (
     BlockTasks,
     ListBlocks,
     UnblockTasks,
 )
+from taskq.primitives.exact import exact
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
-from taskq.exact import exact
 from taskq.messages.flow import (
     ListLanes,
     WeighLane,
 )
+from taskq.primitives.exact import exact
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient

@@ -8,17 +8,17 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking, run_for
-from taskq.client.moment import Duration, datetime_of, duration_ms
+from taskq.client.calls.moment import Duration, datetime_of, duration_ms
 from taskq.client.warning import warn_caller
-from taskq.duration import duration_warning
-from taskq.exact import exact
 from taskq.messages.flow import (
     CloseLimit,
     DeleteLimit,
     ListLimits,
     PutLimit,
 )
-from taskq.rate import parse_rate, rate_text
+from taskq.primitives.exact import exact
+from taskq.text.duration import duration_warning
+from taskq.text.rate import parse_rate, rate_text
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from taskq.client.blocking_methods import blocking, iterating
+from taskq.client.calls.moment import Duration, duration_ms, seconds_of
 from taskq.client.identifier import new_task_id
-from taskq.client.moment import Duration, duration_ms, seconds_of
 from taskq.limits import LIST_LIMIT_MAX, WAIT_MS_MAX
 from taskq.messages.maps import (
     KEY_COUNT_MAX,

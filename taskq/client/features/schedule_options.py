@@ -6,16 +6,16 @@ import time
 from datetime import datetime, tzinfo
 from typing import Literal, Protocol, TypedDict
 
-from taskq.client.moment import Duration, duration_ms, wall_ms
+from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
+from taskq.cron.due_times import check_cron, zone_of
 from taskq.cron.schedules import canonical, put_warnings, timing_of
-from taskq.due_times import check_cron, zone_of
-from taskq.duration import duration_warning, parse_duration
-from taskq.exact import all_exact, exact
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
+from taskq.primitives.exact import all_exact, exact
 from taskq.registry import MESSAGE_OF
-from taskq.spelling import plain
+from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.spelling import plain
 
 
 class ScheduleOptions(TypedDict, total=False):

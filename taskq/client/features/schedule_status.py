@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-from taskq.due_times import zone_of
+from taskq.cron.due_times import zone_of
 from taskq.messages.schedules import ScheduleView
 from taskq.results import TaskState
 

@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack
 
-from taskq.client.batch import batch_answers
 from taskq.client.blocking_methods import blocking, run_for
+from taskq.client.calls.batch import batch_answers
+from taskq.client.calls.moment import wall_ms
 from taskq.client.features.schedule_options import (
     ScheduleOptions,
     WithoutArguments,
@@ -17,7 +18,6 @@ from taskq.client.features.schedule_options import (
 from taskq.client.features.schedule_status import ScheduleStatus, schedule_status
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import new_task_id
-from taskq.client.moment import wall_ms
 from taskq.client.submission import TaskSpec
 from taskq.commands import ExplainTasks
 from taskq.errors import NotFound, TaskqError

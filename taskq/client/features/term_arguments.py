@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypedDict
 
-from taskq.client.moment import Duration
+from taskq.client.calls.moment import Duration
 
 
 class TermArguments(TypedDict, total=False):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from taskq.client.calls.moment import duration_ms
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
-from taskq.client.moment import duration_ms
 from taskq.commands import SubmitTask
-from taskq.exact import exact
 from taskq.messages.flow import NewTask
+from taskq.primitives.exact import exact
 from taskq.terms import read_terms
 
 _DURATIONS = ("unique_for", "debounce", "debounce_max")

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from taskq.client.moment import Duration, seconds_of
+from taskq.client.calls.moment import Duration, seconds_of
 from taskq.errors import ConnectionFailed, OutcomeUnknown
 
 Reply = TypeVar("Reply")

@@ -20,7 +20,7 @@ from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import Ack, ListQueues, Nack, TaskResult
 from taskq.contrib.celery.envelope import HEADER, LIFETIME_HEADER, Outgoing, publishing, unpack
 from taskq.contrib.celery.leases import Leases

@@ -18,8 +18,8 @@ from uuid import UUID
 from kombu.utils import json
 from kombu.utils.encoding import str_to_bytes
 
+from taskq.client.calls.moment import wall_ms
 from taskq.client.identifier import new_task_id
-from taskq.client.moment import wall_ms
 from taskq.commands import SubmitTask
 from taskq.contrib.celery.options import Options
 from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TASK_NAME_SIZE_MAX

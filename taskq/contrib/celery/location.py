@@ -18,12 +18,12 @@ from urllib.parse import quote, unquote
 
 from celery import current_task
 
-from taskq.client.address import parse_url
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.features.maps import AsyncMap
-from taskq.client.loop_thread import loop_thread
+from taskq.client.network.address import parse_url
+from taskq.client.network.tls import TlsFiles
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import Patience
-from taskq.client.tls import TlsFiles
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.limits import NAME_PATTERN, QUEUE_NAME_PATTERN
 

@@ -11,7 +11,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.contrib.celery.exchanges import Exchanges
 from taskq.contrib.celery.internals import is_service
 from taskq.contrib.celery.location import Location, patience, wait_for

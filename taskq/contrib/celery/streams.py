@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.contrib.celery.location import OUTAGES, Location, wait_for
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import KIB, MIB

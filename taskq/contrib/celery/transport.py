@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from kombu.transport import virtual
 
-from taskq.client.address import PORT_DEFAULT
+from taskq.client.network.address import PORT_DEFAULT
 from taskq.commands import Ping
 from taskq.contrib.celery import internals
 from taskq.contrib.celery.channel import CLOSE_SECONDS, Channel

@@ -14,8 +14,8 @@ from django.utils import timezone
 
 from taskq.app.application import App
 from taskq.client import Client
+from taskq.client.calls.moment import Duration
 from taskq.client.identifier import new_task_id
-from taskq.client.moment import Duration
 from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask
@@ -31,9 +31,9 @@ from taskq.contrib.django.framework import (
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
+from taskq.functions.codec import JSON
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
 from taskq.results import TaskState
-from taskq.worker.functions.codec import JSON
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
 _CHECKED_SIZE_MIN = 64 * KIB

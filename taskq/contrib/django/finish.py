@@ -21,8 +21,8 @@ from django.db import close_old_connections
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.errors import ConnectionFailed, TaskqError, Unavailable
+from taskq.functions.context import TaskContext
 from taskq.results import TaskState
-from taskq.worker.functions.context import TaskContext
 
 _log = logging.getLogger("taskq.worker")
 

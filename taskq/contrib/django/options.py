@@ -9,7 +9,7 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
-from taskq.client.moment import Duration, duration_ms
+from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
 from taskq.errors import InvalidRequest

@@ -24,11 +24,11 @@ from taskq.contrib.django.framework import (
     signals,
 )
 from taskq.errors import TaskqError
-from taskq.worker.functions.context import TaskContext as Current
-from taskq.worker.functions.context import current_task
-from taskq.worker.functions.function import PayloadError, failed
-from taskq.worker.functions.hooks.around import is_coroutine
-from taskq.worker.functions.rules import NoRetry, Retry
+from taskq.functions.context import TaskContext as Current
+from taskq.functions.context import current_task
+from taskq.functions.function import PayloadError, failed
+from taskq.functions.hooks.around import is_coroutine
+from taskq.functions.rules import NoRetry, Retry
 
 
 def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:

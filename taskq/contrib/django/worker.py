@@ -17,9 +17,9 @@ from taskq.contrib.django import discovery, finish
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import Task, signals, task_backends
 from taskq.contrib.django.run import runner, tell_crash
+from taskq.functions.failure import describe
+from taskq.functions.target import WorkerError
 from taskq.worker import signals as process_signals
-from taskq.worker.functions.failure import describe
-from taskq.worker.functions.target import WorkerError
 
 _log = logging.getLogger("taskq.worker")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from typing import NamedTuple
 
-from taskq.machine.due import NEVER
+from taskq.machine.records.due import NEVER
 
 # A task name and a lane; one of both may be empty.
 Blocked = tuple[str, str]

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane
-from taskq.machine.flow.unique import holder_before
-from taskq.machine.task import COMPLETED, LEASED, Task, load_task
+from taskq.machine.flow.submits.unique import holder_before
+from taskq.machine.store.task import COMPLETED, LEASED, Task, load_task
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # Tasks that one question looks at. A greater deadlock is not found.
 SEEN_COUNT_MAX = 2_000

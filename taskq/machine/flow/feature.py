@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.feature import Feature
 from taskq.machine.flow import questions, records, reservations, rules
-from taskq.machine.flow.enqueue import enqueue
-from taskq.machine.flow.unique import drop_kept_keys
+from taskq.machine.flow.submits.enqueue import enqueue
+from taskq.machine.flow.submits.unique import drop_kept_keys
+from taskq.machine.flow.submits.webhooks import submit_notices
 from taskq.machine.flow.waits import note_wait
-from taskq.machine.flow.webhooks import submit_notices
-from taskq.machine.outcome import retry_after
-from taskq.machine.task import load_task, shown
+from taskq.machine.live.feature import Feature
+from taskq.machine.rules.outcome import retry_after
+from taskq.machine.store.task import load_task, shown
 from taskq.messages import flow
 from taskq.terms import limit_names
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 
 def _next_due(state: State) -> tuple[int, int]:

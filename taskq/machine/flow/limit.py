@@ -14,7 +14,7 @@ from typing import Any, Final
 from taskq.machine.flow.gates import Barrier
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import LIMIT, key_of
-from taskq.machine.record import pack
+from taskq.machine.records.record import pack
 
 SLOT_COUNT: Final = 64
 # More room than any claim can use.

@@ -14,14 +14,14 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Any, Final, NamedTuple
 
-from taskq.machine import keys
 from taskq.machine.flow.gates import Barrier, Gate
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.ranking import OUT, Ranking
 from taskq.machine.flow.records import LINE, key_of
 from taskq.machine.flow.shares import Clock, Share
-from taskq.machine.record import pack
-from taskq.machine.view import View
+from taskq.machine.records import keys
+from taskq.machine.records.record import pack
+from taskq.machine.records.view import View
 
 _PLACE_BITS: Final = 8 * keys.PLACE_SIZE
 

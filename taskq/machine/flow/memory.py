@@ -8,7 +8,6 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Any, Final
 
-from taskq.machine.due import NEVER, DueIndex
 from taskq.machine.flow import records
 from taskq.machine.flow.blocks import Block, BlockOrder
 from taskq.machine.flow.gates import Barrier
@@ -17,7 +16,8 @@ from taskq.machine.flow.line import Band, Kind, KindName, Lane, Line, LineName, 
 from taskq.machine.flow.ranking import OUT, Ranking
 from taskq.machine.flow.shares import Share
 from taskq.machine.flow.waits import Waits
-from taskq.machine.view import View
+from taskq.machine.records.due import NEVER, DueIndex
+from taskq.machine.records.view import View
 from taskq.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.

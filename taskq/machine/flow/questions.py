@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from taskq.limits import WALL_MS_MAX
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane, Line
-from taskq.machine.flow.unique import holder_before
-from taskq.machine.task import Task, shown
+from taskq.machine.flow.submits.unique import holder_before
+from taskq.machine.store.task import Task, shown
 from taskq.messages.flow import (
     BlockPage,
     BlockView,
@@ -24,11 +24,11 @@ from taskq.messages.flow import (
     ListLimits,
 )
 from taskq.results import Cause, WaitCode
-from taskq.waiting_text import block_words
+from taskq.text.waiting_text import block_words
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 # Lines of a queue that are looked at for its oldest task.
 _LINES_SEEN = 200

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from taskq.machine.record import pack, unpack
-from taskq.machine.view import View
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
 
 HEAD = b"F"
 BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"

@@ -23,16 +23,16 @@ from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from taskq.limits import LIMITS_PER_TASK_MAX
-from taskq.machine import keys
-from taskq.machine.due import NEVER
 from taskq.machine.flow.limit import PLENTY, RunLimit
 from taskq.machine.flow.line import Line, first_line
 from taskq.machine.flow.memory import NUMBER_BITS, Flow, asks
 from taskq.machine.flow.ranking import OUT
-from taskq.machine.task import Task
+from taskq.machine.records import keys
+from taskq.machine.records.due import NEVER
+from taskq.machine.store.task import Task
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # How long a first reservation lasts, and how often that time doubles: up to 34 hours.
 FIRST_MS: Final = 30_000

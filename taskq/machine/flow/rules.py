@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import RULE_COUNT_MAX
-from taskq.machine.due import NEVER
 from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.memory import NUMBER_BITS
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
 from taskq.machine.flow.reservations import start_anew
-from taskq.machine.lease import valid
-from taskq.machine.outcome import repeated
-from taskq.machine.record import pack, unpack
-from taskq.machine.release import release_run
-from taskq.machine.task import DID_RELEASE, shown
+from taskq.machine.live.lease import valid
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.rules.outcome import repeated
+from taskq.machine.rules.release import release_run
+from taskq.machine.store.task import DID_RELEASE, shown
 from taskq.messages.flow import (
     BlockTasks,
     CloseLimit,
@@ -30,10 +30,10 @@ from taskq.messages.flow import (
     WeighLane,
 )
 from taskq.results import Done, OutcomeReply
-from taskq.waiting_text import block_words
+from taskq.text.waiting_text import block_words
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 
 def put_limit(state: State, command: PutLimit) -> Done | Refusal:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq.machine.flow.records import BAND, SHARE, key_of
-from taskq.machine.record import pack
+from taskq.machine.records.record import pack
 
 # Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
 UNITS: Final = 10_000

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from taskq.machine import keys
 from taskq.machine.flow.line import Band, Kind, Line, LineName, first_line
 from taskq.machine.flow.reservations import note_overtakes, start_anew
 from taskq.machine.flow.shares import UNITS, Share
-from taskq.machine.task import Task
+from taskq.machine.records import keys
+from taskq.machine.store.task import Task
 from taskq.terms import NO_TERMS
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # What a start is charged by itself: lanes take turns inside one claim, where no time passes.
 START_UNITS: Final = UNITS // 10

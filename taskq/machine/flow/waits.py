@@ -14,12 +14,12 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import WAIT_COUNT_MAX
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.records import WAIT, Records, key_of
-from taskq.machine.record import pack
-from taskq.machine.task import COMPLETED, load_task
+from taskq.machine.records.record import pack
+from taskq.machine.store.task import COMPLETED, load_task
 from taskq.results import Done
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
     from taskq.messages.flow import NoteWait
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine.maps.memory import OVERHEAD_SIZE, Stored, place_of, size_of
-from taskq.machine.record import pack, unpack
+from taskq.machine.records.record import pack, unpack
 from taskq.messages.maps import (
     Added,
     AddToKey,
@@ -30,7 +30,7 @@ from taskq.registry import MESSAGE_OF
 from taskq.results import U63
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 RETRY_AFTER_MS = 1_000
 # The feature level from which on a write that is refused evicts nothing.

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.due import NEVER
-from taskq.machine.feature import Feature
+from taskq.machine.live.feature import Feature
 from taskq.machine.maps.changes import add_to_key, clear_map, delete_key, once, set_key
 from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, HEAD, PAIR
 from taskq.machine.maps.questions import get_keys, list_keys, list_maps
 from taskq.machine.maps.tally import MapTally
+from taskq.machine.records.due import NEVER
 from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys, ListMaps, SetKey
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 
 def _by_map(_state: State, message: Any, limit: Limit) -> Refusal | None:

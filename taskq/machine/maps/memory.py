@@ -17,10 +17,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from taskq.limits import ADVANCE_LIMIT
-from taskq.machine.due import NEVER, Due, DueIndex
-from taskq.machine.keys import u64
-from taskq.machine.record import pack, unpack
-from taskq.machine.view import View
+from taskq.machine.records.due import NEVER, Due, DueIndex
+from taskq.machine.records.keys import u64
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
 
 PAIR, HEAD, DUE, DUE_EVICTABLE = b"M", b"N", b"O", b"P"
 END = b"\x01"

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ENTRY_SIZE_MAX, LIST_SCAN_MAX
 from taskq.machine.maps.memory import HEAD, place_of, size_of
-from taskq.machine.name_ranges import prefix_of
-from taskq.machine.record import unpack
+from taskq.machine.reads.name_ranges import prefix_of
+from taskq.machine.records.record import unpack
 from taskq.messages.maps import (
     FoundKeys,
     GetKeys,
@@ -21,8 +21,8 @@ from taskq.messages.maps import (
 )
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 # Bytes that one answer reads. Its first pair may be larger.
 ANSWER_SIZE_MAX = ENTRY_SIZE_MAX

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from taskq.machine.keys import u64
 from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, END, HEAD, PAIR, Stored, name_in, size_of
-from taskq.machine.record import pack, unpack
+from taskq.machine.records.keys import u64
+from taskq.machine.records.record import pack, unpack
 
 
 class MapTally:

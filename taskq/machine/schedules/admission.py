@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
 from taskq.cron.schedules import canonical, timing_of
-from taskq.due_times import zone_of
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.schedules.changes import invalid, not_found
 from taskq.machine.schedules.declaration import Declaration, load_app, puts_of, schedules_of
@@ -23,8 +23,8 @@ from taskq.messages.schedules import (
 )
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 # The commands that `admitted` is for.
 WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from taskq.cron.schedules import timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.record import pack
+from taskq.machine.records.record import pack
 from taskq.machine.schedules.memory import Schedule
 from taskq.messages.schedules import (
     SCHEDULE_COUNT_MAX,
@@ -22,7 +22,7 @@ from taskq.messages.schedules import (
 from taskq.results import Done
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # The fields of a `PutSchedule` from here on are the record of its task.
 _TEMPLATE_AT = PutSchedule._fields.index("payload")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.cron.schedules import timing_of, timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.record import pack, unpack
+from taskq.machine.records.record import pack, unpack
 from taskq.machine.schedules.changes import changed, store, why_not
 from taskq.machine.schedules.memory import APP, Schedule
 from taskq.machine.schedules.versions import compare, plain_rank
@@ -22,7 +22,7 @@ from taskq.messages.schedules import (
 )
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # An app's record stays without schedules, so that older code cannot put them back.
 APP_COUNT_MAX = 10_000

@@ -1,6 +1,6 @@
 """What this folder adds to the machine."""
 
-from taskq.machine.feature import Feature
+from taskq.machine.live.feature import Feature
 from taskq.machine.schedules import (
     admission,
     changes,

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING
 
 from taskq.commands import CancelTask
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine import keys
-from taskq.machine.cancel import cancel_task
-from taskq.machine.draft import Draft
-from taskq.machine.due import NEVER
-from taskq.machine.flow.enqueue import enqueue_one
-from taskq.machine.made_id import made_id
-from taskq.machine.record import unpack
+from taskq.machine.flow.submits.enqueue import enqueue_one
+from taskq.machine.records import keys
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.made_id import made_id
+from taskq.machine.records.record import unpack
+from taskq.machine.rules.cancel import cancel_task
+from taskq.machine.rules.submit import is_known, submit
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule
-from taskq.machine.submit import is_known, submit
-from taskq.machine.task import COMPLETED, load_task, shown
+from taskq.machine.store.draft import Draft
+from taskq.machine.store.task import COMPLETED, load_task, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
     RECENT_COUNT,
@@ -29,11 +29,11 @@ from taskq.messages.schedules import (
     Triggered,
     TriggerSchedule,
 )
+from taskq.primitives.shaped import shaped
 from taskq.results import BatchReply, Done
-from taskq.shaped import shaped
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # A due time that found no room, or could not be computed, is tried again after this.
 RETRY_MS = 2_000

@@ -19,10 +19,10 @@ from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from taskq.due_times import Timing
-from taskq.machine.due import NEVER
-from taskq.machine.record import pack, unpack
-from taskq.machine.view import View
+from taskq.cron.due_times import Timing
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
 
 SCHEDULE, TEMPLATE, APP = b"S", b"T", b"U"
 # The key of the counts. No schedule has an empty name.

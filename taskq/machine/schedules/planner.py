@@ -10,16 +10,16 @@ from bisect import bisect_right
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
+from taskq.cron.due_times import Timing
 from taskq.cron.expression import Effort
-from taskq.due_times import Timing
 from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
-from taskq.machine.due import NEVER
+from taskq.machine.records.due import NEVER
 from taskq.machine.schedules.firing import RETRY_MS, run_id
 from taskq.machine.schedules.memory import Schedule
 from taskq.messages.schedules import Fire, Firing
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # A greater move of wall time is a jump. If it goes back by less, schedules wait for it.
 JUMP_MS = 60_000

@@ -19,7 +19,7 @@ from taskq.machine.schedules.versions import compare
 from taskq.messages.schedules import DeclareRelease
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # A release from before so many others is taken for a new one.
 RELEASE_COUNT_MAX = 50

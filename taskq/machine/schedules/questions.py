@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 from taskq.cron.expression import Effort
 from taskq.cron.schedules import timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine import keys
-from taskq.machine.name_ranges import BEHIND, prefix_of
+from taskq.machine.reads.name_ranges import BEHIND, prefix_of
+from taskq.machine.records import keys
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule
-from taskq.machine.task import load_task
+from taskq.machine.store.task import load_task
 from taskq.messages.schedules import (
     GetSchedule,
     ListSchedules,
@@ -24,8 +24,8 @@ from taskq.messages.schedules import (
 )
 
 if TYPE_CHECKING:
-    from taskq.machine.queries import Limit
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
+    from taskq.machine.reads.queries import Limit
 
 # Ten tasks are read for each schedule of a page: about 15 ms in all.
 PAGE_COUNT_MAX = 100

@@ -32,7 +32,7 @@ from taskq.machine.schedules.programs import Owner, Program, Standing, mark, rel
 from taskq.messages.schedules import WARNING_COUNT_MAX, Declared, DeclareRelease, PutSchedule
 
 if TYPE_CHECKING:
-    from taskq.machine.state import State
+    from taskq.machine.live.state import State
 
 # Unrelated apps that share one name.
 PROGRAM_COUNT_MAX = 8

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from taskq.machine.record import unpack
+from taskq.machine.records.record import unpack
 from taskq.machine.schedules.memory import APP, COUNTS, TEMPLATE, Schedule
 
 

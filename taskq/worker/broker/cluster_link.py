@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from taskq.client import AsyncClient
-from taskq.client.batch import batch_answers
+from taskq.client.calls.batch import batch_answers
 from taskq.commands import CancelRequested, ExtendLease, Nack, Ping, TaskResult, TaskResults
 from taskq.errors import RequestRefused, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter

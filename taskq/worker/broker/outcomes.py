@@ -15,13 +15,13 @@ from itertools import islice
 
 from taskq.commands import TaskResult
 from taskq.errors import NotFound, RequestRefused, StaleToken, TaskqError, Unavailable
+from taskq.functions.failure import first_line
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import RetryAfter
 from taskq.results import TaskState
 from taskq.telemetry.points import settling
 from taskq.worker.broker.held import Held, batch_count
 from taskq.worker.broker.link import PAUSE_SECS, TRANSIENT, Link
-from taskq.worker.functions.failure import first_line
 
 _log = logging.getLogger("taskq.worker")
 

@@ -17,11 +17,11 @@ import itertools
 import math
 from dataclasses import dataclass, field
 
+from taskq.functions.function import Ended
 from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
 from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Runs
 from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.functions.batch import as_one, outcomes_of
-from taskq.worker.functions.function import Ended
 from taskq.worker.functions.workload import Workload
 
 # Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.

@@ -28,15 +28,15 @@ from typing import Any
 
 from taskq.client.runtime.green import raise_in_main
 from taskq.errors import Refusal, as_exception
+from taskq.functions.context import TaskContext, enter
+from taskq.functions.function import Ended, failed
+from taskq.functions.hooks import sentry
+from taskq.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruption
+from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
 from taskq.worker.executors.parent import KILL, end_with_parent
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
-from taskq.worker.functions.context import TaskContext, enter
-from taskq.worker.functions.function import Ended, failed
-from taskq.worker.functions.hooks import sentry
-from taskq.worker.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruption
-from taskq.worker.functions.target import Target, WorkerError
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
 from taskq.worker.logs.to_parent import send_records

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from taskq.functions.target import WorkerError
 from taskq.worker.executors.coroutines import Coroutines
 from taskq.worker.executors.executor import EXECUTORS, Executor
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
-from taskq.worker.functions.target import WorkerError
 from taskq.worker.functions.workload import Work
 
 

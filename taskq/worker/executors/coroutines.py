@@ -11,6 +11,10 @@ import os
 import threading
 import time
 
+from taskq.functions.context import TaskContext, enter
+from taskq.functions.function import Ended, failed
+from taskq.functions.hooks import sentry
+from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import CANCELLED, Run, Runs
 from taskq.worker.executors.line import Line
 from taskq.worker.executors.pace import Pace
@@ -18,10 +22,6 @@ from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.executors.started_programs import MARK_VARIABLE, Guard, worker_mark
 from taskq.worker.executors.threads import Threads
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions.context import TaskContext, enter
-from taskq.worker.functions.function import Ended, failed
-from taskq.worker.functions.hooks import sentry
-from taskq.worker.functions.target import WorkerError
 from taskq.worker.functions.workload import Workload
 
 # How long cancelled runs may take to end when the worker does.

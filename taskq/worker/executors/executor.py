@@ -11,10 +11,10 @@ import asyncio
 import concurrent.futures
 from typing import NamedTuple, Protocol
 
+from taskq.functions.context import Extend, TaskContext, Waits
+from taskq.functions.function import Ended
+from taskq.functions.interruption import CANCELLED_REASON
 from taskq.results import ClaimedTask
-from taskq.worker.functions.context import Extend, TaskContext, Waits
-from taskq.worker.functions.function import Ended
-from taskq.worker.functions.interruption import CANCELLED_REASON
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
 

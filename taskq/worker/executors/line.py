@@ -11,6 +11,9 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
+from taskq.functions.context import Extend, TaskContext
+from taskq.functions.function import Ended
+from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 from taskq.worker.executors.executor import (
     CANCELLED_IN_LINE,
     Run,
@@ -19,9 +22,6 @@ from taskq.worker.executors.executor import (
 )
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions.context import Extend, TaskContext
-from taskq.worker.functions.function import Ended
-from taskq.worker.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 
 
 class Line:

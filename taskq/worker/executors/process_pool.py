@@ -14,6 +14,10 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NamedTuple
 
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
+from taskq.functions.function import Ended
+from taskq.functions.hooks import sentry
+from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON
+from taskq.functions.target import Target, WorkerError
 from taskq.telemetry.points import process_died
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import (
@@ -28,10 +32,6 @@ from taskq.worker.executors.shared_loop import BACKGROUND_SECS
 from taskq.worker.executors.started_programs import Guard, kill_marked
 from taskq.worker.executors.usage import resident_size
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions.function import Ended
-from taskq.worker.functions.hooks import sentry
-from taskq.worker.functions.interruption import CANCELLED_REASON, STOPPING_REASON
-from taskq.worker.functions.target import Target, WorkerError
 from taskq.worker.logs.off_loop import replay
 
 _log = logging.getLogger("taskq.worker")

@@ -8,13 +8,13 @@ import queue
 import threading
 import time
 
+from taskq.functions.context import TaskContext, enter
+from taskq.functions.function import Ended, failed
+from taskq.functions.interruption import ThreadInterruption
 from taskq.worker.executors.executor import Run, Runs
 from taskq.worker.executors.line import Line
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.waits import Waits
-from taskq.worker.functions.context import TaskContext, enter
-from taskq.worker.functions.function import Ended, failed
-from taskq.worker.functions.interruption import ThreadInterruption
 from taskq.worker.functions.workload import Workload
 
 

@@ -1,1 +1,1 @@
-"""What a worker runs: Python functions, found by name, with their arguments and results."""
+"""What a worker runs: the functions of an app, alone or in batches."""

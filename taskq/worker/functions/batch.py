@@ -11,10 +11,10 @@ from typing import Any
 
 import msgpack
 
+from taskq.functions.context import TaskContext
+from taskq.functions.function import Call, Ended, PayloadError
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of
-from taskq.worker.functions.context import TaskContext
-from taskq.worker.functions.function import Call, Ended, PayloadError
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:

@@ -9,17 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from taskq.messages.schedules import DeclareRelease
-from taskq.typed.signature import Types
-from taskq.worker.functions.batch import BatchCall
-from taskq.worker.functions.clean_context import CleanContext
-from taskq.worker.functions.function import Call, Ended, run, run_coroutine
-from taskq.worker.functions.hooks.around import FindLoop, is_coroutine
-from taskq.worker.functions.hooks.hooks import Hooks, ProcessHooks
-from taskq.worker.functions.interruption import Interruption
-from taskq.worker.functions.main_module import import_path
-from taskq.worker.functions.rules import Rules
-from taskq.worker.functions.target import (
+from taskq.functions.function import Call, Ended, run, run_coroutine
+from taskq.functions.hooks.around import FindLoop, is_coroutine
+from taskq.functions.hooks.hooks import Hooks, ProcessHooks
+from taskq.functions.interruption import Interruption
+from taskq.functions.main_module import import_path
+from taskq.functions.rules import Rules
+from taskq.functions.target import (
     Target,
     WorkerError,
     load,
@@ -27,6 +23,10 @@ from taskq.worker.functions.target import (
     target_of,
     target_of_object,
 )
+from taskq.messages.schedules import DeclareRelease
+from taskq.typed.signature import Types
+from taskq.worker.functions.batch import BatchCall
+from taskq.worker.functions.clean_context import CleanContext
 
 
 @runtime_checkable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from taskq.visible import visible
+from taskq.text.visible import visible
 from taskq.worker.logs.stream import sturdy_stream
 
 

@@ -11,9 +11,9 @@ from asgiref.sync import async_to_sync
 
 import taskq
 from taskq.app.arguments import read_result
+from taskq.functions.codec import JSON
+from taskq.functions.hooks.hooks import client_loop
 from taskq.typed.signature import Types
-from taskq.worker.functions.codec import JSON
-from taskq.worker.functions.hooks.hooks import client_loop
 from taskq.worker.functions.workload import Workload
 
 DAY = date(2030, 1, 2)

@@ -6,7 +6,7 @@ import gc
 import threading
 
 import taskq
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import Ping
 
 

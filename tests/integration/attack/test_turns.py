@@ -17,9 +17,9 @@ from cluster.server.waiting import parked_queries, wait_clock
 from taskq import commands
 from taskq.errors import ProtocolError
 from taskq.limits import HEADER_SIZE_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB, MIB
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.protocol.codec import decode_request
 from taskq.protocol.unpack import PLAIN_SIZE_MAX, REQUEST_VALUE_COUNT_MAX
 from tests.integration.server.sockets import listening

@@ -11,10 +11,10 @@ from cluster.replication.offline.recovering import recover
 from cluster.replication.offline.restoring import restore
 from cluster.replication.snapshots.accounted import AccountedExport, AccountedIncoming
 from cluster.storage.errors import DataDamaged, FolderRefused
-from cluster.storage.incoming_state import IncomingState
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.incoming_state import IncomingState
+from cluster.storage.state.state_store import StateStore
 from taskq.backup.file_format import NotWhole
-from taskq.machine import keys
+from taskq.machine.records import keys
 from tests.integration.backup.backed_up import READY, make, reader_of
 
 

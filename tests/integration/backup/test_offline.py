@@ -17,7 +17,6 @@ from cluster.replication.offline.alone import TOKEN_COUNT, stand_ins
 from cluster.replication.offline.looking import examine
 from cluster.replication.offline.recovering import recover
 from cluster.replication.offline.restoring import restore
-from cluster.storage.audit_file import AUDIT_NAME
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import (
     FolderInUse,
@@ -26,10 +25,11 @@ from cluster.storage.errors import (
     StorageFailed,
     Unfinished,
 )
-from cluster.storage.identity import IDENTITY_NAME, read_identity
-from cluster.storage.log_end import end_log
-from cluster.storage.new_folder import NewFolder, discard_folder
-from cluster.storage.unfinished import MARK_NAME
+from cluster.storage.folder.audit_file import AUDIT_NAME
+from cluster.storage.folder.identity import IDENTITY_NAME, read_identity
+from cluster.storage.folder.unfinished import MARK_NAME
+from cluster.storage.offline.log_end import end_log
+from cluster.storage.offline.new_folder import NewFolder, discard_folder
 from taskq.backup.file_format import NotWhole
 from taskq.backup.reading import BackupReader
 from taskq.cli.main import cli

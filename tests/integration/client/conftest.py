@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client import joining
+from taskq.client.calls import joining
 
 
 @pytest.fixture(autouse=True)

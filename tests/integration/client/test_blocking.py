@@ -131,7 +131,7 @@ def test_clients_share_one_thread(node):
 def test_a_call_from_the_client_loop_is_an_error_and_no_deadlock(node):
     with taskq.Client(node.url) as client:
         client.ping()
-        from taskq.client.loop_thread import loop_thread
+        from taskq.client.runtime.loop_thread import loop_thread
 
         async def wrong():
             client.ping()
@@ -223,7 +223,7 @@ def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(node):
     node.script = lambda command: Silent() if isinstance(command, c.GetStats) else None
     program = """
         import asyncio, signal, sys, taskq
-        from taskq.client.loop_thread import loop_thread
+        from taskq.client.runtime.loop_thread import loop_thread
         # Ignored where the tests run in the background of a shell.
         signal.signal(signal.SIGINT, signal.default_int_handler)
         client = taskq.Client(sys.argv[1])

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from bench.broker import Cluster
+from bench.harness.broker import Cluster
 from taskq import AsyncClient, InvalidRequest, NotFound, QueueFull, TaskState
 from taskq import commands as c
-from taskq.client import joining
-from taskq.client.connection import EARLY_COUNT
+from taskq.client.calls import joining
 from taskq.client.identifier import new_task_id
+from taskq.client.network.connection import EARLY_COUNT
 from taskq.errors import ErrorCode, refuse
 from taskq.results import BatchReply
 from tests.integration.client.scripted_node import Drop, ScriptedNode

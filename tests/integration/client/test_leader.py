@@ -11,7 +11,8 @@ import pytest
 
 from taskq import AsyncClient, OutcomeUnknown
 from taskq import commands as c
-from taskq.client import call, leader_search, race
+from taskq.client.calls import call
+from taskq.client.network import leader_search, race
 from taskq.errors import ErrorCode, Refusal, refuse
 from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, settled
 

@@ -13,7 +13,7 @@ import pytest
 
 from taskq import AsyncClient, Client, ConnectionFailed, OutcomeUnknown
 from taskq import commands as c
-from taskq.client import known_cluster
+from taskq.client.network import known_cluster
 from taskq.errors import ErrorCode, refuse
 from tests.integration.client.scripted_node import Drop, ScriptedNode, settled
 from tests.integration.serving import serving_node

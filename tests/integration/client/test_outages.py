@@ -10,9 +10,9 @@ import pytest
 
 from taskq import AsyncClient, Client, ConnectionFailed
 from taskq import commands as c
-from taskq.client import link
-from taskq.client.dial import Dialer
-from taskq.client.loop_thread import LoopThread, loop_thread
+from taskq.client.network import link
+from taskq.client.network.dial import Dialer
+from taskq.client.runtime.loop_thread import LoopThread, loop_thread
 from taskq.errors import ErrorCode, refuse
 from tests.integration.client.scripted_node import ScriptedNode, settled
 
@@ -41,7 +41,7 @@ async def test_after_any_number_of_rounds_the_client_is_back(monkeypatch, unused
 
 async def test_a_node_that_refuses_for_hours_is_asked_on(monkeypatch):
     """A pause of nothing stands for the hours."""
-    monkeypatch.setattr("taskq.client.call.RETRY_SECONDS_MAX", 0.0)
+    monkeypatch.setattr("taskq.client.calls.call.RETRY_SECONDS_MAX", 0.0)
     refusals = itertools.repeat(refuse(ErrorCode.UNAVAILABLE, "the disk is full"), MANY)
     async with ScriptedNode() as node, AsyncClient(node.url, timeout=60) as client:
         node.script = lambda command: (

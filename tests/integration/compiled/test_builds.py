@@ -74,10 +74,10 @@ def test_the_variable_chooses(compiled: Path) -> None:
 
 
 def test_an_edit_is_never_hidden_even_if_it_cannot_be_compiled(copy: Path) -> None:
-    with (copy / "taskq/machine/claim.py").open("a") as source:
+    with (copy / "taskq/machine/rules/claim.py").open("a") as source:
         source.write("WRONG: int = 'for mypy'\n")
     python(copy, "-m", "taskq.compiled", code=1)
-    why = "compiled before taskq/machine/claim.py was changed"
+    why = "compiled before taskq/machine/rules/claim.py was changed"
     assert python(copy, "-c", WHICH) == f"pure Python ({why}); function"
     assert why in python(copy, "-c", WHICH, code=1, TASKQ_BUILD="compiled")
 

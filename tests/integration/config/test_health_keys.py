@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.log_store import LogStore
 from tests.integration.config.live_node import running
 from tests.integration.config.tested_keys import acts
 from tests.integration.probes import asked, until

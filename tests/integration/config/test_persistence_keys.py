@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 import taskq
 from cluster.node import CannotStart
 from cluster.storage.directory import DataDirectory
-from cluster.storage.mounts import mount_point_of
+from cluster.storage.folder.mounts import mount_point_of
 from taskq import NotFound, RequestRefused
 from taskq.errors import ErrorCode
 from taskq.limits import KIB, MIB

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from chaos.live.node import LiveNode
-from cluster.storage.wal import HEAD_SIZE
-from cluster.storage.witness import SLOT_SPACING
+from cluster.storage.folder.witness import SLOT_SPACING
+from cluster.storage.leveldb.wal import HEAD_SIZE
 from taskq import TaskqError
 from tests.integration.node.conftest import COMPACTED
 from tests.integration.node.filled import (

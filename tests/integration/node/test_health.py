@@ -14,7 +14,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode, free_port
 from cluster.config import load_config
 from cluster.node import Addresses, serve
-from cluster.storage.recovery import Recovery
+from cluster.storage.folder.recovery import Recovery
 from cluster.watched_files import WatchedFiles
 from taskq import AsyncClient
 from tests.integration.chaos.disk_writer import shimmed

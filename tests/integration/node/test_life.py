@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from chaos.live.node import LiveNode
-from cluster.storage.batches import FORMAT, batch_key, newest_batch
-from cluster.storage.database import Database
+from cluster.storage.leveldb.batches import FORMAT, batch_key, newest_batch
+from cluster.storage.leveldb.database import Database
 from taskq import AsyncClient, TaskqError
 from tests.integration.node.filled import (
     Filled,

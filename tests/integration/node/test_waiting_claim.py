@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from bench.broker import Cluster
+from bench.harness.broker import Cluster
 from taskq import AsyncClient
 
 

@@ -14,9 +14,9 @@ from cluster.replication.core import DiskPolicy
 from cluster.replication.disk_space import DiskSpace
 from cluster.replication.links.environment import Environment
 from cluster.replication.replica import Replica
-from cluster.storage.database import Database
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import StorageFailed
+from cluster.storage.leveldb.database import Database
 from taskq.commands import SubmitTask
 from taskq.errors import Refusal
 from taskq.machine.settings import Settings

@@ -12,7 +12,7 @@ import pytest
 from cluster.replication import upkeep as upkeep_module
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.witness import Witness
+from cluster.storage.folder.witness import Witness
 from taskq.errors import ErrorCode, Refusal
 from taskq.machine.machine import Machine
 from tests.integration.replication.node import Client, holds, make, running, troubled_disk, until

@@ -15,7 +15,7 @@ import pytest
 
 from cluster.storage.directory import DataDirectory
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.view import MemoryView
 from tests.integration.replication.node import running
 
 ROUND_COUNT = 1_000_000  # numbers of one round; no process gets through so many

@@ -19,7 +19,7 @@ from cluster.replication.state.state_writer import StateWriter
 from cluster.storage import directory as directory_module
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.condition import Condition
 from taskq.errors import ErrorCode, Refusal

@@ -10,8 +10,8 @@ from typing import Any
 from hypothesis import settings
 from hypothesis.stateful import precondition, rule
 
-from cluster.storage.log_store import LogStore
-from cluster.storage.state_store import StateStore
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
 from tests.unit.replication.log.test_journal import JournalModel
 from tests.unit.replication.state.test_overlay import OverlayModel
 

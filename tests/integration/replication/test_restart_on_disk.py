@@ -9,8 +9,8 @@ import pytest
 
 from cluster.replication.log.continuation import LogConflict
 from cluster.storage.directory import DataDirectory
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
 from taskq.errors import Refusal
 from tests.integration.replication.node import holds, make, running
 

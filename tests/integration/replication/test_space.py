@@ -11,7 +11,7 @@ import pytest
 
 from cluster.replication.replica import Replica
 from cluster.replication.upkeep import compact
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from taskq.commands import CancelTask, PurgeQueue, Retain, SubmitTask, SubmitTasks
 from taskq.errors import Refusal
 from tests.integration.replication.node import Client, holds, running, until

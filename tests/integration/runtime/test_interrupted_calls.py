@@ -9,9 +9,9 @@ import threading
 
 import pytest
 
-from taskq.client.loop_thread import LoopThread
+from taskq.client.runtime.loop_thread import LoopThread
 from taskq.client.runtime.watch import Patience
-from taskq.worker.functions.hooks.around import on_loop
+from taskq.functions.hooks.around import on_loop
 
 
 class Interrupt(BaseException):

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 import pytest
 
 import taskq
-from taskq.client import loop_thread as module
-from taskq.client.loop_thread import loop_thread
+from taskq.client.runtime import loop_thread as module
+from taskq.client.runtime.loop_thread import loop_thread
 
 SHORT, LONG = 0.2, 30
 

@@ -6,10 +6,10 @@ import random
 import shutil
 from pathlib import Path
 
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
-from cluster.storage.state_store import StateStore
-from cluster.storage.wal import HEAD_SIZE, Reader
+from cluster.storage.leveldb.wal import HEAD_SIZE, Reader
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
 
 UNTOUCHED_BY_RULE = {"LOG", "LOG.old", "LOCK"}  # LevelDB's own notes; they hold no data
 

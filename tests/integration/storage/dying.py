@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from cluster.storage.database import Database
+from cluster.storage.leveldb.database import Database
 
 
 class Died(BaseException):

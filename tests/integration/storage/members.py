@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.flags import ID_MAX, NON_VOTING_FLAG
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.flags import ID_MAX, NON_VOTING_FLAG
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
 from cluster.storage.member_stores import MemberStores
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 
 ENTRIES = 60

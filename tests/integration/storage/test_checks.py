@@ -7,13 +7,15 @@ from typing import Any
 
 import pytest
 
-from cluster.storage.batches import batch_key
-from cluster.storage.database import Database
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged
-from cluster.storage.identity import new_identity, write_identity
-from cluster.storage.log_check import check_log
-from cluster.storage.log_records import (
+from cluster.storage.folder.identity import new_identity, write_identity
+from cluster.storage.folder.witness import SLOT_SPACING
+from cluster.storage.leveldb.batches import batch_key
+from cluster.storage.leveldb.database import Database
+from cluster.storage.leveldb.wal import Reader, frame_records
+from cluster.storage.log.log_check import check_log
+from cluster.storage.log.log_records import (
     Head,
     LogBatch,
     encode_entry,
@@ -21,11 +23,9 @@ from cluster.storage.log_records import (
     encode_tail,
     entry_key,
 )
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.state_records import encode_state_head
-from cluster.storage.state_store import StateStore
-from cluster.storage.wal import Reader, frame_records
-from cluster.storage.witness import SLOT_SPACING
+from cluster.storage.log.log_store import LogStore, Opened
+from cluster.storage.state.state_records import encode_state_head
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 
 

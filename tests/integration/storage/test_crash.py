@@ -12,18 +12,18 @@ from typing import Any
 
 import pytest
 
-from cluster.storage.database import Database
 from cluster.storage.errors import StorageFailed
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
-from cluster.storage.state_store import StateStore
+from cluster.storage.leveldb.database import Database
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 
 WRITER = """
 import os, sys
 from pathlib import Path
-from cluster.storage.log_store import LogStore
-from cluster.storage.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.log.log_records import LogBatch
 from tests.integration.storage.damage import command
 root = Path(sys.argv[1])
 log = LogStore.open(root / "log", root / "witness")
@@ -41,9 +41,9 @@ FULL_DISK = """
 import resource, signal, sys
 from pathlib import Path
 from cluster.storage.errors import StorageFailed
-from cluster.storage.log_store import LogStore
-from cluster.storage.state_store import StateStore
-from cluster.storage.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
+from cluster.storage.log.log_records import LogBatch
 from tests.integration.storage.damage import assert_holds, command, write_entries
 root = Path(sys.argv[1])
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.storage.batches import FORMAT
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import (
     DataDamaged,
@@ -21,8 +20,9 @@ from cluster.storage.errors import (
     OlderFormat,
     OtherNode,
 )
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore, Opened
+from cluster.storage.leveldb.batches import FORMAT
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore, Opened
 from tests.integration.storage import damage
 
 HOLDER = """
@@ -139,7 +139,7 @@ def test_a_newer_record_is_refused_before_anything_changes(
 ) -> None:
     root = filled(tmp_path / "data")
     log = LogStore.open(root / "log", root / "witness")
-    import cluster.storage.log_records as records
+    import cluster.storage.log.log_records as records
 
     with monkeypatch.context() as patch:
         if record == "head":
@@ -147,7 +147,7 @@ def test_a_newer_record_is_refused_before_anything_changes(
         else:
             encode = records.encode_entry
             patch.setattr(
-                "cluster.storage.log_plan.encode_entry",
+                "cluster.storage.log.log_plan.encode_entry",
                 lambda term, command: bytes((FORMAT + 1,)) + encode(term, command)[1:],
             )
         damage.write_entries(log, 21, 21)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import plyvel
 
-from cluster.storage.batches import FENCE
-from cluster.storage.log_store import LogStore
-from cluster.storage.state_store import StateStore
+from cluster.storage.leveldb.batches import FENCE
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
 
 
 def has_fence(directory: Path) -> bool:

@@ -18,15 +18,15 @@ from packaging.version import Version
 from chaos.live.released import RELEASES
 from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.state.applier import Applier
-from cluster.storage.identity import IDENTITY_NAME, decode_identity, encode_identity
-from cluster.storage.log_records import Entry
+from cluster.storage.folder.identity import IDENTITY_NAME, decode_identity, encode_identity
+from cluster.storage.log.log_records import Entry
 from taskq import Client, NotFound
 from taskq.commands import CancelTask, QueryStatus, UpgradeCluster
 from taskq.errors import ErrorCode, refuse
 from taskq.levels import LEVEL_MAX
-from taskq.machine.entry import decode_entry, encode_entry
 from taskq.machine.machine import HANDLERS, Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import decode_entry, encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.results import Done
 from tests.formats.archives import unpack_archive
 from tests.formats.content import Content, content

@@ -5,7 +5,7 @@ import threading
 import time
 from itertools import pairwise
 
-from cluster.storage.state_store import StateStore
+from cluster.storage.state.state_store import StateStore
 from tests.unit.storage.test_gaps import (
     check,
     know_many_gaps,

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from cluster.storage.errors import DataDamaged
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.witness import SLOT_SPACING
+from cluster.storage.folder.witness import SLOT_SPACING
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore, Opened
 from tests.integration.storage import damage
 
 LAST = 120

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.flags import UNCERTAIN_FLAG
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.flags import UNCERTAIN_FLAG
+from cluster.storage.log.log_store import LogStore
 from tests.integration.storage import damage
 from tests.integration.storage.dying import crash_everywhere
 from tests.integration.storage.members import (

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from cluster.storage import member_stores
-from cluster.storage.batches import FORMAT
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, NewerFormat, StorageFailed
-from cluster.storage.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.state_store import StateStore
-from cluster.storage.witness import SLOT_SPACING, create_witness, read_witness
+from cluster.storage.folder.witness import SLOT_SPACING, create_witness, read_witness
+from cluster.storage.leveldb.batches import FORMAT
+from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore, Opened
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 from tests.integration.storage.members import (
     DROPPED,
@@ -308,10 +308,10 @@ def test_a_newer_format_is_refused_and_nothing_is_set_aside_for_the_other(
 ) -> None:
     with monkeypatch.context() as patch, opened(whole) as stores:
         if newer == "log":
-            patch.setattr("cluster.storage.log_records.FORMAT", FORMAT + 1)
+            patch.setattr("cluster.storage.log.log_records.FORMAT", FORMAT + 1)
             damage.write_entries(stores.log, ENTRIES + 1, ENTRIES + 1)
         else:
-            patch.setattr("cluster.storage.state_records.FORMAT", FORMAT + 1)
+            patch.setattr("cluster.storage.state.state_records.FORMAT", FORMAT + 1)
             stores.state.write({}, STATE_INDEX + 1, (1, 1), 0)
     other = {"log": "state", "state": "log"}[newer]
     damage.flip(whole / other / "CURRENT", 2)
@@ -362,7 +362,7 @@ def test_a_table_that_cannot_be_read_is_damaged_only_where_the_disk_says_so(
         def refuse(path: Path) -> int:
             raise OSError(number, "no")
 
-        monkeypatch.setattr("cluster.storage.database.check_table", refuse)
+        monkeypatch.setattr("cluster.storage.leveldb.database.check_table", refuse)
         with pytest.raises(kind):
             list(stores.log.scrub())
 

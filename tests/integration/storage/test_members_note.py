@@ -8,8 +8,8 @@ import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import StorageFailed
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
 
 
 def test_it_is_on_disk_before_the_entry_and_there_after_a_restart(

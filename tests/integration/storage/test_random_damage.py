@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from cluster.storage.errors import DataDamaged
-from cluster.storage.log_store import LogStore, Opened
-from cluster.storage.state_store import StateStore
+from cluster.storage.log.log_store import LogStore, Opened
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 from tests.integration.storage.test_state_damage import assert_exact
 

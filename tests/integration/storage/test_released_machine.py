@@ -13,8 +13,8 @@ import msgpack
 import pytest
 
 from chaos.live.released import RELEASES, ROOT, NoHistory
-from taskq.machine.entry import decode_entry
 from taskq.machine.machine import HANDLERS
+from taskq.machine.records.entry import decode_entry
 from taskq.registry import LATER
 from tests.formats.observed import Observed
 from tests.unit.machine.held_back import HeldBack
@@ -88,6 +88,6 @@ def test_the_logs_use_every_command_and_reach_the_limits(logs):
 
 
 def test_another_outcome_is_noticed(logs, monkeypatch):
-    monkeypatch.setattr("taskq.machine.state.State.runs", lambda state, level: level < 2)
+    monkeypatch.setattr("taskq.machine.live.state.State.runs", lambda state, level: level < 2)
     with pytest.raises(AssertionError, match="of entry"):
         replay(logs[SEEDS[0]][0], restart_every=10)

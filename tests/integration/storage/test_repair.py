@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from cluster.storage import repair as repairs
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import FolderInUse, FolderRefused, NoIdentity
-from cluster.storage.examination import LogPlan, StatePlan
-from cluster.storage.log_records import LogBatch
-from cluster.storage.log_store import LogStore
-from cluster.storage.repair import REPAIRED_FLAG, examine, repair
-from cluster.storage.state_store import StateStore
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.offline import repair as repairs
+from cluster.storage.offline.examination import LogPlan, StatePlan
+from cluster.storage.offline.repair import REPAIRED_FLAG, examine, repair
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 
 LAST = 100

@@ -14,12 +14,12 @@ from chaos.live.node import LiveNode, NodeDied
 from cluster.replication.state.applier import Applier
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, FolderRefused, NewerFormat
-from cluster.storage.log_records import LogBatch
-from cluster.storage.skipping import add_skip, find_entry
-from cluster.storage.skips import SKIPS_NAME, read_skips, write_skips
+from cluster.storage.folder.skips import SKIPS_NAME, read_skips, write_skips
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.offline.skipping import add_skip, find_entry
 from taskq import Client
 from taskq.cli.main import cli
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from tests.formats.archives import unpack_archive
 from tests.formats.content import content
 from tests.formats.that_day import node_of_that_day

@@ -9,8 +9,8 @@ import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged
-from cluster.storage.log_records import LogBatch
-from cluster.storage.state_store import StateStore
+from cluster.storage.log.log_records import LogBatch
+from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 from tests.integration.storage.test_log_damage import (
     cut_between_records,

@@ -9,10 +9,10 @@ import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, NoIdentity, StorageFailed
-from cluster.storage.incoming_state import IncomingState
-from cluster.storage.repair import examine, repair
-from cluster.storage.state_store import StateStore
-from taskq.pairs import pack_pair, unpack_pairs
+from cluster.storage.offline.repair import examine, repair
+from cluster.storage.state.incoming_state import IncomingState
+from cluster.storage.state.state_store import StateStore
+from taskq.primitives.pairs import pack_pair, unpack_pairs
 from tests.integration.storage import damage
 from tests.integration.storage.members import (
     STATE_INDEX,

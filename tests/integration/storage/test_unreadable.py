@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.storage.database import Database
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed
-from cluster.storage.gaps.keeper import GapKeeper
+from cluster.storage.leveldb.database import Database
+from cluster.storage.state.gaps.keeper import GapKeeper
 from tests.integration.storage.damage import flip
 
 COUNT = 2_000

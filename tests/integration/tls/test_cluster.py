@@ -24,9 +24,9 @@ from cluster.certificates.looking import certificate_at
 from cluster.replication.peers.network import PeerNetwork
 from cluster.replication.peers.trust import Trust, trust_secret
 from taskq import AsyncClient, Client
-from taskq.client.address import Address
-from taskq.client.channel import Channel
-from taskq.client.tls import TlsFiles
+from taskq.client.network.address import Address
+from taskq.client.network.channel import Channel
+from taskq.client.network.tls import TlsFiles
 from taskq.commands import GetCluster, SubmitTask
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS, Taps, TlsCluster, running
 from tests.integration.tls.files import LOCAL, Files

@@ -368,7 +368,7 @@ async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path, unti
     script = tmp_path / "victim.py"
     script.write_text(
         "import asyncio, sys, time\n"
-        "from taskq.worker.functions.target import Target\n"
+        "from taskq.functions.target import Target\n"
         "from taskq.worker.executors.process_pool import ProcessPool\n"
         "from taskq.worker.executors.pace import Pace\n"
         "async def main():\n"
@@ -403,7 +403,7 @@ async def test_working_folder_does_not_hide_our_modules(tmp_path: Path) -> None:
         "from taskq.results import ClaimedTask\n"
         "from taskq.worker.executors.executor import Run\n"
         "from taskq.worker.executors.process_pool import ProcessPool\n"
-        "from taskq.worker.functions.target import Target\n"
+        "from taskq.functions.target import Target\n"
         "from taskq.worker.executors.pace import Pace\n"
         "class Runs:\n"
         "    def run_ended(self, token, ended, secs):\n"

@@ -16,7 +16,7 @@ import taskq
 from taskq import App, InvalidRequest, TaskSpec, raw
 from taskq.app.options import SubmitOptions
 from taskq.app.task import Submission
-from taskq.worker.functions.function import run
+from taskq.functions.function import run
 from taskq.worker.functions.workload import TaskSource, Workload
 
 

@@ -15,8 +15,8 @@ from taskq.backup.contents import Contents
 from taskq.backup.file_format import CHUNK, END, MAGIC, RECORD, START, Head, NotWhole, pack_record
 from taskq.backup.reading import BackupReader
 from taskq.backup.writing import BackupWriter
-from taskq.machine import keys
-from taskq.pairs import pack_pair
+from taskq.machine.records import keys
+from taskq.primitives.pairs import pack_pair
 from tests.small_files import no_file_beyond
 from tests.unit.server.rig import Rig, claim, submit
 

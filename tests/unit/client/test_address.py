@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskq.client.address import Address, parse_address, parse_url
+from taskq.client.network.address import Address, parse_address, parse_url
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client.belief import doubted
+from taskq.client.calls.belief import doubted
 from taskq.commands import (
     Ack,
     CancelTask,

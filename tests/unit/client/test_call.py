@@ -5,7 +5,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from taskq.client.call import REPEAT_WINDOW_SECONDS, Call
+from taskq.client.calls.call import REPEAT_WINDOW_SECONDS, Call
 from taskq.commands import ClaimTask, GetStats, QueryStatus, SubmitTask, SubmitTasks
 from taskq.errors import (
     ConnectionFailed,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from taskq.client.credential import KEY_VARIABLE, Credential
+from taskq.client.network.credential import KEY_VARIABLE, Credential
 from taskq.errors import ConnectionFailed
 
 

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 from concurrent.futures import Future
 
-from taskq.client.call import Call
-from taskq.client.deadlines import ENDED_CALLS_MAX, Deadlines
+from taskq.client.calls.call import Call
+from taskq.client.calls.deadlines import ENDED_CALLS_MAX, Deadlines
 from taskq.commands import Ping
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client.address import Address
-from taskq.client.known_cluster import LOYAL_SECONDS, KnownCluster, OtherCluster
+from taskq.client.network.address import Address
+from taskq.client.network.known_cluster import LOYAL_SECONDS, KnownCluster, OtherCluster
 
 A, B, MEMBER = (Address(host, 6379) for host in ("a", "b", "member"))
 

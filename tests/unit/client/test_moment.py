@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskq.client.moment import datetime_of, duration_ms, seconds_of, wall_ms
+from taskq.client.calls.moment import datetime_of, duration_ms, seconds_of, wall_ms
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster.place import Place
-from taskq.client.tls import TlsRefused, failure
+from taskq.client.network.tls import TlsRefused, failure
 from tests.integration.tls.files import Files
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from taskq import limits
 from taskq.client.asynchronous import AsyncClient
-from taskq.client.batch import in_frames
+from taskq.client.calls.batch import in_frames
 from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec, as_command, submit_command
 from taskq.commands import SubmitTask

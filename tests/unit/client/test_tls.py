@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from taskq import AsyncClient, Client
-from taskq.client.address import parse_url
-from taskq.client.tls import ClientTls, TlsFiles, TlsRefused, failure, given_tls
+from taskq.client.network.address import parse_url
+from taskq.client.network.tls import ClientTls, TlsFiles, TlsRefused, failure, given_tls
 from tests.integration.tls.files import Files
 
 

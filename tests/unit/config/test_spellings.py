@@ -11,7 +11,7 @@ from cluster.config import Config, ConfigError, load_config
 from cluster.config.load import load_layers
 from cluster.config.sources import parse_yaml
 from cluster.replication.peers.trust import SharedSecrets
-from taskq.encoding import decode
+from taskq.text.encoding import decode
 
 LOCAL = {"broker.host": "127.0.0.1"}
 

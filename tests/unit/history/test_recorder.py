@@ -12,7 +12,7 @@ from taskq import commands
 from taskq.commands import GetHistory
 from taskq.errors import ErrorCode, refuse
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.view import MemoryView
 from tests.unit.server.memory_replica import WALL_MS, MemoryReplica
 from tests.unit.server.virtual_loop import VirtualLoop
 

@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from taskq import commands
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.task import Task
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store.task import Task
 from tests.unit.machine.show import name_of, show_question, show_result
 from tests.unit.machine.whole import check_whole, tasks_of
 

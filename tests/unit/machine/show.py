@@ -7,10 +7,10 @@ from uuid import UUID
 
 from taskq import commands, results
 from taskq.errors import Refusal
-from taskq.machine import keys
-from taskq.machine.due import NEVER
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.view import MemoryView
 from taskq.results import TaskState
 
 UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"))

@@ -15,10 +15,12 @@ from taskq.limits import (
     HEADER_COUNT_MAX,
     HEADER_SIZE_MAX,
 )
-from taskq.machine import ending, keys, ready, retry
-from taskq.machine.entry import encode_entry
+from taskq.machine.live import ready
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.rules import ending, retry
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF
 from tests.unit.machine.script import Script

@@ -5,14 +5,15 @@ import random
 import pytest
 
 from taskq import commands as c
-from taskq.machine import bundles, keys
-from taskq.machine.account import Account
-from taskq.machine.bundle import Bundle
-from taskq.machine.entry import encode_entry
-from taskq.machine.id_records import position_of
 from taskq.machine.machine import Machine
-from taskq.machine.task import COMPLETED, RECORD_SIZE, Task
-from taskq.machine.view import MemoryView
+from taskq.machine.reads.account import Account
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.id_records import position_of
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store import bundles
+from taskq.machine.store.bundle import Bundle
+from taskq.machine.store.task import COMPLETED, RECORD_SIZE, Task
 from taskq.results import Claimed
 from taskq.terms import NO_TERMS
 from tests.unit.machine.held_back import HeldBack

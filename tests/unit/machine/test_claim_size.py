@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from taskq.commands import SubmitTask
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 
 
 def test_the_bound_follows_the_largest_waiting_task() -> None:

@@ -7,9 +7,9 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskq.machine import due, keys
-from taskq.machine.due import NEVER, DueIndex
-from taskq.machine.view import MemoryView
+from taskq.machine.records import due, keys
+from taskq.machine.records.due import NEVER, DueIndex
+from taskq.machine.records.view import MemoryView
 
 whens = st.integers(0, 20) | st.sampled_from([255, 256, 65_535, NEVER - 1])
 rests = st.sampled_from([bytes(16), bytes(15) + b"\x01", b"\xff" * 16, b"m" * 16, bytes(8)])

@@ -6,8 +6,8 @@ import pytest
 
 from taskq import commands
 from taskq.limits import FAILURE_SCAN_MAX
-from taskq.machine.failures import split_error
 from taskq.machine.machine import Machine
+from taskq.machine.reads.failures import split_error
 from tests.unit.machine.test_bounds import WORKER, CountingView, apply, fill
 
 

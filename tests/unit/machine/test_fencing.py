@@ -8,10 +8,10 @@ import pytest
 
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal
-from taskq.machine import keys
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from tests.unit.machine.script import Script, id_of
 
 TASK = id_of("a")

@@ -7,9 +7,10 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskq.machine import finished, keys
-from taskq.machine.due import NEVER
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store import finished
 
 # An entry: how much later it is, how many tasks end in it, what is taken from those not later
 # than some time ago, and whether the machine is built anew after it.

@@ -3,12 +3,12 @@
 import pytest
 
 from taskq import commands as c
-from taskq.machine import keys
-from taskq.machine.account import Account
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.task import RECORD_SIZE
-from taskq.machine.view import MemoryView
+from taskq.machine.reads.account import Account
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store.task import RECORD_SIZE
 from tests.unit.machine.held_back import HeldBack
 from tests.unit.machine.whole import check_whole
 

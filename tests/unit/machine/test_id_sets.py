@@ -2,7 +2,7 @@ import random
 
 import pytest
 
-from taskq.machine import id_records, id_sets
+from taskq.machine.records import id_records, id_sets
 from tests.unit.machine.test_bounds import CountingView
 
 NAME = b"s" * id_sets.SET_SIZE

@@ -12,10 +12,10 @@ import pytest
 
 from taskq import commands, levels
 from taskq.levels import FEATURES, LEVEL_FIRST, LEVEL_LIMIT, LEVEL_MAX, LEVEL_MIN, Build
-from taskq.machine.entry import UnreadableEntry, decode_entry, encode_entry
+from taskq.machine.live.state import State
 from taskq.machine.machine import HANDLERS, Machine
-from taskq.machine.state import State
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import UnreadableEntry, decode_entry, encode_entry
+from taskq.machine.records.view import MemoryView
 
 SOURCES = Path(levels.__file__).parent
 SUBMIT = commands.SubmitTask(bytes(16), "q")

@@ -7,9 +7,9 @@ import pytest
 
 from cluster.server.access.scope import Scope
 from taskq import commands as c
-from taskq.machine import queries
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.reads import queries
+from taskq.machine.records.view import MemoryView
 from taskq.messages.schedules import DeleteSchedule, ListSchedules, PutSchedule
 from taskq.results import TaskState
 from tests.unit.machine.maps.test_maps import Rig

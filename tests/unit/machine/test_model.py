@@ -17,13 +17,16 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from taskq import commands, results
 from taskq.errors import Refusal
-from taskq.machine import advance, due, finished, keys, ready, release
-from taskq.machine.entry import encode_entry
+from taskq.machine.live import ready
 from taskq.machine.machine import Machine
-from taskq.machine.record import unpack, unpack_raw
-from taskq.machine.task import BY_WALL, CONTENT_SIZE_IN_HEAD, NO_DUE, NO_TTL
-from taskq.machine.task import Task as Head
-from taskq.machine.view import MemoryView
+from taskq.machine.records import due, keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.record import unpack, unpack_raw
+from taskq.machine.records.view import MemoryView
+from taskq.machine.rules import advance, release
+from taskq.machine.store import finished
+from taskq.machine.store.task import BY_WALL, CONTENT_SIZE_IN_HEAD, NO_DUE, NO_TTL
+from taskq.machine.store.task import Task as Head
 from tests.unit.machine.model import DEAD, LEASED, RETRYING, Model, Task
 from tests.unit.machine.whole import check_whole, leases_of, tasks_of
 

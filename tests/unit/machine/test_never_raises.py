@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from taskq import commands
 from taskq.errors import Refusal
 from taskq.fields import Bytes, Int, Kind, ListOf, Maybe, Record, Text, kinds_of
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import HANDLERS, QUESTIONS, Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF, Sort
 from tests.unit.machine.whole import check_whole

@@ -7,8 +7,9 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from taskq.machine import keys, ready
-from taskq.machine.view import MemoryView
+from taskq.machine.live import ready
+from taskq.machine.records import keys
+from taskq.machine.records.view import MemoryView
 
 QUEUES = ("a", "b", "c")
 places = st.tuples(st.integers(0, 3), st.integers(1, 30))

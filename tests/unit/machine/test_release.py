@@ -8,8 +8,8 @@ import pytest
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import TASK_NAME_SIZE_MAX, UNKNOWN_RELEASES_MAX
-from taskq.machine.entry import encode_entry
-from taskq.machine.task import SCHEDULED, Task
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.store.task import SCHEDULED, Task
 from taskq.registry import MESSAGE_OF
 from tests.unit.machine.script import Script, id_of
 

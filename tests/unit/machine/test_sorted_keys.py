@@ -1,6 +1,6 @@
 import random
 
-from taskq.machine.sorted_keys import SortedKeys
+from taskq.machine.records.sorted_keys import SortedKeys
 
 
 def test_it_gives_each_key_once_and_in_order_however_seldom_it_is_read():

@@ -8,10 +8,10 @@ import pytest
 
 from taskq import commands
 from taskq.errors import Refusal
-from taskq.machine import queue
-from taskq.machine.entry import encode_entry
+from taskq.machine.live import queue
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 
 
 def _id(number: int) -> bytes:

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from taskq import commands
-from taskq.machine import id_records, task_index
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import id_records
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store import task_index
 from taskq.results import TaskState
 from tests.unit.machine.test_bounds import CountingView
 from tests.unit.machine.whole import check_whole

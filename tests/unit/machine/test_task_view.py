@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskq import commands
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from taskq.results import Attempt, TaskState, TaskView
 from tests.unit.machine.script import WALL_START_MS, Script, id_of
 

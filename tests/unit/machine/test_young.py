@@ -5,10 +5,12 @@ import random
 import pytest
 
 from taskq import commands as c
-from taskq.machine import keys, lease, young
-from taskq.machine.entry import encode_entry
+from taskq.machine.live import lease
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store import young
 from taskq.messages.flow import BlockTasks, Enqueue, NewTask, UnblockTasks
 from taskq.results import Claimed
 from tests.unit.machine.held_back import HeldBack, Node

@@ -9,13 +9,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from taskq.limits import ATTEMPT_HISTORY_MAX
-from taskq.machine import keys
-from taskq.machine.account import Account
-from taskq.machine.bundle import Bundle
 from taskq.machine.features import FEATURES
-from taskq.machine.level import load_level
-from taskq.machine.record import unpack
-from taskq.machine.task import (
+from taskq.machine.live.level import load_level
+from taskq.machine.reads.account import Account
+from taskq.machine.records import keys
+from taskq.machine.records.record import unpack
+from taskq.machine.records.view import MemoryView
+from taskq.machine.store.bundle import Bundle
+from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
     CONTENT_SIZE_IN_HEAD,
@@ -29,8 +30,7 @@ from taskq.machine.task import (
     TIERS,
     Task,
 )
-from taskq.machine.task_index import sets_of
-from taskq.machine.view import MemoryView
+from taskq.machine.store.task_index import sets_of
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)

@@ -8,9 +8,9 @@ import pytest
 
 from cluster.monitors import leases, retention, time_mark
 from taskq import commands
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Applied, Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from tests.unit.server.rig import claim, submit, task_id
 
 WALL = 1_800_000_000_000

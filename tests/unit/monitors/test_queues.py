@@ -6,9 +6,9 @@ import pytest
 
 from cluster.monitors import queues
 from taskq import commands
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 
 
 @pytest.mark.parametrize(("level", "remedy"), [(1, "taskq cluster upgrade"), (2, "in use")])

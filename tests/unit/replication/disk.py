@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from cluster.storage.errors import StorageFailed
-from cluster.storage.log_plan import plan_batch
-from cluster.storage.log_records import (
+from cluster.storage.log.log_plan import plan_batch
+from cluster.storage.log.log_records import (
     Entry,
     Head,
     LogBatch,
@@ -19,7 +19,7 @@ from cluster.storage.log_records import (
     entry_key,
     entry_term,
 )
-from taskq.machine.view import MemoryView
+from taskq.machine.records.view import MemoryView
 
 
 class Disk:

@@ -15,7 +15,7 @@ from typing import Any
 
 from cluster.replication.raft.messages import Append, Message, decode, encode
 from cluster.replication.raft.raft import LEADER, REGULAR
-from taskq.machine.entry import decode_entry
+from taskq.machine.records.entry import decode_entry
 from tests.unit.replication.disk import Disk
 from tests.unit.replication.rig import Loop, Rig, spelled
 

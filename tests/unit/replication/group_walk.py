@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable
 
 from cluster.replication.raft.raft import LEADER
-from cluster.storage.flags import NON_VOTING_FLAG
-from cluster.storage.log_records import Head
+from cluster.storage.log.flags import NON_VOTING_FLAG
+from cluster.storage.log.log_records import Head
 from tests.unit.replication.disk import Disk
 from tests.unit.replication.group_rig import Group
 

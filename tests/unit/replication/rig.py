@@ -27,9 +27,9 @@ from cluster.replication.state.applier import Applier
 from cluster.storage.errors import StorageFailed
 from taskq.commands import SubmitTask
 from taskq.errors import Refusal
-from taskq.machine.entry import decode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import decode_entry
+from taskq.machine.records.view import MemoryView
 from tests.unit.replication.disk import Disk, MemoryLog, MemoryState
 
 WALL_START_SECS = 1_000_000.0

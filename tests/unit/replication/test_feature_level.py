@@ -21,11 +21,11 @@ from cluster.replication.status import builds
 from taskq.commands import RaiseLevel, ResumeQueue
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX, Build
-from taskq.machine import keys
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.record import pack
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.record import pack
+from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import PutLimit
 from taskq.registry import LATER
 from tests.unit.replication.disk import Disk, MemoryState

@@ -21,7 +21,7 @@ from cluster.replication.members.founding_record import (
     with_record,
 )
 from cluster.storage.errors import StorageFailed
-from cluster.storage.identity import new_identity
+from cluster.storage.folder.identity import new_identity
 
 MEMBERS = {"a": "h:1", "b": "h:2", "c": "h:3"}
 

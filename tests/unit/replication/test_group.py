@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.replication.raft.messages import LeaderHeartbeat
-from cluster.storage.log_records import entry_key
+from cluster.storage.log.log_records import entry_key
 from tests.unit.replication.group_rig import Group, refusals
 
 MakeGroup = Callable[..., Group]

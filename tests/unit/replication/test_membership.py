@@ -18,8 +18,8 @@ from cluster.replication.members import member_messages
 from cluster.replication.members.founding_record import FoundingRecord, Stage, with_record
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.membership import Membership
-from cluster.storage.flags import NON_VOTING_FLAG
-from cluster.storage.identity import new_identity
+from cluster.storage.folder.identity import new_identity
+from cluster.storage.log.flags import NON_VOTING_FLAG
 from taskq.commands import AddMember, RemoveMember
 from taskq.levels import LEVEL_MAX
 from tests.unit.replication.group_rig import Group

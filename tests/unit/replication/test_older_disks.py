@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import Voter, Voters
-from cluster.storage.flags import (
+from cluster.storage.log.flags import (
     ID_MAX,
     MEMBER_FLAG,
     NON_VOTING_FLAG,
@@ -17,7 +17,7 @@ from cluster.storage.flags import (
     loss_in,
     new_flag_id,
 )
-from cluster.storage.log_records import Head
+from cluster.storage.log.log_records import Head
 from taskq.commands import AddMember, RemoveMember
 from taskq.results import ChangeStage
 from tests.unit.replication.disk import Disk

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from cluster.replication.log.continuation import LogConflict
-from cluster.storage.log_records import Head, LogBatch, encode_entry, entry_key
+from cluster.storage.log.log_records import Head, LogBatch, encode_entry, entry_key
 from taskq.commands import SubmitTask
-from taskq.machine.entry import encode_entry as encode_ours
+from taskq.machine.records.entry import encode_entry as encode_ours
 from tests.unit.replication.disk import Disk, MemoryLog
 from tests.unit.replication.rig import Rig
 

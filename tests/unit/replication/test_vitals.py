@@ -13,7 +13,7 @@ from cluster.replication.vitals import vitals
 from cluster.server.monitoring import stall_detector
 from cluster.server.monitoring.readiness import Readiness
 from cluster.server.monitoring.stall_detector import StallDetector
-from cluster.storage.recovery import Recovery
+from cluster.storage.folder.recovery import Recovery
 from cluster.vitals import Vitals
 from tests.unit.replication.group_rig import Group
 from tests.unit.replication.rig import Rig

@@ -6,11 +6,11 @@ from datetime import datetime
 from typing import Any
 
 from taskq import commands
-from taskq.machine.account import Account
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
+from taskq.machine.reads.account import Account
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.machine.schedules.planner import Planner
-from taskq.machine.view import MemoryView
 from taskq.messages.schedules import DUE_HEADER, GetSchedule, PutSchedule, ScheduleView
 from taskq.results import Done
 

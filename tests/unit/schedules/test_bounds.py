@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from taskq import due_times
+from taskq.cron import due_times
+from taskq.cron.due_times import Timing
 from taskq.cron.expression import Effort
-from taskq.due_times import Timing
 from taskq.machine.schedules import admission, planner, questions
 from taskq.machine.schedules.planner import Planner
 from taskq.messages.schedules import DeclareSchedules, GetSchedule, ListSchedules, PutSchedule

@@ -8,10 +8,10 @@ import pytest
 
 from cluster.config.load import load_config
 from taskq.cron.dialects import translate
+from taskq.cron.due_times import check_cron
 from taskq.cron.schedules import canonical, put_warnings
-from taskq.due_times import check_cron
-from taskq.duration import duration_warning, parse_duration
 from taskq.messages.schedules import PutSchedule
+from taskq.text.duration import duration_warning, parse_duration
 from tests.unit.server.rig import Rig
 
 

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from cronsim import CronSim, CronSimError
 
-from taskq.due_times import Timing, check_cron
+from taskq.cron.due_times import Timing, check_cron
 from tests.unit.schedules.leader import ms
 
 STEP = timedelta(minutes=15)

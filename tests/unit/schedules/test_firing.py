@@ -9,7 +9,8 @@ from uuid import UUID
 
 import pytest
 
-from taskq import commands, due_times
+from taskq import commands
+from taskq.cron import due_times
 from taskq.machine.schedules import changes, planner
 from taskq.messages.schedules import (
     BackfillSchedule,

@@ -10,7 +10,7 @@ from typing import Any
 
 from cluster.server.requests.replica import Sink
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.entry import encode_entry
+from taskq.machine.records.entry import encode_entry
 from tests.unit.server.memory_replica import MemoryReplica
 from tests.unit.server.rig import Rig
 from tests.unit.server.virtual_loop import VirtualLoop

@@ -14,10 +14,10 @@ from cluster.vitals import Vitals
 from taskq.commands import RaiseLevel
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Applied, Machine
-from taskq.machine.view import MemoryView
-from taskq.pairs import pack_pair
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.primitives.pairs import pack_pair
 from taskq.results import ClusterStatus, MemberChange
 
 WALL_MS = 1_800_000_000_000

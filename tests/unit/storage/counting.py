@@ -8,11 +8,11 @@ from bisect import bisect_left, insort
 from contextlib import nullcontext
 from pathlib import Path
 
-from cluster.storage.batches import FENCE, batch_key
-from cluster.storage.database import Database
-from cluster.storage.gaps.cursor import DELETED_KEY_SECS
-from cluster.storage.state_records import encode_state_head
-from cluster.storage.state_store import StateStore
+from cluster.storage.leveldb.batches import FENCE, batch_key
+from cluster.storage.leveldb.database import Database
+from cluster.storage.state.gaps.cursor import DELETED_KEY_SECS
+from cluster.storage.state.state_records import encode_state_head
+from cluster.storage.state.state_store import StateStore
 
 
 class CountingDisk:

@@ -5,10 +5,10 @@ from itertools import islice
 
 import pytest
 
-from cluster.storage.batches import batch_key
-from cluster.storage.gaps import keeper, revision
-from cluster.storage.state_records import DATA, encode_state_head
-from cluster.storage.state_store import read_state_head
+from cluster.storage.leveldb.batches import batch_key
+from cluster.storage.state.gaps import keeper, revision
+from cluster.storage.state.state_records import DATA, encode_state_head
+from cluster.storage.state.state_store import read_state_head
 from tests.unit.storage.counting import Batch, CountingDisk
 
 FEW = 300
@@ -91,7 +91,7 @@ def know_many_gaps(patch):
     patch.setattr(revision, "GAP_MARK_COUNT_MAX", 4)
     patch.setattr(keeper, "SURVEY_COUNT", 20)
     patch.setattr(keeper, "SLOW_SECS", 0.0)
-    patch.setattr("cluster.storage.gaps.cursor.SLOW_SECS", 1e-6)
+    patch.setattr("cluster.storage.state.gaps.cursor.SLOW_SECS", 1e-6)
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.storage.log_plan import DELETIONS_PER_BATCH, Plan, plan_batch
-from cluster.storage.log_records import (
+from cluster.storage.log.log_plan import DELETIONS_PER_BATCH, Plan, plan_batch
+from cluster.storage.log.log_records import (
     Head,
     LogBatch,
     decode_head,

@@ -9,7 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.storage.batches import (
+from cluster.storage.errors import DataDamaged, NewerFormat
+from cluster.storage.folder.identity import decode_identity, encode_identity, new_identity
+from cluster.storage.folder.witness import SLOT_SIZE, Attestation, decode_slot, encode_slot
+from cluster.storage.leveldb.batches import (
     DROPS_PER_BATCH,
     MARK_SIZE,
     MARKS_KEPT,
@@ -17,10 +20,7 @@ from cluster.storage.batches import (
     batch_key,
     batch_number,
 )
-from cluster.storage.errors import DataDamaged, NewerFormat
-from cluster.storage.identity import decode_identity, encode_identity, new_identity
-from cluster.storage.state_records import after_prefix
-from cluster.storage.witness import SLOT_SIZE, Attestation, decode_slot, encode_slot
+from cluster.storage.state.state_records import after_prefix
 
 PATH = Path("file")
 

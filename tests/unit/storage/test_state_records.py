@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.storage.state_records import decode_state_head, encode_state_head
+from cluster.storage.state.state_records import decode_state_head, encode_state_head
 
 
 def test_a_head_comes_back_and_a_cut_one_is_refused() -> None:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.storage.wal import (
+from cluster.storage.leveldb.wal import (
     BLOCK_SIZE,
     Reader,
     frame_records,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from taskq.client.submission import submit_command
 from taskq.commands import SubmitTask
+from taskq.functions.context import TaskContext
 from taskq.results import ClaimedTask
-from taskq.worker.functions.context import TaskContext
 
 ID = bytes(range(16))
 ID_TEXT = "00010203-0405-0607-0809-0a0b0c0d0e0f"

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
+from taskq.functions.failure import describe
 from taskq.telemetry.attributes import type_in
-from taskq.worker.functions.failure import describe
 
 
 class Odd(Exception):

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from opentelemetry import trace
 
+from taskq.functions.function import Ended
 from taskq.telemetry import guard
 from taskq.telemetry.points import process_died, receiving, running, sending, settling_one
-from taskq.worker.functions.function import Ended
 from tests.recorded import PROVIDER, Recorded
 from tests.unit.telemetry.made import claimed, command, running_task
 

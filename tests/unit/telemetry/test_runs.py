@@ -8,8 +8,8 @@ from opentelemetry import trace
 from opentelemetry.trace import SpanKind, StatusCode
 
 from taskq.client.current_run import current_run
+from taskq.functions.function import Ended, run, run_coroutine
 from taskq.telemetry.points import run_ended, sending
-from taskq.worker.functions.function import Ended, run, run_coroutine
 from tests.recorded import PROVIDER, Recorded, leads_to
 from tests.unit.telemetry.made import ID_TEXT, claimed, command, running_task
 

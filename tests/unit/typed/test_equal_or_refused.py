@@ -21,8 +21,8 @@ from sqlalchemy import orm
 from typing_extensions import TypeAliasType
 
 from taskq import App
-from taskq.worker.functions.codec import CODECS
-from taskq.worker.functions.function import run
+from taskq.functions.codec import CODECS
+from taskq.functions.function import run
 from tests.unit.typed.test_typed_calls import ID, NOW, echo, travel
 
 DAY = NOW.date()

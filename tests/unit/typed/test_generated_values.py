@@ -6,8 +6,8 @@ import pydantic
 import pytest
 
 from taskq.app.arguments import read_result
-from taskq.worker.functions.codec import CODECS
-from taskq.worker.functions.function import run
+from taskq.functions.codec import CODECS
+from taskq.functions.function import run
 from tests.unit.typed.generated import generate
 from tests.unit.typed.test_typed_calls import echo
 

@@ -3,7 +3,7 @@
 import sys
 from types import ModuleType
 
-from taskq.worker.functions.function import run
+from taskq.functions.function import run
 
 # Since Python 3.14 that takes neither quotes nor this import.
 HEAD = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from chaos.live.rot import CUT, FLIP, IDENTITY, PLACES, Place, damage
-from cluster.storage.database import Database
-from cluster.storage.wal import Reader, frame_records
-from cluster.storage.witness import SLOT_SIZE, SLOT_SPACING
+from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
+from cluster.storage.leveldb.database import Database
+from cluster.storage.leveldb.wal import Reader, frame_records
 
 RECORDS = [bytes([number]) * 500 for number in range(20)]
 

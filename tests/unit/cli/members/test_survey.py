@@ -8,7 +8,7 @@ import pytest
 
 from taskq.cli.members import survey
 from taskq.cli.members.cluster import verdict
-from taskq.client.address import Address, parse_address
+from taskq.client.network.address import Address, parse_address
 from taskq.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 

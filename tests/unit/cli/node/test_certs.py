@@ -12,7 +12,7 @@ import yaml
 
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.config import load_config
-from taskq.client.address import parse_url
+from taskq.client.network.address import parse_url
 from tests.unit.cli.documented import check
 
 NODES = ["--node", "node1=localhost,127.0.0.1", "--node", "node2=::1"]

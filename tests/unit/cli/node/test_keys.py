@@ -12,7 +12,7 @@ import yaml
 
 from cluster.config import Config, load_config
 from cluster.server.access.access import Access, Grant
-from taskq.client.credential import KEY_VARIABLE, Credential
+from taskq.client.network.credential import KEY_VARIABLE, Credential
 from tests.unit.cli.documented import check
 
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from taskq.cli.terminal.quantity import counted, date_text, list_text, size_text
-from taskq.duration import duration_text
+from taskq.text.duration import duration_text
 
 
 @pytest.mark.parametrize(

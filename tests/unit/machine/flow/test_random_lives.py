@@ -6,7 +6,7 @@ import pytest
 
 from taskq import commands
 from taskq.machine.flow import memory
-from taskq.machine.task import LEASED, READY
+from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.terms import NO_TERMS, limit_names
 from tests.unit.machine.flow.twins import Twins

@@ -4,12 +4,12 @@ and write the same in the same order."""
 from taskq import commands
 from taskq.errors import Refusal
 from taskq.levels import LEVEL_MAX
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
-from taskq.machine.view import MemoryView
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.terms import Terms
-from taskq.waiting_text import waiting_text
+from taskq.text.waiting_text import waiting_text
 from tests.unit.machine.whole import check_whole
 
 WORKER = b"w" * 16

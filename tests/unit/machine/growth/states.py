@@ -10,8 +10,8 @@ import taskq
 from cluster.replication.state.overlay import Overlay
 from taskq import commands as c
 from taskq.errors import Refusal
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import QUESTIONS, Machine
+from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
 from taskq.messages import flow, maps, schedules
 from tests.unit.storage.counting import CountingDisk

@@ -9,11 +9,11 @@ import sys
 import pytest
 
 from cluster.server.access.scope import Scope
-from cluster.storage.gaps.revision import SAMPLE_COUNT
+from cluster.storage.state.gaps.revision import SAMPLE_COUNT
 from taskq import commands as c
 from taskq.levels import LEVEL_MAX
-from taskq.machine import task_index
 from taskq.machine.machine import HANDLERS, QUESTIONS
+from taskq.machine.store import task_index
 from taskq.messages import flow, maps, schedules
 from taskq.results import TaskState
 from tests.unit.machine.growth.states import DAY, WORKER, Cost, World, counted, uuid4, uuid7
@@ -251,7 +251,7 @@ def test_every_command_and_question_has_a_row():
 
 @pytest.mark.slow
 def test_the_table_finds_a_store_that_knows_no_gaps(monkeypatch):
-    monkeypatch.setattr("cluster.storage.gaps.keeper.samples_of", lambda *_: ())
+    monkeypatch.setattr("cluster.storage.state.gaps.keeper.samples_of", lambda *_: ())
     found = {
         row for when, row in growing(uuid4, LEVEL_MAX, monkeypatch) if when.startswith("emptied")
     }

@@ -11,11 +11,11 @@ import pytest
 from cluster.server.access.scope import Scope, refusal_of
 from taskq.commands import Advance, Configure, RaiseLevel, SkipTokens
 from taskq.limits import MIB
-from taskq.machine.account import Account
-from taskq.machine.entry import encode_entry
 from taskq.machine.machine import Machine
 from taskq.machine.maps.questions import awaited
-from taskq.machine.view import MemoryView
+from taskq.machine.reads.account import Account
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
 from taskq.messages.maps import (
     AddToKey,
     ClearMap,

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from cluster.replication.log import journal as journal_module
 from cluster.replication.log.journal import STAND_IN, LogJournal
-from cluster.storage.log_records import LogBatch
+from cluster.storage.log.log_records import LogBatch
 from tests.unit.replication.disk import Disk, MemoryLog
 
 Entry = tuple[bytes, int, int]

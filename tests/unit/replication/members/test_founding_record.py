@@ -14,7 +14,7 @@ from cluster.replication.members.founding_record import (
     record_of,
     with_record,
 )
-from cluster.storage.identity import Identity, new_identity
+from cluster.storage.folder.identity import Identity, new_identity
 
 DISKS = {"a": "d1", "b": "d2", "c": "d3"}
 RECORDS = [

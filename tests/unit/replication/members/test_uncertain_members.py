@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from cluster.replication.members.voters import encode_entry
 from cluster.replication.raft.raft import FOLLOWER
-from cluster.storage.flags import UNCERTAIN_FLAG
+from cluster.storage.log.flags import UNCERTAIN_FLAG
 from taskq.commands import AddMember, RemoveMember
 from taskq.results import ChangeStage, MemberChange
 from tests.unit.replication.disk import Disk

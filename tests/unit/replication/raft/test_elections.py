@@ -20,8 +20,8 @@ from cluster.replication.raft.messages import (
     VoteReply,
 )
 from cluster.replication.raft.raft import CANDIDATE, FOLLOWER, LEADER
-from cluster.storage.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
-from cluster.storage.log_records import Head
+from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
+from cluster.storage.log.log_records import Head
 from tests.unit.replication.disk import Disk
 from tests.unit.replication.group_rig import Group
 

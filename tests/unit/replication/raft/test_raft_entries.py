@@ -9,7 +9,7 @@ import pytest
 from pysyncobj import syncobj, tcp_connection
 
 from cluster.replication.raft import command_codec
-from cluster.storage.log_records import LogBatch
+from cluster.storage.log.log_records import LogBatch
 from tests.unit.replication.disk import Disk, MemoryLog
 from tests.unit.replication.rig import Rig
 

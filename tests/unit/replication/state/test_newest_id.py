@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from cluster.replication.state import overlay as overlay_module
 from cluster.replication.state.overlay import Overlay
-from taskq.machine import keys
+from taskq.machine.records import keys
 from tests.unit.replication.disk import Disk, MemoryState
 
 

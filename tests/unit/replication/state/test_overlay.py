@@ -14,8 +14,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.overlay import Overlay
 from cluster.storage.errors import FolderRefused
-from taskq.machine import keys
-from taskq.machine.view import MemoryView
+from taskq.machine.records import keys
+from taskq.machine.records.view import MemoryView
 from tests.unit.replication.disk import Disk, MemoryState
 
 # Few and close together, so that keys meet; the last family has no successor.

@@ -11,7 +11,7 @@ from cluster.server.dispatch import backups
 from cluster.server.dispatch.backups import COUNT_MAX, IDLE_SECS
 from taskq.commands import BeginBackup, EndBackup, Ping, ReadBackup
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.pairs import unpack_pairs
+from taskq.primitives.pairs import unpack_pairs
 from taskq.results import BackupBegun, BackupChunk, Done
 from tests.unit.server.rig import Peer, Rig, submit
 

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from taskq.errors import StaleToken, TaskqError
-from taskq.worker.functions.context import TaskContext, current_task, enter
+from taskq.functions.context import TaskContext, current_task, enter
 
 
 def granted(token: int, lease_ms: int | None) -> Future[int]:

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from taskq.worker.functions.django_setup import _as_started
+from taskq.functions.django_setup import _as_started
 
 
 @pytest.mark.parametrize("options", [[], ["-u", "-W", "error"]])

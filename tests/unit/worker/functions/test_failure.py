@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
-from taskq.machine.ending import last_line
-from taskq.machine.failures import split_error
-from taskq.worker.functions.failure import describe, first_line
+from taskq.machine.reads.failures import split_error
+from taskq.machine.rules.ending import last_line
 
 SQL = """(psycopg2.errors.UniqueViolation) duplicate key value violates unique constraint "users"
 DETAIL:  Key (name)=(ann) already exists.

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import taskq
-from taskq.worker.functions import function as module
-from taskq.worker.functions.function import (
+from taskq.functions import function as module
+from taskq.functions.function import (
     Ended,
     PayloadError,
     arguments,
@@ -20,7 +20,7 @@ from taskq.worker.functions.function import (
     run,
     run_coroutine,
 )
-from taskq.worker.functions.hooks.around import is_coroutine
+from taskq.functions.hooks.around import is_coroutine
 
 
 def both(*args: Any, **kwargs: Any) -> list[Any]:

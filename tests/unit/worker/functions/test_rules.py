@@ -8,8 +8,8 @@ import pytest
 
 import taskq
 from taskq import App, NoRetry, Retry, RunStopped
-from taskq.worker.functions.function import run
-from taskq.worker.functions.rules import Rules
+from taskq.functions.function import run
+from taskq.functions.rules import Rules
 
 NETWORK = Rules(retry_on=(OSError,), give_up_on=(FileNotFoundError,))
 

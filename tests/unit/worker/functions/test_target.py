@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from taskq.worker.functions.target import (
+from taskq.functions.target import (
     Target,
     WorkerError,
     load,

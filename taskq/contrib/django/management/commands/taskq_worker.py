@@ -19,8 +19,8 @@ from taskq.cli.local.source_files import folders_of
 from taskq.cli.main import run
 from taskq.cli.tasks.worker import worker_command
 from taskq.contrib.django import worker
-from taskq.worker.functions.django_setup import pass_script_on
-from taskq.worker.functions.target import WorkerError
+from taskq.functions.django_setup import pass_script_on
+from taskq.functions.target import WorkerError
 
 # The options of `taskq worker` that are passed on as they are given.
 _PASSED = [

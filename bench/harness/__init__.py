@@ -1,0 +1,1 @@
+"""Nodes and loads that the benchmarks share."""

@@ -1,0 +1,36 @@
+"""The sources of an earlier commit, and nodes that run them."""
+
+from __future__ import annotations
+
+import compileall
+import subprocess
+from collections.abc import Mapping
+from contextlib import chdir
+from pathlib import Path
+from typing import Any
+
+from bench.harness.broker import Cluster
+
+ROOT = Path(__file__).parents[2]
+
+
+def export(commit: str, folder: Path) -> Path:
+    """Puts the sources of a commit into a new folder. They run as pure Python."""
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit, "taskq", "cluster"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    # Else each process may have to compile them.
+    compileall.compile_dir(folder, quiet=1)
+    return folder
+
+
+def cluster_of(
+    tree: Path, count: int = 3, settings: Mapping[str, Any] | None = None, memory_mib: int = 0
+) -> Cluster:
+    """A `Cluster` whose nodes run the sources in this folder."""
+    given = dict(settings or {})
+    # Earlier versions have no gateway, and refuse the settings that switch it off.
+    if not (tree / "cluster/gateway").exists():
+        given |= {"api.enable_rest": None, "api.enable_grpc": None}
+    with chdir(tree):
+        return Cluster(count, given, memory_mib)

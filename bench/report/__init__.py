@@ -1,0 +1,1 @@
+"""Keeps measurements, and writes RESULTS.md from them."""

@@ -1,0 +1,1 @@
+"""The small files of a data folder: its lock, identity and marks."""

@@ -1,0 +1,1 @@
+"""LevelDB's handles and files, opened and read strictly."""

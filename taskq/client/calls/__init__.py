@@ -1,0 +1,1 @@
+"""Requests on their way: attempts, deadlines and batches. No I/O."""

@@ -1,0 +1,190 @@
+"""One request of a caller, through all its attempts, and the rules of repeating it.
+
+    waiting --sent--> in flight --reply or refusal--> ended
+       ^                  |
+       +-- connection lost, or a refusal that is worth another attempt
+
+`unknown` is set if an attempt may have been carried out and its answer is lost. From then on a
+refusal counts only if it proves that nothing was done. This module has no sockets and no clock;
+times are passed in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, cast
+
+from taskq.client.calls.batch import doubt_batch
+from taskq.client.calls.belief import doubted
+from taskq.client.calls.growth import doubled
+from taskq.errors import (
+    ConnectionFailed,
+    ErrorCode,
+    OutcomeUnknown,
+    Refusal,
+    as_exception,
+)
+from taskq.registry import MESSAGE_OF, Sort
+from taskq.results import BatchReply
+
+# The cluster recognises repeats for at least 600 s. The client stops repeating earlier, because a
+# request may take long on a slow network.
+REPEAT_WINDOW_SECONDS = 540.0
+
+# Pause before a refused call is sent again, if the refusal names none. It doubles up to the
+# maximum.
+RETRY_SECONDS = 0.05
+RETRY_SECONDS_MAX = 1.0
+
+# Temporary refusals: nothing was done, and the same request may succeed a moment later.
+_PASSING = frozenset(
+    {
+        ErrorCode.NO_LEADER.value,
+        ErrorCode.UNAVAILABLE.value,
+        ErrorCode.TOO_MANY_REQUESTS.value,
+        ErrorCode.TOO_MANY_CONNECTIONS.value,
+    }
+)
+_FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
+
+
+class _Ended:
+    """Takes the place of a call's future after the caller got the reply."""
+
+    def done(self) -> bool:
+        """Always true."""
+        return True
+
+
+_ENDED = cast("asyncio.Future[Any]", _Ended())
+
+
+class Call:
+    """A request and the future of its reply. `deadline` is in the loop's time."""
+
+    __slots__ = (
+        "cluster_id",
+        "command",
+        "connection",
+        "deadline",
+        "first_sent",
+        "future",
+        "late",
+        "parks",
+        "refusal",
+        "retry_full",
+        "row",
+        "setbacks",
+        "unknown",
+    )
+
+    def __init__(
+        self,
+        command: Any,
+        deadline: float,
+        future: asyncio.Future[Any],
+        *,
+        retry_full: bool = False,
+        late: Callable[[Any], None] | None = None,
+    ) -> None:
+        self.command = command
+        self.deadline = deadline
+        self.future = future
+        self.row = MESSAGE_OF[type(command)]
+        self.retry_full = retry_full
+        # Called with a reply that comes after the caller has given up.
+        self.late = late
+        # The node may hold its answer back for long. Such calls never take up a whole connection.
+        self.parks: bool = self.row.may_wait and command.wait_ms > 0
+        # The connection on which it is in flight, which sets and clears this.
+        self.connection: Any = None
+        self.cluster_id = ""  # the cluster to which it was sent
+        self.unknown = False
+        self.first_sent: float | None = None
+        self.refusal: Refusal | None = None
+        self.setbacks = 0  # refusals after which it was sent again
+
+    @property
+    def changes_state(self) -> bool:
+        return self.row.sort is Sort.COMMAND
+
+    def next_attempt(self, now: float, cluster_id: str = "") -> Any:
+        """The command to send now. A repeat waits at the node only for the rest of its time.
+
+        Raises OutcomeUnknown if an attempt went to another cluster, which may have carried it out.
+        """
+        before, self.cluster_id = self.cluster_id, cluster_id or self.cluster_id
+        if self.unknown and self.changes_state and before and before != self.cluster_id:
+            raise OutcomeUnknown(
+                f"{self.row.name}: cluster {before} did not answer, and may have carried it out."
+                f" It was not sent again, because only cluster {cluster_id} answers now"
+            )
+        if self.first_sent is None:
+            self.first_sent = now
+        elif self.parks:
+            spent_ms = int((now - self.first_sent) * 1000)
+            return self.command._replace(wait_ms=max(0, self.command.wait_ms - spent_ms))
+        return self.command
+
+    def lose(self) -> None:
+        """The connection of an attempt was lost before its answer."""
+        self.unknown = True
+        self.connection = None
+        if self.first_sent is not None:
+            self.deadline = min(self.deadline, self.first_sent + REPEAT_WINDOW_SECONDS)
+
+    def wants_another_attempt(self, refusal: Refusal) -> bool:
+        """Notes a refusal. Returns whether the request should be sent again after `pause`."""
+        self.refusal = refusal
+        self.setbacks += 1
+        if refusal.unknown:
+            self.unknown = True
+            return True
+        return refusal.code in _PASSING or (self.retry_full and refusal.code in _FULL)
+
+    def pause(self, refusal: Refusal, *, elsewhere: bool) -> float:
+        """Seconds until the next attempt. The first repeat follows at once if the last answer was
+        lost, or if another node is asked (`elsewhere`)."""
+        hint = refusal.retry_after_ms / 1000
+        if refusal.unknown or elsewhere:
+            if self.setbacks == 1:
+                return 0.0
+            return max(hint, doubled(RETRY_SECONDS, self.setbacks - 2, RETRY_SECONDS_MAX))
+        return hint or RETRY_SECONDS
+
+    def succeed(self, reply: Any) -> None:
+        """Ends the call with its reply."""
+        if self.unknown and type(reply) is BatchReply:
+            reply = doubt_batch(self.command, reply)
+        self.future.set_result(reply)
+        # `Deadlines` keeps ended calls for a while. Request, reply and caller can be freed now.
+        self.future = _ENDED
+        self.command = self.late = None
+
+    def fail(self, error: BaseException) -> None:
+        """Ends the call with an error, if nothing else ended it before."""
+        if not self.future.done():
+            self.future.set_exception(error)
+        self.command = None
+
+    def refuse(self, refusal: Refusal) -> None:
+        """Ends the call with a refusal."""
+        self.fail(as_exception(doubted(refusal, unknown=self.unknown, command=self.command)))
+
+    def expire(self, timeout_text: str, reason: str) -> None:
+        """Ends the call after its deadline. `reason` says what is known of the connection."""
+        name = self.row.name
+        in_flight = self.connection is not None
+        if self.changes_state and (self.unknown or in_flight):
+            self.fail(
+                OutcomeUnknown(
+                    f"{name}: no answer within {timeout_text}; it may have been carried out{reason}"
+                )
+            )
+        elif self.refusal is not None and not in_flight:
+            self.fail(as_exception(self.refusal._replace(unknown=False)))
+        elif in_flight or self.unknown:
+            self.fail(ConnectionFailed(f"{name}: no answer within {timeout_text}{reason}"))
+        else:
+            self.fail(ConnectionFailed(f"{name}: not sent within {timeout_text}{reason}"))

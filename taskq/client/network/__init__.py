@@ -1,0 +1,1 @@
+"""The client's way to the leader: addresses, TLS, dialling and connections."""

@@ -1,0 +1,225 @@
+"""Opens a connection to one of several nodes.
+
+Each `Link` has one `Dialer`. It remembers the last good address and the members that the cluster
+named.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+
+from taskq.client.calls.growth import doubled
+from taskq.client.network.address import Address, Target, parse_address
+from taskq.client.network.connection import Connection
+from taskq.client.network.known_cluster import KnownCluster
+from taskq.client.network.names import Names, is_number
+from taskq.client.network.race import NoneWon, race
+from taskq.client.network.tls import ClientTls, TlsRefused, failure
+from taskq.errors import ConnectionFailed, PermissionDenied, RequestRefused, TaskqError
+from taskq.results import HelloReply
+
+# Time-out for one node. It is short in the first round over all nodes, so that a silent node costs
+# little, and grows in later rounds, so that a slow node can answer.
+CONNECT_SECONDS = 1.0
+CONNECT_SECONDS_MAX = 10.0
+
+_log = logging.getLogger("taskq.client")
+
+# Connects a protocol to the one node that it knows.
+Reach = Callable[[Callable[[], asyncio.BaseProtocol]], Awaitable[object]]
+
+
+class Dialer:
+    """Knows the nodes; makes open connections."""
+
+    def __init__(
+        self,
+        target: Target,
+        make: Callable[[], Connection],
+        tls: ClientTls | None,
+        cluster: KnownCluster,
+        *,
+        stays: bool = False,
+        reach: Reach | None = None,
+    ) -> None:
+        """`stays`: use the addresses in `target` alone, not those that the cluster names. `reach`:
+        connects in another way than by address."""
+        self._reach_node = reach
+        self._target = target
+        self._stays = stays
+        self._make = make
+        self._tls = tls
+        self._cluster = cluster
+        self._first = 0  # position of the configured address to try first
+        self._members: dict[str, Address] = {}
+        self._names = Names()
+        self._shared: set[Address] = set()  # host names with several IP addresses
+
+    def learn(self, hello: HelloReply) -> None:
+        """Takes over the members that a node named, except those with an invalid address."""
+        self._cluster.met(hello.cluster_id)
+        members: dict[str, Address] = {}
+        for node_id, text in () if self._stays else hello.members:
+            try:
+                members[node_id] = parse_address(text)
+            except ValueError:
+                continue
+        self._members = members
+        self._shared &= {*self._target.addresses, *members.values()}
+
+    def address_of(self, node_id: str) -> Address | None:
+        """The address of a member, if the cluster named it."""
+        return self._members.get(node_id)
+
+    def turn(self) -> None:
+        """From now on the next configured address is tried first."""
+        self._first = (self._first + 1) % len(self._target.addresses)
+
+    def candidates(self, avoided: Collection[Address] = ()) -> list[Address]:
+        """All addresses to try: the configured ones, beginning with the last good one, then the
+        members. Those in `avoided` come last."""
+        configured = self._target.addresses
+        turned = [*configured[self._first :], *configured[: self._first]]
+        known = dict.fromkeys([*turned, *self._members.values()])
+        return [*(one for one in known if one not in avoided), *(set(avoided) & known.keys())]
+
+    def addresses_of(self, connection: Connection) -> set[Address]:
+        """The addresses of the node at the other end, without host names that several nodes
+        share."""
+        member = connection.hello and self._members.get(connection.hello.node_id)
+        known = (connection.address, connection.place, member)
+        return {address for address in known if address} - self._shared
+
+    def others(self, connection: Connection) -> list[Address]:
+        """All candidates except the node at the other end."""
+        own = self.addresses_of(connection)
+        return [one for one in self.candidates() if one not in own]
+
+    async def round(self, number: int, avoided: Collection[Address] = ()) -> Connection:
+        """Tries each node once, until a connection opens. `number` counts rounds from 0.
+
+        Raises PermissionDenied if the key is wrong. Otherwise, if no connection opened: the refusal
+        of a node, if one refused; TlsRefused, if TLS failed with all of them; else
+        ConnectionFailed.
+        """
+        seconds = doubled(CONNECT_SECONDS, number, CONNECT_SECONDS_MAX)
+        try:
+            connection = await self.race(self.candidates(avoided), seconds, avoided)
+        except ConnectionFailed:
+            now = asyncio.get_running_loop().time()
+            if not self._cluster.move(self._target.addresses, now):
+                raise
+            connection = await self.race(self.candidates(avoided), seconds, avoided)
+        if connection.address in self._target.addresses:
+            self._first = self._target.addresses.index(connection.address)
+        return connection
+
+    async def race(
+        self, addresses: Sequence[Address], seconds: float, avoided: Collection[Address] = ()
+    ) -> Connection:
+        """The first connection that opens, of one to each address. The next address is tried when
+        the last one has failed or has not answered for a moment: a machine that is gone does not
+        refuse a connection, it stays silent. Raises what `round` raises."""
+        attempts = [partial(self.connect, address, seconds, avoided) for address in addresses]
+        return await self._winner(attempts, addresses, "no other node is known")
+
+    async def connect(
+        self, address: Address, seconds: float, avoided: Collection[Address] = ()
+    ) -> Connection:
+        """An open connection to one of the IP addresses of a host; those in `avoided` are tried
+        last. Raises ConnectionFailed, or the refusal with which the node answered Hello."""
+        try:
+            async with asyncio.timeout(seconds):
+                connection = await self._reach(address, avoided)
+        except TimeoutError:
+            raise ConnectionFailed(f"no answer within {seconds:g} s") from None
+        except OSError as cause:
+            raise failure(cause, address.host) from cause
+        assert connection.hello is not None
+        self.learn(connection.hello)
+        return connection
+
+    async def _reach(self, address: Address, avoided: Collection[Address]) -> Connection:
+        if is_number(address.host):
+            return await self._open(address, address)
+        found = await self._names.places(address.host, address.port)
+        places = list(dict.fromkeys(Address(*place[:2]) for _, place in found))
+        places.sort(key=lambda place: place in avoided)  # else the order stays
+        if len(places) == 1:
+            self._shared.discard(address)
+            return await self._open(address, places[0])
+        self._shared.add(address)
+        attempts = [partial(self._open, address, place) for place in places]
+        return await self._winner(attempts, places, "the name has no address")
+
+    async def _open(self, address: Address, place: Address) -> Connection:
+        """`place`: the IP address and port of `address`."""
+        loop = asyncio.get_running_loop()
+        connection = self._make()
+        connection.address, connection.place = address, place
+        try:
+            if self._reach_node is not None:
+                await self._reach_node(lambda: connection)
+            else:
+                context = None if self._tls is None else self._tls.context()
+                await loop.create_connection(
+                    lambda: connection,
+                    place.host,
+                    place.port,
+                    ssl=context,
+                    server_hostname=address.host if context else None,
+                )
+            hello = await connection.opened
+            self._cluster.check(address, hello.cluster_id, loop.time())
+        except TaskqError as error:
+            connection.abort(error)
+            raise
+        except OSError as cause:
+            failed = failure(cause, address.host)
+            connection.abort(failed)
+            raise failed from cause
+        except Exception as cause:
+            # An unexpected error is a failure of this node alone: others may still be reached.
+            _log.exception("connecting to %s failed in an unexpected way", address)
+            failed = ConnectionFailed(f"{type(cause).__name__}: {cause}")
+            connection.abort(failed)
+            raise failed from cause
+        except BaseException:
+            connection.abort(ConnectionFailed("closed"))
+            raise
+        return connection
+
+    async def _winner(
+        self,
+        attempts: Sequence[Callable[[], Awaitable[Connection]]],
+        addresses: Sequence[Address],
+        nowhere: str,
+    ) -> Connection:
+        """The connection of the first attempt that succeeds. Raises what `Dialer.round` raises."""
+        try:
+            return await race(attempts, _call_off, self._is_final)
+        except NoneWon as failed:
+            errors = failed.errors
+        for error in errors:
+            if isinstance(error, RequestRefused):
+                raise error
+        failures = zip(addresses, errors, strict=True)
+        text = "; ".join(f"{address}: {error}" for address, error in failures) or nowhere
+        hopeless = bool(errors) and all(isinstance(error, TlsRefused) for error in errors)
+        raise TlsRefused(text) if hopeless else ConnectionFailed(text)
+
+    def _is_final(self, error: BaseException) -> bool:
+        """Whether a refused key ends the search at once. If the key was accepted before, the node
+        may belong to another cluster, and the search goes on."""
+        return isinstance(error, PermissionDenied) and not self._cluster.id
+
+    def stop(self) -> None:
+        """Stops waiting for host names to be looked up."""
+        self._names.stop()
+
+
+def _call_off(late: Connection) -> None:
+    late.abort(ConnectionFailed("another node answered first"))

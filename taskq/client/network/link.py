@@ -1,0 +1,336 @@
+"""The client's way to the cluster on one event loop. It takes calls and delivers their replies.
+
+    idle --first call--> dialing --open--> connected --lost--> dialing (while calls wait), else idle
+                            ^                  |
+                            +-- back-off       +-- leader elsewhere: a second connection takes over
+
+It owns the outbox and the deadlines, reconnects, and repeats calls. Each call has one future. The
+only task is the one that connects; it ends when the connection is open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+from copy import copy
+from typing import Any, Protocol
+
+from taskq.client.calls.call import Call
+from taskq.client.calls.deadlines import Deadlines
+from taskq.client.calls.growth import doubled
+from taskq.client.calls.outbox import Outbox
+from taskq.client.network.address import Address, Target
+from taskq.client.network.connection import Connection
+from taskq.client.network.credential import Credential
+from taskq.client.network.dial import Dialer, Reach
+from taskq.client.network.known_cluster import KnownCluster
+from taskq.client.network.leader_search import LeaderSearch
+from taskq.client.network.tls import ClientTls, TlsRefused
+from taskq.client.runtime.jitter import jitter
+from taskq.errors import (
+    ConnectionFailed,
+    ErrorCode,
+    OutcomeUnknown,
+    PermissionDenied,
+    Refusal,
+    RequestRefused,
+    TaskqError,
+)
+from taskq.results import HelloReply
+
+# Pause after all nodes were tried: random, up to a limit that doubles, so that the clients of a
+# restarted node do not all come back at the same moment.
+BACKOFF_SECONDS = 0.05
+BACKOFF_SECONDS_MAX = 1.0
+
+_log = logging.getLogger("taskq.client")
+
+
+class Listener(Protocol):
+    """Gets messages that a node sends without a request."""
+
+    def pushed(self, command: Any) -> None: ...
+
+
+class Link:
+    """Carries calls to the cluster. A link belongs to one event loop."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        target: Target,
+        key: Credential,
+        client: str,
+        tls: ClientTls | None,
+        listeners: Collection[Listener],
+        cluster: KnownCluster,
+        *,
+        stays: bool = False,
+        reach: Reach | None = None,
+    ) -> None:
+        """`stays`, `reach`: see `Dialer`."""
+        self.loop = loop
+        self.closed = False
+        self._listeners = listeners
+        self._outbox = Outbox()
+        self._connection: Connection | None = None
+        self._draining: set[Connection] = set()
+        self._dialer = Dialer(
+            target,
+            lambda: Connection(loop, self._outbox, self, client, key.now()),
+            tls,
+            cluster,
+            stays=stays,
+            reach=reach,
+        )
+        self._dialing: asyncio.Task[None] | None = None
+        self._deadlines = Deadlines(loop, self._expired)
+        self._search = LeaderSearch(loop, self._dialer, lambda: self._connection, self._adopt)
+        self._avoided: set[Address] = set()  # where we come from
+        self._reason = ""
+        self._failures = 0  # connections in a row that opened and answered nothing
+
+    # --- calls -------------------------------------------------------------------------------
+
+    def send(
+        self,
+        command: Any,
+        timeout: float,
+        *,
+        retry_full: bool = False,
+        late: Callable[[Any], None] | None = None,
+    ) -> asyncio.Future[Any]:
+        """The future of the reply to a command, to come within `timeout` seconds.
+
+        It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
+        Cancelling it leaves everything else as it is. `late` gets a reply that comes after that.
+        """
+        if self.closed:
+            raise ConnectionFailed("the client is closed")
+        loop = self.loop
+        deadline = loop.time() + timeout
+        future: asyncio.Future[Any] = loop.create_future()
+        call = Call(command, deadline, future, retry_full=bool(retry_full), late=late)
+        self._deadlines.add(call, timeout)
+        self._outbox.add(call)
+        connection = self._connection
+        if connection is not None and connection.usable:
+            connection.wake()
+        else:
+            self._dial()
+        return future
+
+    @property
+    def connected(self) -> bool:
+        """Whether a node is listening to us now."""
+        return self._connection is not None and self._connection.usable
+
+    @property
+    def hello(self) -> HelloReply | None:
+        """What the node of the current connection has announced."""
+        connection = self._connection
+        return None if connection is None else connection.hello
+
+    async def close(self) -> None:
+        """Ends all calls and connections; nothing can be sent any more."""
+        self.end()
+        dialing = [] if self._dialing is None else [self._dialing]
+        await asyncio.gather(*dialing, *self._search.tasks, return_exceptions=True)
+        await asyncio.sleep(0)  # transports close their sockets in the next round
+
+    def end(self) -> None:
+        """`close` without waiting; must run on the link's loop."""
+        if self.closed:
+            return
+        self.closed = True
+        error = ConnectionFailed("the client was closed")
+        self._search.stop()
+        self._dialer.stop()
+        if self._dialing is not None:
+            self._dialing.cancel()
+        for connection in (self._connection, *self._draining):
+            if connection is not None:
+                connection.abort(error)
+        self._give_up(error)
+        self._deadlines.clear()
+
+    # --- what connections tell ---------------------------------------------------------------
+
+    def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None:
+        """Called when a connection ended. Its unanswered calls are repeated on the next one."""
+        self._draining.discard(connection)
+        if connection is self._connection:
+            self._forget(connection)
+        if calls:
+            self._reason = f": {error}"
+        for call in calls:
+            before = call.deadline
+            call.lose()
+            if call.deadline < before:
+                self._deadlines.add(call, before - self.loop.time())
+        self._outbox.give_back(calls)
+        if self._outbox:
+            self._resume()
+
+    def _forget(self, connection: Connection) -> None:
+        """The connection in use has ended."""
+        self._connection = None
+        self._avoided = self._dialer.addresses_of(connection)
+        self._failures = 0 if connection.productive else self._failures + 1
+        if not connection.productive:
+            self._dialer.turn()  # it accepts connections and answers no call: try the next
+
+    def refused(self, connection: Connection, call: Call, refusal: Refusal) -> None:
+        """Called when a node refused a call: sends it again, or ends it."""
+        if connection is self._connection and connection.usable:
+            if refusal.code == ErrorCode.NO_LEADER.value:
+                connection.ping()  # its answer names the leader
+            elif refusal.code == ErrorCode.UNAVAILABLE.value and not refusal.unknown:
+                self._leave(connection)
+        if not call.wants_another_attempt(refusal):
+            call.refuse(refusal)
+            return
+        # A new connection takes calls before it is adopted. On uvloop it may answer by then.
+        is_next = self._connection is None and connection.usable
+        pause = call.pause(refusal, elsewhere=connection is not self._connection and not is_next)
+        if self.loop.time() + pause >= call.deadline:
+            call.refuse(refusal)
+        elif pause:
+            self.loop.call_later(pause, self._send_again, call)
+        else:
+            self._send_again(call)
+
+    def _leave(self, connection: Connection) -> None:
+        """Called when a node cannot serve, because it is stopping or its disk fails. If another
+        node is known, calls go there from now on."""
+        if not self._dialer.others(connection):
+            return
+        self._connection = None
+        self._avoided = self._dialer.addresses_of(connection)
+        self._draining.add(connection)
+        connection.drain()
+
+    def pushed(self, command: Any) -> None:
+        """Called with a message that a node sent without a request."""
+        for listener in tuple(self._listeners):
+            # Called from the loop: an exception in a listener must not end the connection.
+            self.loop.call_soon(listener.pushed, command)
+
+    def leader_seen(self, connection: Connection, leader: str) -> None:
+        """Called when the answer to a ping names the leader."""
+        self._search.seen(connection, leader)
+
+    def announced(self, connection: Connection, hello: HelloReply) -> None:
+        """Called when a node announces a new leader."""
+        self._search.announced(connection, hello)
+
+    def suspected(self, connection: Connection) -> None:
+        """Called when a node that owes answers is silent."""
+        self._search.suspected(connection)
+
+    def _expired(self, call: Call, timeout: float) -> None:
+        held = call.connection
+        call.expire(f"{timeout:g} s", "" if held else self._reason)
+        if held is not None:
+            held.ping()  # if the node is gone, the missing answer shows it
+
+    # --- connecting --------------------------------------------------------------------------
+
+    def _resume(self) -> None:
+        if self._connection is not None and self._connection.usable:
+            self._connection.wake()
+        else:
+            self._dial()
+
+    def _send_again(self, call: Call) -> None:
+        if not call.future.done() and not self.closed:
+            self._outbox.add(call)
+            self._resume()
+
+    def _dial(self) -> None:
+        if self._dialing is None and not self.closed:
+            self._dialing = self.loop.create_task(self._dial_until_open())
+
+    async def _dial_until_open(self) -> None:
+        try:
+            await self._open()
+        except asyncio.CancelledError:
+            self._give_up(ConnectionFailed("connecting was cancelled"))
+            raise
+        except Exception as error:  # noqa: BLE001  # otherwise the waiting calls would never end
+            _log.exception("connecting to the cluster failed in an unexpected way")
+            self._give_up(ConnectionFailed(f"connecting failed: {type(error).__name__}: {error}"))
+        finally:
+            self._dialing = None
+        if not self._wanted():
+            self._outbox.take_all()
+        elif not self.connected:
+            self._dial()  # the connection was lost, or a call came, while the last lines ran
+
+    async def _open(self) -> None:
+        if self._failures > 1:
+            await asyncio.sleep(_pause(self._failures))
+        number = 0
+        while self._wanted():
+            try:
+                connection = await self._dialer.round(number, self._avoided)
+            except RequestRefused as error:
+                self._reason = f": {error}"
+                if isinstance(error, PermissionDenied) or not _passes(error):
+                    self._give_up(error)
+                    return
+                self._note_refusal(error)
+            except TlsRefused as error:
+                self._give_up(ConnectionFailed(str(error)))
+                return
+            except TaskqError as error:
+                self._reason = f": {error}"
+            else:
+                self._adopt(connection)
+                if not connection.usable:
+                    self._forget(connection)  # it took calls and ended before this task went on
+                elif connection.hello is not None:
+                    self.leader_seen(connection, connection.hello.leader)
+                return
+            self._outbox.prune()
+            await asyncio.sleep(_pause(number))
+            number += 1
+
+    def _wanted(self) -> bool:
+        return any(not call.future.done() for call in self._outbox)
+
+    def _adopt(self, connection: Connection) -> None:
+        old, self._connection = self._connection, connection
+        if old is not None and old is not connection and old.usable:
+            self._draining.add(old)
+            old.drain()
+        if connection.usable:
+            connection.wake()
+
+    def _note_refusal(self, error: RequestRefused) -> None:
+        refusal = Refusal(str(error.code), error.message, int(error.retry_after * 1000))
+        for call in self._outbox:
+            if call.refusal is None:
+                call.refusal = refusal
+
+    def _give_up(self, error: TaskqError) -> None:
+        """Ends all waiting calls, because no node will take them."""
+        for call in self._outbox.take_all():
+            if call.unknown and call.changes_state:
+                call.fail(OutcomeUnknown(f"{call.row.name}: may have been carried out: {error}"))
+            else:
+                call.fail(copy(error))  # a copy each, because a traceback is stored in it
+
+
+def _pause(number: int) -> float:
+    """Seconds before the next attempt, after `number` earlier failures; with full jitter."""
+    return jitter().uniform(0, doubled(BACKOFF_SECONDS, number, BACKOFF_SECONDS_MAX))
+
+
+def _passes(error: RequestRefused) -> bool:
+    return error.code in (
+        ErrorCode.TOO_MANY_CONNECTIONS.value,
+        ErrorCode.NO_LEADER.value,
+        ErrorCode.UNAVAILABLE.value,
+    )

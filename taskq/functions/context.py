@@ -1,0 +1,201 @@
+"""What a function may ask about the task it is running.
+
+from taskq import current_task
+
+def resize(path):
+    task = current_task()
+    for page in pages(path):
+        if task.is_cancelled:
+            raise Cancelled
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import logging
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, cast
+
+from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.current_run import current_run
+from taskq.errors import TaskqError
+from taskq.functions.rules import NoRetry
+
+_log = logging.getLogger("taskq.worker")
+
+# Asks for a longer lease: (token, milliseconds or None) to the milliseconds granted.
+Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
+# Says that the run with this token begins (True) or ends to wait for another task.
+Waits = Callable[[int, bool], None]
+
+
+class TaskContext:
+    """The task that runs now. `attempt` counts from 1; `token` is the fencing token of this run.
+
+    A write to another system that carries `token`, and is refused there once a larger one has
+    been seen, stays right even if this run has lost its lease without knowing.
+
+    `args` and `kwargs` are what the function is called with. In the run of a batch, `batch` has a
+    TaskContext for each member of the function's list; the other attributes are those of the first.
+    """
+
+    __slots__ = (
+        "_deadline_wall",
+        "_extend",
+        "_id",
+        "_waits",
+        "args",
+        "attempt",
+        "batch",
+        "headers",
+        "is_stuck",
+        "kwargs",
+        "name",
+        "queue",
+        "stop_reason",
+        "token",
+    )
+
+    def __init__(
+        self,
+        task_id: bytes,
+        token: int,
+        queue: str,
+        name: str,
+        attempt: int,
+        headers: Mapping[str, str],
+        deadline_wall: float | None = None,
+        extend: Extend | None = None,
+        waits: Waits | None = None,
+    ) -> None:
+        self._id = task_id
+        self._deadline_wall = deadline_wall
+        self._extend = extend
+        self._waits = waits
+        # Why the run should stop; empty as long as it need not.
+        self.stop_reason = ""
+        # Set by the worker while all its runs wait for other tasks.
+        self.is_stuck = False
+        self.token = token
+        self.queue = queue
+        self.name = name
+        self.attempt = attempt
+        self.headers = headers
+        self.args: Sequence[Any] = ()
+        self.kwargs: Mapping[str, Any] = {}
+        self.batch: Sequence[TaskContext] = ()
+
+    def __repr__(self) -> str:
+        return f"<TaskContext {self.id} {self.name or self.queue!r} attempt {self.attempt}>"
+
+    @property
+    def id(self) -> uuid.UUID:
+        """The task's id; the same in every attempt."""
+        return uuid.UUID(bytes=self._id)
+
+    @property
+    def deadline(self) -> datetime | None:
+        """When the time of this run is over, by the clock of this machine in UTC; None without a
+        limit. The cluster's clock decides; past it nothing extends the lease."""
+        if self._deadline_wall is None:
+            return None
+        return datetime.fromtimestamp(self._deadline_wall, UTC)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """True once the run should stop: the task was cancelled, or the lease is lost. A coroutine
+        gets `asyncio.CancelledError` at the same time. In any other function `RunStopped` is raised
+        if it has not ended after a grace."""
+        return bool(self.stop_reason)
+
+    def cancel(self, reason: str = "cancelled") -> None:
+        """Sets `is_cancelled`; called by the worker, from any thread."""
+        self.stop_reason = reason
+
+    def extend(self, lease: Duration | None = None) -> timedelta:
+        """A longer lease from now on (default: its usual length); what was granted.
+
+        The worker extends leases by itself. This is for a run that knows that the worker will not
+        be able to, for instance because the machine is about to be suspended. Raises StaleToken if
+        the lease is lost, and what any request raises.
+        """
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            return _granted(self._ask(lease).result())
+        raise RuntimeError("in a coroutine: await current_task().extend_async(...)")
+
+    async def extend_async(self, lease: Duration | None = None) -> timedelta:
+        """`extend` for coroutines."""
+        return _granted(await asyncio.wrap_future(self._ask(lease)))
+
+    # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
+
+    def wait_begins(self) -> None:
+        """The run waits for the end of another task."""
+        if self._waits is not None:
+            self._waits(self.token, True)
+
+    def wait_ends(self) -> None:
+        """It goes on."""
+        self.is_stuck = False
+        if self._waits is not None:
+            self._waits(self.token, False)
+
+    def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
+        """What to raise because the awaited task finds no free slot."""
+        awaited = uuid.UUID(bytes=task_id)
+        problem = (
+            f"{self.name or 'This task'} waits for the result of task {awaited}, which cannot "
+            "start: every slot of the worker is taken by a task that waits"
+        )
+        advice = (
+            "Start more workers or give this one more --concurrency, or do not wait inside a task: "
+            "let the last part submit what comes next."
+        )
+        if alone:
+            return NoRetry(f"{problem}. {advice}")
+        _log.warning("%s, and no other worker has taken it so far. %s", problem, advice)
+        return None
+
+    def deadlock_error(self, task_id: bytes, why: str) -> Exception:
+        """What to raise because the awaited task needs what waiting runs have."""
+        return NoRetry(
+            f"{self.name or 'This task'} waits for the result of task {uuid.UUID(bytes=task_id)},"
+            f" which can never end. {why} Give that task another lane, limit or unique key, or do"
+            " not wait inside a task: let the last part submit what comes next."
+        )
+
+    def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:
+        lease_ms = None if lease is None else duration_ms(lease, "lease")
+        if self._extend is None:
+            raise TaskqError("this run is not a worker's: there is no lease to extend")
+        return self._extend(self.token, lease_ms)
+
+
+def _granted(lease_ms: int) -> timedelta:
+    return timedelta(milliseconds=lease_ms)
+
+
+def current_task() -> TaskContext:
+    """The task of the caller. Raises LookupError outside a worker's function."""
+    try:
+        return cast("TaskContext", current_run.get())
+    except LookupError:
+        raise LookupError(
+            "current_task() works only inside a function that a worker runs"
+        ) from None
+
+
+def enter(context: TaskContext) -> None:
+    """Makes `context` the current task of this thread or asyncio task, as its run begins."""
+    if _log.isEnabledFor(logging.DEBUG):
+        _log.debug("Task %s starts, attempt %d.", _title(context), context.attempt)
+    current_run.set(context)
+
+
+def _title(context: TaskContext) -> str:
+    return f"{context.name} {context.id}".lstrip()

@@ -1,0 +1,307 @@
+"""How a task's payload becomes the arguments of a Python function, and what it returns a result.
+
+Payload convention, for functions that are not marked `raw`:
+
+    header   content-type: application/json or application/msgpack   (missing: JSON)
+    payload  {"args": [...], "kwargs": {...}}     both keys may be missing, and an empty payload
+                                                  calls the function without any
+    result   what the function returned, written as the payload was
+
+A function marked with `@raw` takes the payload as `bytes` and returns `bytes` or None. Coroutine
+functions may be either. What cannot work the next time either (a payload outside the convention,
+a result that cannot be written) fails without a retry; an exception of the function is retried,
+unless it is a `NoRetry`.
+
+Knows neither processes nor the network; the parent and the pool processes both call it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable, Mapping
+from types import CoroutineType
+from typing import Any, NamedTuple, TypeVar, cast
+
+from taskq.client.current_run import current_run
+from taskq.functions.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
+from taskq.functions.context import TaskContext
+from taskq.functions.failure import describe
+from taskq.functions.hooks.around import around, around_async
+from taskq.functions.hooks.django import with_connections
+from taskq.functions.hooks.sentry import own_scope
+from taskq.functions.interruption import (
+    CANCELLED_REASON,
+    STOPPING_REASON,
+    Interruption,
+    RunStopped,
+)
+from taskq.functions.returned_coroutine import finish
+from taskq.functions.rules import Pause, Retry, Rules
+from taskq.functions.soft_limit import await_within, call_within, soft_limit_ms
+from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.telemetry.points import running
+from taskq.typed.shape import Mismatch
+
+# A larger result fits no frame, whatever the broker's `result_size_max` allows.
+RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
+
+_RAW_MARK = "__taskq_raw__"
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class Ended(NamedTuple):
+    """How a run ended: with a result, or with an error text and whether to try again."""
+
+    ok: bool
+    result: bytes | None = None
+    error: str = ""
+    retry: bool = True
+    # The run counts as nothing, and the task starts again after this time.
+    again_ms: int | None = None
+    # The process of the run has died, and could tell no hook.
+    died: bool = False
+    # With `again_ms`: the limit to close for so long.
+    limit: str = ""
+    # The time until the retry, in place of the backoff.
+    retry_ms: int | None = None
+
+
+def raw(function: Function) -> Function:
+    """Marks a function that takes the payload as bytes and returns bytes or None."""
+    setattr(function, _RAW_MARK, True)
+    return function
+
+
+def is_raw(function: Callable[..., Any]) -> bool:
+    """Whether `function` is marked."""
+    return getattr(function, _RAW_MARK, False)
+
+
+class PayloadError(Exception):
+    """The payload or the result is outside the convention; the message says how."""
+
+
+def arguments(
+    function: Callable[..., Any], payload: bytes, headers: Mapping[str, str]
+) -> tuple[list[Any], dict[str, Any]]:
+    """Positional and named arguments for `function`. Raises PayloadError."""
+    if is_raw(function):
+        return [payload], {}
+    if not payload:
+        return [], {}
+    codec = _codec(headers)
+    try:
+        body = codec.decode(payload)
+    except (ValueError, RecursionError) as error:  # UnicodeDecodeError is a ValueError, too
+        raise PayloadError(f"The payload is not {codec.name.upper()}: {error}") from error
+    if not isinstance(body, dict) or not body.keys() <= {"args", "kwargs"}:
+        raise PayloadError('The payload must be {"args": [...], "kwargs": {...}}.')
+    positional, named = body.get("args", []), body.get("kwargs", {})
+    if not isinstance(positional, list) or not isinstance(named, dict):
+        raise PayloadError('In the payload "args" must be a list and "kwargs" an object.')
+    return positional, named
+
+
+def _codec(headers: Mapping[str, str]) -> Codec:
+    if not headers:
+        return JSON
+    codec = codec_of(headers.get(CONTENT_TYPE_HEADER))
+    if codec is None:
+        raise PayloadError(
+            f"The payload is {headers[CONTENT_TYPE_HEADER]}, and this function takes JSON or "
+            "msgpack; mark it with @taskq.raw to get the bytes."
+        )
+    return codec
+
+
+class Call:
+    """One call of a function: from a task's payload to the outcome.
+
+    `run` is the task, by default the current one. `failures` is what the hooks are to be told.
+    """
+
+    __slots__ = ("_codec", "failures", "function", "headers", "payload", "rules", "run")
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        payload: bytes,
+        headers: Mapping[str, str],
+        rules: Rules,
+        run: TaskContext | None = None,
+    ) -> None:
+        self.function = function
+        self.payload = payload
+        self.headers = headers
+        self.rules = rules
+        run = run or cast("TaskContext | None", current_run.get(None))
+        self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
+        self.failures: list[tuple[TaskContext, BaseException]] = []
+        # The headers of a task without a payload may name a type that we never have to read.
+        self._codec = (codec_of(headers.get(CONTENT_TYPE_HEADER)) or JSON) if headers else JSON
+
+    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """What the function is called with. Raises PayloadError."""
+        found = arguments(self.function, self.payload, self.headers)
+        if self.payload and not is_raw(self.function):
+            try:
+                found = self.rules.types.shape(self._codec.key_types).read(*found)
+            except Mismatch as mismatch:
+                raise PayloadError(f"TypeError: argument {mismatch}") from None
+        self.run.args, self.run.kwargs = found
+        return found
+
+    def returned(self, value: Any) -> Ended:
+        """The outcome of a run that returned `value`. Raises PayloadError."""
+        if not is_raw(self.function):
+            if value is None:
+                return _RETURNED_NONE[self._codec.name]
+            packed = self._write(value)
+        elif value is None:
+            return Ended(True)
+        elif isinstance(value, bytes | bytearray | memoryview):
+            packed = bytes(value)
+        else:
+            text = f"A raw function must return bytes or None, not {type(value).__name__}."
+            return self.raised(PayloadError(text))._replace(retry=True)
+        if len(packed) > RESULT_SIZE_MAX:
+            text = f"The result has {len(packed):,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
+            raise PayloadError(text)
+        return Ended(True, packed)
+
+    def _write(self, value: Any) -> bytes:
+        codec = self._codec
+        shape = self.rules.types.shape(codec.key_types)
+        if shape.result.converts or codec.flaw(value, ""):
+            try:
+                value = shape.write_result(value)
+                flaw = codec.flaw(value, "the result")
+            except Mismatch as mismatch:
+                flaw = str(mismatch)
+            except Exception as error:  # noqa: BLE001 - of the result's class; the work is done
+                flaw = describe(error)
+            if flaw:
+                raise PayloadError(f"The result cannot be written as {codec.name.upper()}: {flaw}.")
+        return codec.encode(value)
+
+    def raised(self, error: BaseException) -> Ended:
+        """The outcome of a run that ended with an exception."""
+        ended = failed(error, self.rules)
+        is_unwanted = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
+        if ended.again_ms is None and not is_unwanted:
+            self.failures.append((self.run, error))
+        return ended
+
+
+_RETURNED_NONE = {name: Ended(True, codec.encode(None)) for name, codec in CODECS.items()}
+
+
+def run(
+    function: Callable[..., Any],
+    payload: bytes,
+    headers: Mapping[str, str],
+    interruption: Interruption | None = None,
+    rules: Rules = Rules(),  # noqa: B008 - immutable
+    kind: type[Call] = Call,
+) -> Ended:
+    """Calls a plain function for a task. Whatever it raises is a failure, SystemExit and
+    KeyboardInterrupt too: a library that calls `sys.exit` must not end the worker.
+
+    `interruption` may raise RunStopped in the function, and is closed when that has ended.
+    """
+    call = kind(function, payload, headers, rules)
+    with running(current_run.get(None)) as told, own_scope():
+        try:
+            try:
+                value = _call(call, interruption)
+            finally:
+                if interruption is not None:
+                    interruption.close()
+            ended = call.returned(value)
+        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+            ended = call.raised(error)
+        while call.failures:
+            rules.hooks.failed(*call.failures.pop(0))
+        return told(ended)
+
+
+def _call(call: Call, interruption: Interruption | None) -> Any:
+    hooks, limit_ms = call.rules.hooks, _begin(call)
+    args, kwargs = call.arguments()
+    if not (limit_ms or hooks.around_run):
+        value = call.function(*args, **kwargs)
+        return finish(value, call.run, 0, hooks.loop()) if type(value) is CoroutineType else value
+
+    def innermost(_: object) -> Any:
+        bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
+        if limit_ms and interruption is not None:
+            value = call_within(limit_ms, bound, interruption)
+        else:
+            value = bound()
+        is_coroutine = type(value) is CoroutineType
+        return finish(value, call.run, limit_ms, hooks.loop()) if is_coroutine else value
+
+    return around(hooks.around_run, call.run, innermost, hooks.loop)
+
+
+def _begin(call: Call) -> int:
+    """Heeds the headers of the task; returns its soft time limit."""
+    if not call.headers:
+        return call.rules.soft_timeout_ms
+    call.rules.hooks.carry.restore(call.headers)
+    return soft_limit_ms(call.headers, call.rules.soft_timeout_ms)
+
+
+async def run_coroutine(
+    function: Callable[..., Any],
+    payload: bytes,
+    headers: Mapping[str, str],
+    stop_reason: Callable[[], str] = str,
+    rules: Rules = Rules(),  # noqa: B008 - immutable
+    kind: type[Call] = Call,
+) -> Ended:
+    """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
+    call = kind(function, payload, headers, rules)
+    with running(current_run.get(None)) as told, own_scope():
+        try:
+            ended = call.returned(await with_connections(_awaitable(call)))
+        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+            if isinstance(error, asyncio.CancelledError) and stop_reason():
+                error = RunStopped(stop_reason()).with_traceback(error.__traceback__)
+            ended = call.raised(error)
+        while call.failures:
+            await rules.hooks.failed_async(*call.failures.pop(0))
+        return told(ended)
+
+
+def _awaitable(call: Call) -> Any:
+    hooks, limit_ms = call.rules.hooks, _begin(call)
+    args, kwargs = call.arguments()
+    if not (limit_ms or hooks.around_run):
+        return _awaited(call.function(*args, **kwargs))
+
+    def innermost(_: object) -> Any:
+        coroutine = _awaited(call.function(*call.run.args, **call.run.kwargs))
+        return await_within(limit_ms, coroutine) if limit_ms else coroutine
+
+    return around_async(hooks.around_run, call.run, innermost)
+
+
+async def _awaited(coroutine: Any) -> Any:
+    """Also awaits a coroutine that an async decorator has only returned."""
+    value = await coroutine
+    return await value if type(value) is CoroutineType else value
+
+
+def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable
+    """The failure that an exception of the function stands for."""
+    if isinstance(error, Retry):
+        if error.counts:
+            return Ended(ok=False, error=describe(error), retry_ms=error.after_ms)
+        limit = error.limit if isinstance(error, Pause) else ""
+        return Ended(ok=False, error=describe(error), again_ms=error.after_ms, limit=limit)
+    if isinstance(error, PayloadError):
+        return Ended(ok=False, error=str(error), retry=False)
+    return Ended(ok=False, error=describe(error), retry=rules.retries(error))

@@ -1,0 +1,85 @@
+"""Context variables that travel from a submit to its run, each as JSON in a header."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from contextvars import Context, ContextVar, copy_context
+from typing import Any
+
+from taskq.functions.codec import JSON, json_data
+from taskq.limits import HEADER_SIZE_MAX
+
+HEADER_PREFIX = "taskq-carry-"
+
+_Variables = Iterable[Any] | ContextVar[Any]
+
+
+class Carry:
+    """The variables of `App(carry=..., unique_ignores=...)`. Raises TypeError or ValueError, naming
+    the argument."""
+
+    def __init__(self, variables: _Variables = (), unique_ignores: _Variables = ()) -> None:
+        self.by_header: dict[str, ContextVar[Any]] = {}
+        for variable in _listed("carry", variables):
+            if self.by_header.setdefault(HEADER_PREFIX + variable.name, variable) is not variable:
+                raise ValueError(f"carry: two variables are named {variable.name!r}")
+        self._in_keys = dict(self.by_header)
+        for variable in _listed("unique_ignores", unique_ignores):
+            if variable not in self.by_header.values():
+                raise ValueError(f"unique_ignores: {variable.name!r} must be in carry, too")
+            self._in_keys.pop(HEADER_PREFIX + variable.name, None)
+
+    def headers(self) -> dict[str, str]:
+        """The headers of the variables that are set now. Raises TypeError or ValueError."""
+        context = copy_context()
+        return {
+            header: _text(variable.name, context[variable])
+            for header, variable in self.by_header.items()
+            if variable in context
+        }
+
+    def restore(self, headers: Mapping[str, str]) -> None:
+        """Sets the variables that a task has brought."""
+        for header, variable in self.by_header.items():
+            if header in headers:
+                variable.set(_value(headers[header]))
+
+    def in_keys(self, headers: Mapping[str, str]) -> dict[str, Any]:
+        """By name, the values in these headers that tell one call from another. A variable that is
+        set to its default counts as not set."""
+        return {
+            variable.name: _value(headers[header])
+            for header, variable in self._in_keys.items()
+            if header in headers and not _is_default(variable, _value(headers[header]))
+        }
+
+
+def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
+    found: list[Any] = [variables] if isinstance(variables, ContextVar | str) else list(variables)
+    for variable in found:
+        if not isinstance(variable, ContextVar):
+            raise TypeError(f"{option}: ContextVar objects, not {variable!r}")
+    return found
+
+
+def _value(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except ValueError:  # the header is plain text, not JSON
+        return text
+
+
+def _is_default(variable: ContextVar[Any], value: Any) -> bool:
+    try:
+        default = json_data(Context().run(variable.get), variable.name)
+    except (LookupError, TypeError):
+        return False
+    return json.dumps(default, sort_keys=True) == json.dumps(value, sort_keys=True)
+
+
+def _text(name: str, value: Any) -> str:
+    packed = JSON.encode(json_data(value, f"carry: {name}"))
+    if len(packed) > HEADER_SIZE_MAX:
+        raise ValueError(f"carry: {name} has {len(packed)} bytes; at most {HEADER_SIZE_MAX}")
+    return packed.decode()

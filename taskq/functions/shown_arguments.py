@@ -1,0 +1,54 @@
+"""The arguments of a task as text for people: `'Ann', times=2`, cut to a length."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+
+# Longer ones are cut, and end in `...`: a screen or two.
+ARGS_LENGTH_MAX = 1_000
+_CUT = "..."
+
+
+def shown_arguments(payload: bytes, size: int, headers: Mapping[str, str]) -> str:
+    """The arguments in a payload of `size` bytes, of which `payload` is the beginning. What is no
+    call of a function is shown as it is: text, or else bytes."""
+    if len(payload) == size:
+        text = _call(payload, headers)
+        if text is not None:
+            return _cut(text, whole=True)
+    try:
+        text = payload.decode()
+    except UnicodeDecodeError as error:
+        # The cut may go through a character.
+        is_text = len(payload) < size and error.start >= len(payload) - 3
+        text = payload[: error.start].decode() if is_text else repr(payload)
+    return _cut(text, whole=len(payload) == size)
+
+
+def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
+    """As the call is written in Python; None for what is none."""
+    if not payload:
+        return ""
+    codec = codec_of(headers.get(CONTENT_TYPE_HEADER))
+    if codec is None:
+        return None
+    try:
+        body = codec.decode(payload)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(body, dict) or not body.keys() <= {"args", "kwargs"}:
+        return None
+    positional, named = body.get("args", []), body.get("kwargs", {})
+    if not isinstance(positional, list) or not isinstance(named, dict):
+        return None
+    return ", ".join(
+        [*map(repr, positional), *(f"{name}={value!r}" for name, value in named.items())]
+    )
+
+
+def _cut(text: str, *, whole: bool) -> str:
+    if whole and len(text) <= ARGS_LENGTH_MAX:
+        return text
+    return text[: ARGS_LENGTH_MAX - len(_CUT)] + _CUT

@@ -1,0 +1,1 @@
+"""Submits with terms: unique keys, conflicts, debounce and webhooks."""

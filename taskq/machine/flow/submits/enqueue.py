@@ -1,0 +1,259 @@
+"""Submitting with terms. `conflicts.py` says what happens if the unique key is taken.
+
+At feature level 2 a submit joins any task of its key, and a running task that has a successor is
+tried again as usual. The id of a submit that joined is remembered, so a repeat changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from taskq.commands import SubmitTask
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
+from taskq.machine.flow.line import LineName
+from taskq.machine.flow.submits import debounce
+from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
+from taskq.machine.flow.submits.unique import (
+    Hold,
+    find_hold,
+    key_in,
+    key_is_taken,
+    newest_waiting,
+    save_hold,
+    take_key,
+)
+from taskq.machine.flow.submits.webhooks import keep_webhook_queue
+from taskq.machine.flow.traffic import line_name
+from taskq.machine.live.forgetting import joined_by, keep_joined
+from taskq.machine.live.queue import Queue, ensure_queue
+from taskq.machine.rules.ending import end_waiting
+from taskq.machine.rules.schedule import wait_until
+from taskq.machine.rules.submit import (
+    RETRY_AFTER_MS,
+    add_task,
+    count_submitted,
+    is_known,
+    store_task,
+    why_full,
+    why_invalid,
+)
+from taskq.machine.store.draft import Draft
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, CANCELLED, NO_DUE, SCHEDULED, Task, shown
+from taskq.messages.flow import Enqueue, Enqueued
+from taskq.messages.schedules import DUE_HEADER
+from taskq.results import BatchReply
+from taskq.terms import (
+    NO_TERMS,
+    REFUSE,
+    REPLACE,
+    SUBMITTER,
+    Terms,
+    limit_names,
+    read_terms,
+    read_tokens,
+    terms_size,
+)
+
+if TYPE_CHECKING:
+    from taskq.machine.live.state import State
+
+_TERMS_AT: Final = len(SubmitTask._fields)
+
+
+def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
+    """Many submits. With `atomic` the first that would be refused refuses the command."""
+    members: list[list[Any]] = cast(Any, command.tasks)  # lists, as they came
+    tasks = [(Draft(one), one[_TERMS_AT] if len(one) > _TERMS_AT else {}) for one in members]
+    if command.atomic and len(tasks) == 1:
+        only = enqueue_one(state, *tasks[0])
+        return only if isinstance(only, Refusal) else BatchReply([[True, only]])
+    if command.atomic and (refusal := _why_not_all(state, tasks)) is not None:
+        return refusal
+    answers = [enqueue_one(state, draft, terms) for draft, terms in tasks]
+    return BatchReply([[type(answer) is Enqueued, answer] for answer in answers])
+
+
+def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued | Refusal:
+    """Submits a task with its terms, which are as on the wire.
+
+    Refused: as a submit is; NOT_FOUND for a limit; ALREADY_EXISTS for a key."""
+    new = draft.task
+    task_id = new.id
+    if task_id and is_known(state, task_id):
+        joined = joined_by(state, task_id)
+        return Enqueued(joined or task_id, bool(joined))
+    terms = _checked(state, draft, written)
+    if isinstance(terms, Refusal):
+        return terms
+    key = key_in(new.queue, terms.unique) if terms.unique else b""
+    hold: Hold | None = None
+    if key:
+        hold = living_hold(state, key) if state.runs(3) else find_hold(state, key)
+    if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
+        return answer
+    refusal = why_full(state, 1, new.size)
+    refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
+    refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
+    queue = refusal or ensure_queue(state, new.queue)
+    if not isinstance(queue, Queue):
+        return queue
+    if terms.debounce_ms:
+        draft.delay_ms = terms.debounce_ms
+    if hold is not None:
+        hold = _displace(state, draft, key, hold)
+    if hold is not None and not hold.kept_until:
+        _add_successor(state, draft, key, hold)
+    else:
+        if key:
+            take_key(state, key, task_id)
+        add_task(state, draft, queue)
+    return tuple.__new__(Enqueued, (task_id, False))  # the call takes twice as long
+
+
+def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Refusal:
+    """Gives the task its terms, and returns them if it is valid."""
+    try:
+        if SUBMITTER in written and state.runs(3):
+            written = dict(written)
+            read_tokens(written.pop(SUBMITTER))
+        terms = read_terms(written)
+    except ValueError as error:
+        return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
+    if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
+        return refuse(ErrorCode.INVALID_REQUEST, "debounce: cannot go with a delay or a date")
+    for name in limit_names(terms.limits):
+        if state.flow.find_limit(name) is None:
+            text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
+            return refuse(ErrorCode.NOT_FOUND, text)
+    task = draft.task
+    if task.terms is None and terms != NO_TERMS:
+        task.terms = terms
+        task.head_size += terms_size(terms)
+    return why_invalid(state, draft) or terms
+
+
+def _new_lines(state: State, new: Task, terms: Terms) -> list[LineName]:
+    if not (terms.lane or terms.limits):
+        return []
+    name = line_name(new)
+    return [] if name in state.flow.named else [LineName(*name)]
+
+
+def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
+    if not names:
+        return None
+    if len(state.flow.lines) + len(names) > LINE_COUNT_MAX:
+        text = f"tasks of {LINE_COUNT_MAX} different lanes, names and limits have not ended"
+        return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    for (queue, name), count in Counter([(one.queue, one.lane) for one in names]).items():
+        lane = state.flow.find_lane(queue, name)
+        if name and count + (len(lane.lines) if lane else 0) > LINES_PER_LANE_MAX:
+            text = f"lane {name} has {LINES_PER_LANE_MAX} different names, priorities and limits"
+            return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    return None
+
+
+def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None:
+    """Why one of the tasks might be refused. Each counts as a new one, though it may join."""
+    taken: dict[bytes, bytes] = {}
+    lines: list[LineName] = []
+    queues: set[str] = set()
+    count = size = 0
+    for position, (draft, written) in enumerate(tasks):
+        new = draft.task
+        if new.id and is_known(state, new.id):
+            continue
+        terms = _checked(state, draft, written)
+        if isinstance(terms, Terms) and terms.unique:
+            key = key_in(new.queue, terms.unique)
+            hold = find_hold(state, key)
+            if hold is not None and _is_passed(state, hold, written):
+                hold = None
+            holder = taken.setdefault(key, hold.newest if hold else new.id)
+            if terms.on_conflict == REFUSE and holder != new.id:
+                terms = key_is_taken(holder)
+            elif terms.debounce_ms and hold is not None:
+                terms = debounce.why_no_place(state, hold, new) or terms
+        if isinstance(terms, Refusal):
+            return terms._replace(message=f"tasks[{position}]: {terms.message}")
+        lines += _new_lines(state, new, terms)
+        queues.update((new.queue, WEBHOOK_QUEUE) if terms.notify else (new.queue,))
+        count, size = count + 1, size + new.size
+    known = state.queues.by_name
+    if len(known) + sum(name not in known for name in queues) > QUEUE_COUNT_MAX:
+        lasting = {name for name, queue in known.items() if not queue.is_spare}
+        if len(lasting | queues) > QUEUE_COUNT_MAX:
+            return refuse(ErrorCode.TOO_MANY_QUEUES, f"there may be {QUEUE_COUNT_MAX} queues")
+    full = why_full(state, count, size) if count else None
+    return full or _why_no_lines(state, sorted(set(lines)))
+
+
+def _is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
+    """Whether a submit is neither joined to the task of its key nor refused because of it."""
+    return state.runs(3) and will_not_do_it(state, hold, read_tokens(written.get(SUBMITTER, "")))
+
+
+def _meet(
+    state: State, draft: Draft, written: dict[str, str], key: bytes, hold: Hold
+) -> Enqueued | Refusal | None:
+    """The answer to a submit whose key is taken; None if it makes a task all the same."""
+    new = draft.task
+    terms = new.terms or NO_TERMS
+    if terms.on_conflict == REPLACE or _is_passed(state, hold, written):
+        return None
+    if terms.on_conflict == REFUSE:
+        return key_is_taken(hold.newest)
+    if terms.debounce_ms:
+        if (refusal := debounce.why_no_place(state, hold, new)) is not None:
+            return refusal
+        task = newest_waiting(state, hold)
+        if task is None or task.name != new.name:
+            return None
+        if not state.runs(3):
+            refusal = debounce.renew_at_level_2(state, key, hold, task, draft)
+        elif debounce.can_stand_for(task, new) and not debounce.must_stay(state, task, new):
+            refusal = keep_webhook_queue(state) if terms.notify else None
+            refusal = refusal or debounce.renew(state, key, hold, task, draft)
+        else:
+            return None
+        if refusal is not None:
+            return refusal
+    elif state.runs(3):
+        outlast(state, key, hold, draft)
+    # A due time that has no task of its own can get one in a later backfill.
+    keep_joined(state, new.id, hold.newest, briefly=state.runs(3) and DUE_HEADER in new.headers)
+    return Enqueued(hold.newest, joined=True)
+
+
+def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold | None:
+    """Cancels the waiting tasks of a key that a submit replaces. Returns who has the key then."""
+    new = draft.task
+    is_debounced = state.runs(3) and new.terms is not None and bool(new.terms.debounce_ms)
+    while hold is not None and (old := newest_waiting(state, hold)) is not None:
+        if is_debounced:
+            if debounce.must_stay(state, old, new):
+                break
+            debounce.take_over(state, hold, old, draft)
+        end_waiting(state, old, CANCELLED, f"replaced by {shown(new.id)}")
+        hold = find_hold(state, key)
+    return hold
+
+
+def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
+    task = draft.task
+    terms = task.terms or NO_TERMS
+    count_submitted(state, task)
+    wait_until(state, task, SCHEDULED, NO_DUE, 0)
+    store_task(state, task, draft.payload)
+    clock, due = BY_ELAPSED, state.elapsed + draft.delay_ms
+    if draft.run_at_wall_ms is not None:
+        clock, due = BY_WALL, draft.run_at_wall_ms
+    new = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
+    if state.runs(3):
+        replaces = terms.on_conflict == REPLACE or bool(terms.debounce_ms)
+        keeps_holder = not (replaces and hold.holder in state.leases.by_task)
+        new = new._replace(keeps_holder=keeps_holder, holder_since_ms=hold.since_ms)
+        new = new._replace(wanted_until=hold.wanted_until)
+    save_hold(state, key, new)

@@ -1,0 +1,177 @@
+"""Unique keys: a task has its key from the entry that makes it to the entry that ends it.
+
+    free --submit--> held --the task ends--> free
+                       +--it completes before `unique_for_ms` is over--> kept --that time--> free
+
+A submit that neither joins the holder nor takes its place makes a successor (`conflicts.py`). The
+successor is scheduled without a time, and gets the key and its time when the holder ends.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.flow.records import KEY
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.rules.schedule import set_due
+from taskq.machine.store.task import (
+    COMPLETED,
+    NO_DUE,
+    NO_TTL,
+    WAITING_STATES,
+    Task,
+    load_task,
+    save_task,
+    shown,
+)
+from taskq.terms import Terms
+
+if TYPE_CHECKING:
+    from taskq.machine.live.state import State
+
+
+# Fields of a `Hold` at feature level 2.
+_LEVEL_2_COUNT = 6
+
+
+class Hold(NamedTuple):
+    """The record of a key. Times are cluster time."""
+
+    holder: bytes
+    since_ms: int  # when the newest task of the key was submitted
+    kept_until: int = 0  # 0: the holder has not ended
+    successor: bytes = b""
+    due_clock: int = NO_DUE  # when the successor may start
+    due_ms: int = 0
+    # From feature level 3 on.
+    keeps_holder: bool = False  # the holder is tried again although it has a successor
+    token: int = 0  # that of the newest task at `since_ms`
+    holder_since_ms: int = 0  # `since_ms` before there was a successor
+    wanted_until: int = 0  # submits that joined a run of the holder would not expire before
+
+    def encode(self) -> bytes:
+        """The record."""
+        return pack(*self) if any(self[_LEVEL_2_COUNT:]) else pack(*self[:_LEVEL_2_COUNT])
+
+    @property
+    def newest(self) -> bytes:
+        """The task that a further submit meets."""
+        return self.successor or self.holder
+
+
+def key_in(queue: str, unique: str) -> bytes:
+    """A unique key with its queue."""
+    return queue.encode() + b"\0" + unique.encode()
+
+
+def find_hold(state: State, key: bytes) -> Hold | None:
+    """Who has a key now. Changes nothing."""
+    hold = _read(state, key)
+    return None if hold is None or 0 < hold.kept_until <= state.elapsed else hold
+
+
+def _read(state: State, key: bytes) -> Hold | None:
+    record = state.view.get(KEY + key)
+    return None if record is None else Hold(*unpack(record))
+
+
+def newest_waiting(state: State, hold: Hold) -> Task | None:
+    """The newest task of a key, if it waits."""
+    task = None if hold.kept_until else load_task(state, hold.newest)
+    return task if task is not None and task.state in WAITING_STATES else None
+
+
+def _hold_of(state: State, task: Task) -> Hold | None:
+    terms = task.terms
+    return _read(state, key_in(task.queue, terms.unique)) if terms and terms.unique else None
+
+
+def holder_before(state: State, task: Task) -> bytes:
+    """The task for whose end a successor waits; empty for other tasks."""
+    hold = _hold_of(state, task)
+    return hold.holder if hold is not None and hold.successor == task.id else b""
+
+
+def after_run(state: State, task: Task) -> bytes:
+    """Called before a task is retried. Returns the successor that runs instead, or empty bytes.
+    Extends the task's TTL for submits that have joined it meanwhile."""
+    hold = _hold_of(state, task) if state.runs(3) else None
+    if hold is None:
+        return b""
+    if hold.wanted_until == NEVER:
+        task.ttl_left = NO_TTL
+    elif hold.wanted_until and task.ttl_left != NO_TTL:
+        task.ttl_left = max(task.ttl_left, hold.wanted_until - state.elapsed)
+    return b"" if hold.keeps_holder else hold.successor
+
+
+def save_hold(state: State, key: bytes, hold: Hold) -> None:
+    """Changes the record of a key that is held."""
+    state.view.put(KEY + key, hold.encode())
+
+
+def take_key(state: State, key: bytes, task_id: bytes) -> None:
+    """Gives a task a key that is free, or kept by a completed task."""
+    flow, old, new = state.flow, _read(state, key), Hold(task_id, state.elapsed)
+    if old is None:
+        state.view.create(KEY + key, new.encode())
+        flow.records.count += 1
+    else:
+        assert old.kept_until, "two tasks of one key"
+        flow.kept_keys.remove(old.kept_until, key)
+        flow.records.count -= 1
+        save_hold(state, key, new)
+
+
+def key_is_taken(holder: bytes) -> Refusal:
+    """The refusal of a task whose key another one has."""
+    return refuse(ErrorCode.ALREADY_EXISTS, f"task {shown(holder)} has the same unique key")
+
+
+def retake_key(state: State, task: Task, terms: Terms) -> Refusal | None:
+    """A dead task is to be redriven: it needs its key again."""
+    key = key_in(task.queue, terms.unique)
+    hold = find_hold(state, key)
+    if hold is not None:
+        return key_is_taken(hold.newest)
+    take_key(state, key, task.id)
+    return None
+
+
+def free_key(state: State, task: Task, terms: Terms) -> None:
+    """A task with a unique key has ended."""
+    flow, key = state.flow, key_in(task.queue, terms.unique)
+    hold = _read(state, key)
+    assert hold is not None, "a task without its key"
+    until = hold.since_ms + terms.unique_for_ms
+    if hold.successor == task.id:
+        since_ms = hold.holder_since_ms or hold.since_ms
+        save_hold(state, key, Hold(hold.holder, since_ms, wanted_until=hold.wanted_until))
+    elif hold.successor:
+        successor = load_task(state, hold.successor)
+        assert successor is not None, "a key without its successor"
+        set_due(state, successor, hold.due_clock, hold.due_ms)
+        save_task(state, successor)
+        save_hold(state, key, Hold(successor.id, hold.since_ms))
+    elif task.state == COMPLETED and until > state.elapsed:
+        save_hold(state, key, Hold(task.id, hold.since_ms, until))
+        flow.kept_keys.add(until, key)
+        flow.records.count += 1
+    else:
+        state.view.delete(KEY + key)
+        flow.records.count -= 1
+
+
+def drop_kept_keys(state: State, count_max: int) -> int:
+    """Deletes the records of keys whose time is over; returns how many."""
+    flow = state.flow
+    if flow.kept_keys.next() > state.elapsed:
+        return 0
+    over = flow.kept_keys.take(state.elapsed, count_max)
+    for due in over:
+        state.view.delete(KEY + due.rest)
+    flow.records.count -= 2 * len(over)
+    flow.records.keys_low = flow.kept_keys.low
+    return len(over)

@@ -1,0 +1,1 @@
+"""The state as the rules see it: queues, leases, workers and clocks."""

@@ -1,0 +1,269 @@
+"""Queues: settings, counts, and the place from which ready tasks are read.
+
+At most 10,000, all in memory; the record of a queue that changed is written once per entry. From
+feature level 2 on a queue that nobody needs gives way to a new one (`spare_queues.py`).
+`low` is a place below which no task is ready: after a restart in mid-drain the deleted keys in
+front of it are not walked. It depends only on what was applied: a claim takes the smallest place,
+so nothing is left below it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.machine.live.ready import ReadyWindow, Rooms
+from taskq.machine.live.spare_queues import SpareQueues
+from taskq.machine.records import keys
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
+from taskq.machine.store.state_counts import StateCounts
+from taskq.machine.store.task import READY, Task
+from taskq.results import Done
+
+if TYPE_CHECKING:
+    from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, ResumeQueue
+    from taskq.machine.live.state import State
+
+# The feature level from which on empty queues give way.
+GIVES_WAY_LEVEL = 2
+# What a queue's tasks are called that keep it from being deleted.
+_COUNTED = ("ready", "scheduled", "retrying", "leased", "dead")
+
+
+class Queue:
+    """One queue. `by_state`: its tasks; new and ended ones only since this node started, as
+    `failed`, the runs that failed. `is_listed`: whether `SpareQueues` has it in its list."""
+
+    __slots__ = (
+        *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
+        *("is_changed", "name", "paused", "window", "_ready_high", "_ready_low"),
+    )
+
+    def __init__(
+        self,
+        view: View,
+        rooms: Rooms,
+        name: str,
+        record: bytes | None,
+        changed: dict[str, Queue],
+        spare: SpareQueues,
+    ) -> None:
+        self.name = name
+        self.is_listed = False
+        self.is_changed = False  # in this entry
+        self._spare = spare
+        self.ageing_ms = 0
+        self.lease_ms = 0  # 0: the broker's
+        self.paused = False
+        self.by_state = tasks = StateCounts()
+        self._ready_high = self._ready_low = 0  # ready tasks of these tiers
+        self.failed = 0
+        self.low = keys.FIRST_PLACE
+        edge = None
+        if record is not None:
+            self.ageing_ms, self.lease_ms, self.paused, counts, self.low = unpack(record)
+            self._ready_high, _, self._ready_low = counts[:3]
+            tasks.ready = sum(counts[:3])
+            tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
+            edge = keys.before(self.low)  # `low` itself is read
+        self.window = ReadyWindow(view, rooms, name, edge)
+        self._changed = changed
+        if record is None:
+            self.touch()
+
+    def touch(self) -> None:
+        """The record has to be written at the end of this entry."""
+        if not self.is_changed:
+            self.is_changed = True
+            self._changed[self.name] = self
+
+    def encode(self) -> bytes:
+        """The queue's record."""
+        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low)
+
+    @property
+    def counts(self) -> list[int]:
+        """As in the record: ready high, normal, low, scheduled, retrying, leased, dead."""
+        tasks, high, low = self.by_state, self._ready_high, self._ready_low
+        normal = tasks.ready - high - low
+        return [high, normal, low, tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead]
+
+    @property
+    def ready(self) -> int:
+        """Ready tasks of all tiers."""
+        return self.by_state.ready
+
+    @property
+    def is_spare(self) -> bool:
+        """Whether it may give way to a new one; see `spare_queues.py`."""
+        tasks = self.by_state
+        if tasks.waiting or tasks.leased or tasks.dead:
+            return False
+        return not (self.paused or self.ageing_ms or self.lease_ms)
+
+    @property
+    def leased(self) -> int:
+        """Running tasks."""
+        return self.by_state.leased
+
+    def moved(self, priority: int, origin: int, to: int) -> None:
+        """Counts a task out of a state and into another."""
+        self.by_state.add(origin, -1)
+        self.by_state.add(to, 1)
+        change = 1 if to == READY else -1 if origin == READY else 0
+        if priority >= TIER_HIGH_MIN:
+            self._ready_high += change
+        elif priority < TIER_NORMAL_MIN:
+            self._ready_low += change
+        self.touch()
+        if not self.is_listed and self.is_spare:
+            self._spare.add(self)
+
+    def took(self, place: bytes) -> None:
+        """The task at this place, the smallest of all, was claimed or looked at. Recorded even if
+        nothing else changes: `low` is part of the state, the same on a node that restarted."""
+        self.low = place
+        self.touch()
+
+
+class Queues:
+    """All queues by name."""
+
+    __slots__ = ("_changed", "_last", "_names", "_rooms", "_view", "by_name", "spare")
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._rooms = Rooms()
+        self._changed: dict[str, Queue] = {}
+        self._names: list[str] = []  # sorted
+        self.by_name: dict[str, Queue] = {}
+        self._last: Queue | None = None  # that `find` returned: mostly it is asked for again
+        self.spare = SpareQueues(self.by_name)
+        for key, record in view.scan(keys.QUEUE, None, QUEUE_COUNT_MAX):
+            self._add(key[1:].decode(), record)
+
+    def __len__(self) -> int:
+        return len(self.by_name)
+
+    def _add(self, name: str, record: bytes | None) -> Queue:
+        queue = Queue(self._view, self._rooms, name, record, self._changed, self.spare)
+        self.by_name[name] = queue
+        self.spare.add(queue)
+        insort(self._names, name)
+        return queue
+
+    def find(self, name: str) -> Queue | None:
+        """The queue, or None."""
+        queue = self._last
+        if queue is None or queue.name != name:
+            queue = self._last = self.by_name.get(name)
+        return queue
+
+    def of(self, task: Task) -> Queue:
+        """The queue of a task that has not ended."""
+        queue = self.find(task.queue)
+        assert queue is not None, "a task without its queue"
+        return queue
+
+    def names(self) -> list[str]:
+        """All names, sorted. Not to be changed."""
+        return self._names
+
+    def make(self, name: str) -> Queue | Refusal:
+        """A queue that is not there yet. Refused: TOO_MANY_QUEUES."""
+        if len(self.by_name) >= QUEUE_COUNT_MAX:
+            text = f"there are {QUEUE_COUNT_MAX} queues; no more can be made"
+            return refuse(ErrorCode.TOO_MANY_QUEUES, text)
+        return self._add(name, None)
+
+    def remove(self, queue: Queue) -> None:
+        """An empty queue leaves."""
+        assert not any(queue.counts), "a queue that has tasks"
+        del self.by_name[queue.name]
+        self._last = None
+        self.spare.remove(queue)
+        del self._names[bisect_left(self._names, queue.name)]
+        self._changed.pop(queue.name, None)
+        self._rooms.leave(queue.window)
+        self._view.delete(keys.QUEUE + queue.name.encode())
+
+    def save(self) -> None:
+        """Writes the records of queues that changed."""
+        for name, queue in self._changed.items():
+            self._view.put(keys.QUEUE + name.encode(), queue.encode())
+            queue.is_changed = False
+        self._changed.clear()
+
+
+def ensure_queue(state: State, name: str) -> Queue | Refusal:
+    """The queue, made if there is none. Refused: TOO_MANY_QUEUES."""
+    queues = state.queues
+    queue = queues.find(name)
+    if queue is not None:
+        return queue
+    if len(queues.by_name) >= QUEUE_COUNT_MAX and state.runs(GIVES_WAY_LEVEL):
+        spare = queues.spare.first()
+        if spare is not None:
+            queues.remove(spare)
+    return queues.make(name)
+
+
+def create_queue(state: State, command: CreateQueue) -> Done | Refusal:
+    """Makes a queue with its settings; the same again is fine."""
+    lease_ms = command.lease_ms or 0
+    queue = state.queues.find(command.queue)
+    if queue is None:
+        made = ensure_queue(state, command.queue)
+        if isinstance(made, Refusal):
+            return made
+        made.ageing_ms, made.lease_ms = command.ageing_ms, lease_ms
+        return Done()
+    if (queue.ageing_ms, queue.lease_ms) != (command.ageing_ms, lease_ms):
+        text = (
+            f"queue {command.queue} exists with ageing_ms={queue.ageing_ms} and "
+            f"lease_ms={queue.lease_ms or None}, which are fixed when a queue is made"
+        )
+        return refuse(ErrorCode.ALREADY_EXISTS, text)
+    return Done()
+
+
+def delete_queue(state: State, command: DeleteQueue) -> Done | Refusal:
+    """Removes a queue without waiting, leased and dead tasks; those that have ended need none."""
+    queue = state.queues.find(command.queue)
+    if queue is None:
+        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {command.queue}")
+    counted = (queue.ready, *queue.counts[3:])
+    left = [f"{count} {what}" for count, what in zip(counted, _COUNTED, strict=True) if count]
+    if left:
+        text = f"queue {command.queue} is not empty: {', '.join(left)}"
+        return refuse(ErrorCode.WRONG_STATE, text)
+    state.queues.remove(queue)
+    return Done()
+
+
+def pause_queue(state: State, command: PauseQueue) -> Done | Refusal:
+    """Claims pass the queue over."""
+    return _set_paused(state, command.queue, paused=True)
+
+
+def resume_queue(state: State, command: ResumeQueue) -> Done | Refusal:
+    """Claims see the queue again."""
+    done = _set_paused(state, command.queue, paused=False)
+    if isinstance(done, Done):
+        state.readied.add(command.queue)
+    return done
+
+
+def _set_paused(state: State, name: str, *, paused: bool) -> Done | Refusal:
+    queue = state.queues.find(name)
+    if queue is None:
+        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {name}")
+    queue.paused = paused
+    if paused:
+        state.flow.end_reservations_in(name)
+    queue.touch()
+    state.queues.spare.add(queue)
+    return Done()

@@ -1,0 +1,168 @@
+"""Everything the handlers work on: the view, the clocks, and caches rebuilt from the heads alone.
+
+Loading reads queues, workers, claims and leases, never the backlog, so that it costs the same
+with ten tasks waiting and with ten million.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from taskq.machine.flow.memory import Flow
+from taskq.machine.live import age
+from taskq.machine.live.lease import Lease, Leases
+from taskq.machine.live.level import load_level
+from taskq.machine.live.queue import Queues
+from taskq.machine.live.worker import Workers
+from taskq.machine.maps.memory import Maps
+from taskq.machine.records import keys
+from taskq.machine.records.due import DueIndex
+from taskq.machine.records.late_writes import LateWrites
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
+from taskq.machine.schedules.memory import Schedules
+from taskq.machine.settings import load_settings
+from taskq.machine.store.bundles import Bundles
+from taskq.machine.store.counters import Counters
+from taskq.machine.store.finished import Finished
+from taskq.machine.store.forgotten_ids import ForgottenIds
+from taskq.machine.store.task import Task
+from taskq.machine.store.task_index import SINCE_LEVEL, TaskIndex
+from taskq.machine.store.young import YoungTasks
+
+# The due indices whose `low` is stored, in the order of the record; append only.
+_INDEXED = (
+    keys.DUE_ELAPSED,
+    keys.DUE_WALL,
+    keys.TTL,
+    keys.DEAD,
+    keys.FORGET_DUE,
+)
+
+_NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
+
+# From here on a move of the log's wall time is noted. A leader makes up for less by itself.
+MOVED_BACK_MS, MOVED_FORWARD_MS = -5_000, 60_000
+
+
+class LeaseLost(NamedTuple):
+    """A lease ended without an outcome: something for the log."""
+
+    task_id: bytes
+    queue: str
+    worker_id: bytes
+    why: str
+    expiries: int
+
+
+class CancelWanted(NamedTuple):
+    """A running task should stop: to be pushed to its worker."""
+
+    task_id: bytes
+    token: int
+    worker_id: bytes
+
+
+class State:
+    """See the module. `elapsed` and `wall` are the stamps of the entry being applied; `age_offset`
+    is that of `age.py`, None at feature level 1. `wall_moved`: the wall time after its last move,
+    and by how many ms."""
+
+    __slots__ = (
+        *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
+        *("wall_moved", "settings", "counters"),
+        *("queues", "leases", "workers", "indices", "finished", "young", "index"),
+        *("flow", "schedules", "maps", "bundles", "forgotten", "forgotten_ids"),
+        *("readied", "ended", "cancels", "lost", "written", "opened", "_late"),
+    )
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        record = view.get(keys.CLOCKS)
+        fields: list[Any] = _NO_CLOCKS if record is None else unpack(record)
+        self.elapsed: int = fields[0]
+        self.wall: int = fields[1]
+        self.sequence: int = fields[2]
+        self.token: int = fields[3]
+        self.finished = Finished(view, fields[5], fields[6])
+        lows: list[int] = fields[4] + [0] * (len(_INDEXED) - len(fields[4]))
+        self.indices = {f: DueIndex(view, f, low) for f, low in zip(_INDEXED, lows, strict=True)}
+        self.level, self.age_offset = load_level(view.get(keys.LEVEL))
+        moved = view.get(keys.WALL_MOVED)
+        self.wall_moved: tuple[int, int] | None = None if moved is None else tuple(unpack(moved))
+        self.settings = load_settings(view.get(keys.SETTINGS))
+        self.counters = Counters(view.get(keys.COUNTERS))
+        self.queues = Queues(view)
+        self.workers = Workers(view)
+        self._late = LateWrites(view, self._write_out)
+        self.young = YoungTasks(self._late)
+        self.leases = Leases(self._late, self.workers)
+        self.flow = Flow(view)
+        self.schedules = Schedules(view)
+        self.maps = Maps(view)
+        self.forgotten = self.indices[keys.FORGET_DUE]  # each submit looks at it
+        self.forgotten_ids = ForgottenIds(view)
+        self.bundles = Bundles(view, self.young)
+        self.index: TaskIndex | None = None
+        self.follow_level()
+        self.begin(self.elapsed, self.wall)
+
+    def runs(self, level: int) -> bool:
+        """The gate of every change of what an entry does (A14): whether the cluster is at this
+        feature level or above it. All nodes answer alike at the same entry."""
+        return self.level >= level
+
+    def follow_level(self) -> None:
+        """Begins what the feature level brings."""
+        self._late.follow_level(self.level)
+        if self.index is None and self.runs(SINCE_LEVEL):
+            self.index = TaskIndex(self.view, self.bundles)
+
+    def _write_out(self, family: bytes) -> None:
+        if not self._late.may_wait:
+            return  # nothing is held back, also while the state is loaded
+        if family == keys.CLAIM:
+            self.leases.write_out()
+        else:
+            self.young.write_out(family)
+
+    def begin(self, elapsed: int, wall: int) -> None:
+        """An entry with these stamps is about to be applied. Cluster time never goes back; wall
+        time does when the clocks of most members were wrong and have been corrected."""
+        assert elapsed >= self.elapsed, "cluster time went back"
+        assert wall >= self.wall or self.runs(2), "the log's wall time went back"
+        if self.runs(2) and self.wall:
+            self._note_move(wall - self.wall - (elapsed - self.elapsed), wall)
+        self.elapsed, self.wall = elapsed, wall
+        self.readied: set[str] = set()
+        self.ended: list[bytes] = []
+        self.cancels: list[CancelWanted] = []
+        self.lost: list[LeaseLost] = []
+        self.written: set[bytes] = set()
+        self.opened: dict[str, list[str]] = {}
+
+    def _note_move(self, by_ms: int, wall: int) -> None:
+        """Wall time has moved by so much more than cluster time: clocks were set, or all nodes were
+        down. People want to know."""
+        if not MOVED_BACK_MS < by_ms < MOVED_FORWARD_MS:
+            self.wall_moved = wall, by_ms
+            self.view.put(keys.WALL_MOVED, pack(*self.wall_moved))
+
+    def save(self) -> None:
+        """Writes what changes with every entry: clocks, counters, and all that is changed often."""
+        lows = [index.low for index in self.indices.values()]
+        self.finished.save(age.now(self))
+        ended = (self.finished.low, self.finished.count)
+        clocks = pack(self.elapsed, self.wall, self.sequence, self.token, lows, *ended)
+        self.view.put(keys.CLOCKS, clocks)
+        self.counters.save(self.view)
+        self.queues.save()
+        self.workers.save()
+        self.leases.save()
+        self.bundles.save()
+        if self.index is not None:
+            self.index.save()
+
+    def lost_lease(self, task: Task, lease: Lease, why: str) -> None:
+        """Notes a lease that ended without an outcome."""
+        self.lost.append(LeaseLost(task.id, task.queue, lease.worker_id, why, task.expiries))

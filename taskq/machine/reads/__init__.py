@@ -1,0 +1,1 @@
+"""Questions about the state. They change nothing."""

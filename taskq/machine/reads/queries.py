@@ -1,0 +1,444 @@
+"""Questions: what is known of tasks, queues, workers and counts. They change nothing.
+
+`limit` says of which queues and workers the asker may know; None: of all. What belongs to others is
+answered as what is not there.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from heapq import nsmallest
+from itertools import islice
+from typing import TYPE_CHECKING, Protocol
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import (
+    ATTEMPT_HISTORY_MAX,
+    FRAME_SIZE_MAX,
+    HIDE_ARGS_HEADER,
+    LIST_SCAN_MAX,
+    MIB,
+    WORKER_QUEUES_SHOWN,
+    WORKER_TASKS_SHOWN,
+)
+from taskq.machine.reads.causes import causes_of, due_wall_ms
+from taskq.machine.reads.name_ranges import covered_names
+from taskq.machine.records import keys
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.records.record import unpack, unpack_raw
+from taskq.machine.store.task import (
+    COMPLETED,
+    CONTENT_SIZE_IN_HEAD,
+    DID_COMPLETE,
+    ENDED_STATES,
+    LEASED,
+    READY,
+    Task,
+    load_task,
+    payload_of,
+    shown,
+)
+from taskq.machine.store.task_index import EVERYTHING, Kind, Wanted
+from taskq.results import (
+    Attempt,
+    FoundTasks,
+    QueuePage,
+    QueueView,
+    Stats,
+    TaskDetails,
+    TaskPage,
+    TaskState,
+    TaskView,
+    WorkerPage,
+    WorkerTask,
+    WorkerView,
+)
+from taskq.terms import NO_TERMS, write_terms
+
+if TYPE_CHECKING:
+    from taskq.commands import (
+        DescribeTask,
+        FindTasks,
+        GetStats,
+        ListDead,
+        ListQueues,
+        ListTasks,
+        ListWorkers,
+        QueryStatus,
+    )
+    from taskq.machine.live.state import State
+    from taskq.machine.live.worker import Worker
+
+
+class Limit(Protocol):
+    """What the asker may know of. `only`: the queue if it is a single one, else None."""
+
+    @property
+    def only(self) -> str | None: ...
+
+    @property
+    def pattern(self) -> str: ...
+
+    @property
+    def mark(self) -> bytes:
+        """What the ids of its workers begin with."""
+
+    def covers(self, queue: str, /) -> bool:
+        """Whether of this queue and its tasks."""
+
+    def holds(self, worker_id: bytes, /) -> bool:
+        """Whether of this worker."""
+
+
+# A page ends with the task that exceeds this: error texts and headers can make one task 1.6 MiB.
+_PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
+# Records read at once: a node does nothing else meanwhile, and 32 headers make one 256 KiB.
+_SCAN_COUNT = 500
+# Ids that a listing passes without reading their tasks, in the time in which it reads one task.
+_PASSED_COUNT = 8
+# A listing hands back a cursor once it has looked at so much.
+_SCAN_SIZE_MAX = 8 * MIB
+# Tasks that are looked at for an id that was shortened, and that are named at most.
+_FIND_SCAN_COUNT, _FOUND_COUNT_MAX = 100, 10
+# Of a task's view, what its sizes do not count: the reason, ids in hex, numbers.
+_VIEW_SIZE = 5_000
+# Tasks that are counted before a ready one, for a question about one task: programs repeat it.
+_AHEAD_COUNT_MAX = 100
+
+
+def query_status(
+    state: State, command: QueryStatus, limit: Limit | None = None
+) -> TaskView | Refusal:
+    """All that is known of a task. Refused: NOT_FOUND."""
+    task = load_task(state, command.task_id)
+    if task is None or (limit is not None and not limit.covers(task.queue)):
+        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+    result = None
+    if command.with_result and task.result_size >= 0:
+        result = task.content
+        if task.result_size > CONTENT_SIZE_IN_HEAD:
+            stored = state.view.get(keys.RESULT + task.id)
+            assert stored is not None, "a task without its result"
+            result = unpack_raw(stored)
+    return _view(state, task, result)
+
+
+def describe_task(
+    state: State, command: DescribeTask, limit: Limit | None = None
+) -> TaskDetails | Refusal:
+    """All that is known of a task, but for its result. Refused: NOT_FOUND."""
+    task = load_task(state, command.task_id)
+    if task is None or not _covers(limit, task.queue):
+        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+    hidden = HIDE_ARGS_HEADER in task.headers
+    payload = None
+    if command.payload_size_max and not hidden and task.state not in ENDED_STATES:
+        payload = payload_of(state, task)[: command.payload_size_max]
+    causes = causes_of(state, [task], limit, _AHEAD_COUNT_MAX)
+    terms = task.terms or NO_TERMS
+    if hidden and terms.unique:  # it may be made of the arguments
+        terms = terms._replace(unique="(hidden)")
+    view = _view(state, task, None)
+    return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms))
+
+
+def _view(state: State, task: Task, result: bytes | None) -> TaskView:
+    due = due_wall_ms(state, task)
+    # In the order of `TaskView`: with keywords a read costs a third more.
+    return TaskView(
+        task.id,
+        task.state,
+        task.queue,
+        task.name,
+        task.priority,
+        task.headers,
+        task.payload_size,
+        task.submitted_wall,
+        due,
+        task.started_wall,
+        task.ended_wall,
+        task.attempt,
+        task.retries,
+        task.max_retries,
+        task.expiries,
+        task.worker.hex(),
+        task.token,
+        task.cancel_requested and task.state == LEASED,
+        task.reason,
+        task.result_size >= 0,
+        result,
+        _attempts(state, task),
+    )
+
+
+def _attempts(state: State, task: Task) -> list[Attempt]:
+    attempts = []
+    if task.attempt > 1 or task.state not in (COMPLETED, LEASED):
+        for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
+            record = state.view.get(keys.attempt_key(task.id, number))
+            if record is not None:
+                worker, started, ended, outcome, error = unpack(record)
+                attempts.append(Attempt(number, worker.hex(), started, ended, outcome, error))
+    if task.state == COMPLETED and task.outcome == DID_COMPLETE:
+        times = (task.started_wall, task.ended_wall)
+        attempts.append(Attempt(task.attempt, task.worker.hex(), *times, "completed", ""))
+    elif task.state == LEASED:
+        run = (task.attempt, task.worker.hex(), task.started_wall, 0, "running", "")
+        attempts.append(Attempt(*run))
+    return attempts
+
+
+def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> TaskPage:
+    """Tasks in the order of their ids, or with `newest` the greatest id first."""
+    queue = command.queue
+    if queue is None and limit is not None:
+        queue = limit.only
+    wanted = Wanted(command.state, queue, command.name)
+    index = state.index
+    if index is None or not index.complete:
+        return _look_through(state, command, wanted, limit)
+    after = b"" if command.after is None else command.after
+    if command.state == LEASED:
+        found: Iterable[bytes] = _running(state, wanted, after, newest=command.newest)
+    elif command.newest:
+        found = index.find_back(wanted, after)
+    else:
+        found = index.find(wanted, after)
+    page = _Page(state, command.limit)
+    room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
+    for task_id in found:
+        if _is_ruled_out(state, wanted, task_id):
+            steps -= 1
+        else:
+            task = load_task(state, task_id)
+            assert task is not None, "an index with a task that is not there"
+            room, steps = room - task.head_size, steps - _PASSED_COUNT
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
+                page.add(task)
+        if page.is_full or room < 0 or steps <= 0:
+            return TaskPage(page.tasks, task_id)
+    return TaskPage(page.tasks, None)
+
+
+def _is_ruled_out(state: State, wanted: Wanted, task_id: bytes) -> bool:
+    """Whether the leases show that a task is not wanted. Most of them have their task."""
+    lease = state.leases.by_task.get(task_id)
+    if lease is None:
+        return wanted.state == LEASED
+    if lease.task is None:
+        return wanted.state == READY
+    return not wanted.fits(Kind(LEASED, lease.task.queue, lease.task.name))
+
+
+def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
+    """Tasks whose ids lie between two."""
+    first = int.from_bytes(command.first)
+    after = (first - 1).to_bytes(ID_SIZE) if first else b""
+    index = state.index
+    if index is not None and index.complete:
+        found: Iterable[bytes] = index.find(EVERYTHING, after)
+    else:
+        heads = state.view.scan(keys.TASK, keys.TASK + after, _FIND_SCAN_COUNT)
+        found = [key[1:] for key, _ in heads]
+    ids: list[bytes] = []
+    for count, task_id in enumerate(found, 1):
+        if task_id > command.last:
+            return FoundTasks(ids, False)
+        if len(ids) == _FOUND_COUNT_MAX:
+            return FoundTasks(ids, True)
+        task = load_task(state, task_id)
+        if task is not None and _covers(limit, task.queue):
+            ids.append(task_id)
+        if count == _FIND_SCAN_COUNT:
+            return FoundTasks(ids, True)
+    return FoundTasks(ids, False)
+
+
+def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> Iterable[bytes]:
+    """Ids of running tasks, in order, and maybe of a few others."""
+    if wanted.queue is not None:
+        queue = state.queues.find(wanted.queue)
+        if queue is None or not queue.leased:
+            return ()
+    ids = state.leases.task_ids()
+    return ids.descending(after or None) if newest else ids.ascending(after + b"\0")
+
+
+def _look_through(
+    state: State, command: ListTasks, wanted: Wanted, limit: Limit | None
+) -> TaskPage:
+    """Lists tasks by looking at all of them, while there is no complete index."""
+    after = None if command.after is None else keys.TASK + command.after
+    scan = state.view.scan_back if command.newest else state.view.scan
+    page = _Page(state, command.limit)
+    scan_room = _SCAN_SIZE_MAX
+    for _ in range(LIST_SCAN_MAX // _SCAN_COUNT):
+        found = scan(keys.TASK, after, _SCAN_COUNT)
+        for key, record in found:
+            after = key
+            scan_room -= len(record)
+            task = Task.decode(key[1:], record)
+            if task.state == READY:
+                task = load_task(state, task.id) or task  # it may be leased
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
+                page.add(task)
+                if page.is_full:
+                    return TaskPage(page.tasks, key[1:])
+        if len(found) < _SCAN_COUNT:
+            return TaskPage(page.tasks, None)
+        if scan_room < 0:
+            break
+    return TaskPage(page.tasks, None if after is None else after[1:])
+
+
+class _Page:
+    """Tasks that are shown together: as many as were asked for, and as fit a frame."""
+
+    def __init__(self, state: State, count_max: int) -> None:
+        self.tasks: list[TaskView] = []
+        self._state = state
+        self._count_max = count_max
+        self._room = _PAGE_SIZE
+
+    def add(self, task: Task) -> None:
+        """Shows a task; the page may be full then."""
+        self.tasks.append(_view(self._state, task, None))
+        self._room -= task.head_size + task.history_size + _VIEW_SIZE
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it takes no more tasks."""
+        return len(self.tasks) == self._count_max or self._room < 0
+
+
+def _covers(limit: Limit | None, queue: str) -> bool:
+    """Whether the asker may know of a queue."""
+    return limit is None or limit.covers(queue)
+
+
+def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> TaskPage:
+    """Dead tasks, those that died first first."""
+    name = command.queue
+    if name is None and limit is not None:
+        name = limit.only
+    if name is not None and not has_dead(state, name):
+        return TaskPage([], None)
+    page = _Page(state, command.limit)
+    room = _SCAN_SIZE_MAX
+    for count, place in enumerate(_dead_after(state, command.after or b"", command.limit), 1):
+        task = load_task(state, place[-ID_SIZE:])
+        assert task is not None, "a retention index without a task"
+        room -= task.head_size
+        if name in (None, task.queue) and _covers(limit, task.queue):
+            page.add(task)
+        if page.is_full or room < 0 or count == LIST_SCAN_MAX:
+            return TaskPage(page.tasks, place)
+    return TaskPage(page.tasks, None)
+
+
+def has_dead(state: State, name: str) -> bool:
+    """Whether there is a queue of this name with dead tasks."""
+    queue = state.queues.find(name)
+    return queue is not None and queue.by_state.dead > 0
+
+
+def _dead_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
+    """The ends of the keys of dead tasks. It reads `count` at first, then more at once."""
+    while True:
+        count = min(count, _SCAN_COUNT)
+        found = [key[1:] for key, _ in state.view.scan(keys.DEAD, keys.DEAD + after, count)]
+        yield from found
+        if len(found) < count:
+            return
+        after, count = found[-1], 2 * count
+
+
+def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -> QueuePage:
+    """Queues in the order of their names."""
+    # Names are ASCII: sorted as text and as bytes alike.
+    after = "" if command.after is None else command.after.decode("utf-8", "replace")
+    names = list(islice(covered_names(state.queues.names(), after, limit), command.limit + 1))
+    views = []
+    for name in names[: command.limit]:
+        queue = state.queues.by_name[name]
+        lease_ms = queue.lease_ms or state.settings.lease_ms
+        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *queue.counts))
+    more = len(names) > command.limit
+    return QueuePage(views, views[-1].name.encode() if more else None)
+
+
+def list_workers(state: State, command: ListWorkers, limit: Limit | None = None) -> WorkerPage:
+    """Workers in the order of their ids."""
+    known = state.workers.ids()
+    start, stop = _workers_of(state, limit)
+    start = max(start, bisect_right(known, command.after or b""))
+    ids = known[start : min(start + command.limit + 1, stop)]
+    views = []
+    for worker_id in ids[: command.limit]:
+        worker = state.workers.find(worker_id)
+        assert worker is not None
+        queues = state.workers.serving.queues_of(worker_id)
+        view = WorkerView(
+            worker_id=worker_id,
+            name=worker.name,
+            concurrency=worker.concurrency,
+            seen_ms=state.elapsed - worker.seen_ms,
+            leased=worker.leased,
+            cpu_permille=worker.cpu_permille,
+            memory_size=worker.memory_size,
+            registered_wall_ms=worker.registered_wall,
+            queues=list(queues[:WORKER_QUEUES_SHOWN]),
+            queue_count=len(queues),
+            tasks=_tasks_of(state, worker),
+        )
+        views.append(view)
+    more = len(ids) > command.limit
+    return WorkerPage(views, views[-1].worker_id if more else None)
+
+
+def _workers_of(state: State, limit: Limit | None) -> tuple[int, int]:
+    """Where the workers that the asker may know of begin and end among all."""
+    known, mark = state.workers.ids(), b"" if limit is None else limit.mark
+    return bisect_left(known, mark), bisect_right(known, mark.ljust(ID_SIZE, b"\xff"))
+
+
+def _tasks_of(state: State, worker: Worker) -> list[WorkerTask]:
+    """The first tasks that a worker holds, by the numbers of its claims."""
+    claims = nsmallest(WORKER_TASKS_SHOWN, worker.holding)
+    leases = (lease for number in claims for lease in worker.holding[number].leases.values())
+    tasks = map(state.leases.task_of, islice(leases, WORKER_TASKS_SHOWN))
+    return [WorkerTask(task.id, task.name, task.queue, task.started_wall) for task in tasks]
+
+
+def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
+    """Counts; what concerns the node (id, leader, term, index) is filled in by the node. With a
+    `limit` only what is counted by queue and by worker; the rest is empty or 0."""
+    if limit is not None:
+        return _stats_of(state, limit)
+    counters = state.counters
+    counts = counters.states
+    states = {s.name.lower(): counts[s.value] for s in TaskState}
+    sizes = (counters.waiting_size, counters.finished_size, counters.dead_size)
+    known = (len(state.queues), len(state.workers), state.elapsed, state.wall)
+    durations = (list(counters.durations), counters.duration_sum_ms)
+    return Stats(states, counters.totals(), *durations, *sizes, *known, "", "", 0, 0)
+
+
+def _stats_of(state: State, limit: Limit) -> Stats:
+    names = covered_names(state.queues.names(), "", limit)
+    queues = [state.queues.by_name[name].counts for name in names]
+    high, normal, low, scheduled, retrying, leased, dead = map(
+        sum, zip([0] * 7, *queues, strict=True)
+    )
+    states = {
+        TaskState.SCHEDULED: scheduled,
+        TaskState.READY: high + normal + low,
+        TaskState.LEASED: leased,
+        TaskState.RETRYING: retrying,
+        TaskState.DEAD: dead,
+    }
+    named = {known.name.lower(): count for known, count in states.items()}
+    start, stop = _workers_of(state, limit)
+    known = (len(queues), stop - start, state.elapsed, state.wall)
+    return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0)

@@ -1,0 +1,1 @@
+"""Keys and records of the ordered map, and containers that are built on it."""

@@ -1,0 +1,238 @@
+"""Claiming: the next ready tasks of the queues, under a lease and a new token each."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import (
+    CLAIM_COUNT_MAX,
+    CLAIMS_REMEMBERED_MAX,
+    FRAME_MARGIN,
+    FRAME_SIZE_MAX,
+    HEADER_COUNT_MAX,
+    HEADER_SIZE_MAX,
+    LANE_HEADER,
+    LEASES_PER_WORKER_MAX,
+    LIMITS_HEADER,
+)
+from taskq.machine.flow.reservations import reserve_for
+from taskq.machine.flow.rules import open_limits
+from taskq.machine.flow.traffic import count_run, is_blocked, line_up, next_line, step_out
+from taskq.machine.live.lease import Claim, Lease, begin_run, lease_ms_for
+from taskq.machine.live.queue import Queue
+from taskq.machine.live.ready import leave_ready
+from taskq.machine.live.ttl import stop_ttl
+from taskq.machine.records import keys
+from taskq.machine.rules.ending import expire_if_over
+from taskq.machine.store.task import (
+    HEADS_AT_ONCE,
+    LEASED,
+    READY,
+    Task,
+    find_task,
+    load_task,
+    move,
+    payload_of,
+    read_heads,
+    save_task,
+)
+from taskq.results import Claimed, ClaimedTask
+from taskq.terms import Terms
+
+if TYPE_CHECKING:
+    from taskq.commands import ClaimTask
+    from taskq.machine.live.state import State
+
+# Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
+_EXPIRED_MAX: Final = 100
+# The same for blocked tasks that it moves out of the way, and for limits whose time has come.
+_SET_ASIDE_MAX: Final = 1_000
+_OPENED_MAX = 100
+
+
+class Granted:
+    """What a claim returned, before the payloads are read: only the node that answers the worker
+    needs them (`with_payloads`). Each lease has its task."""
+
+    __slots__ = ("leases", "max_tasks")
+
+    def __init__(self, leases: list[Lease], max_tasks: int) -> None:
+        self.leases = leases
+        self.max_tasks = max_tasks
+
+    @property
+    def tasks(self) -> list[tuple[Task, Lease]]:
+        """The tasks, each with its lease."""
+        return [(lease.task, lease) for lease in self.leases if lease.task is not None]
+
+
+def why_no_claim(command: ClaimTask) -> Refusal | None:
+    """Why a claim makes no sense and must not get into the log, or None: it says that its own
+    answer has come, which would forget claims that are yet to be made."""
+    if command.lowest_unanswered <= command.claim_number:
+        return None
+    text = f"lowest_unanswered: at most the claim's own number, {command.claim_number}"
+    return refuse(ErrorCode.INVALID_REQUEST, text)
+
+
+def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
+    """Gives out ready tasks; a repeated claim returns those of its tasks that are still valid."""
+    worker = state.workers.contact(state, command.worker_id)
+    if isinstance(worker, Refusal):
+        return worker
+    count_max: int = min(command.max_tasks, state.settings.max_batch_claim)
+    count_max = min(count_max, CLAIM_COUNT_MAX)
+    state.workers.forget_claims(state, worker, command.lowest_unanswered)
+    state.workers.changed(worker)
+    if worker.leaving or command.claim_number < worker.claim_floor:
+        return Granted([], count_max)
+    remembered = worker.claims.get(command.claim_number)
+    if remembered is not None:
+        return Granted(_granted(state, remembered), count_max)
+    if len(worker.claims) >= CLAIMS_REMEMBERED_MAX:
+        text = f"{CLAIMS_REMEMBERED_MAX} claims of this worker are unanswered"
+        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
+    room = LEASES_PER_WORKER_MAX - worker.leased
+    if room <= 0:
+        text = f"this worker holds {LEASES_PER_WORKER_MAX} tasks; a heartbeat can name no more"
+        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
+    claim = Claim(worker, command.claim_number, state.wall, state.elapsed)
+    _take(state, claim, command, min(count_max, room))
+    if claim.leases:
+        state.leases.add(claim)
+    return Granted(_granted(state, claim), count_max)
+
+
+def _granted(state: State, claim: Claim) -> list[Lease]:
+    leases = list(claim.leases.values())
+    for lease in leases:
+        state.leases.task_of(lease)
+    return leases
+
+
+def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
+    room = FRAME_SIZE_MAX - FRAME_MARGIN
+    ahead: dict[bytes, Task] = {}
+    expired_max, aside_max = _EXPIRED_MAX, _SET_ASIDE_MAX
+    flow = state.flow
+    if flow.bands:
+        open_limits(state, _OPENED_MAX)
+    for name in command.queues:
+        queue = state.queues.find(name)
+        if queue is None or queue.paused:
+            continue
+        lease_ms = lease_ms_for(state, queue.lease_ms, command.lease_ms)
+        if claim.leases:
+            claim.plain = False  # those of this queue may be longer or shorter
+        while len(claim.leases) < count_max and expired_max and aside_max:
+            task = _next(state, queue, ahead, count_max - len(claim.leases))
+            if flow.blocks and task is not None and is_blocked(state, task):
+                _set_aside(state, task)
+                aside_max -= 1
+                continue
+            if flow.bands and name in flow.bands:
+                task = _in_turn(state, queue, task, ahead)
+            if task is None:
+                break
+            if task.ttl_deadline and expire_if_over(state, task):
+                expired_max -= 1
+                continue
+            # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
+            room -= task.payload_size + task.head_size
+            if room < 0 and claim.leases:
+                if not task.line:
+                    queue.window.push(task.place, task.id)
+                return
+            _grant(state, claim, task, lease_ms)
+        if not (expired_max and aside_max):
+            state.readied.add(name)  # there may be more behind: whoever waits should look again
+
+
+def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> Task | None:
+    """The first ready task of a queue outside of lines; places that were left are dropped.
+    `ahead`: heads that this claim has read; `count`: how many tasks it still wants."""
+    while (found := queue.window.pop(queue.ready)) is not None:
+        place, task_id = found
+        task = find_task(state, task_id) or ahead.pop(task_id, None)
+        if task is None:
+            heads = [task_id, *queue.window.upcoming(min(count, HEADS_AT_ONCE) - 1)]
+            ahead.update(read_heads(state, heads))
+            task = ahead.pop(task_id, None)
+        if task is not None and task.state == READY and task.place == place and not task.line:
+            queue.took(place)
+            return task
+    return None
+
+
+def _set_aside(state: State, task: Task) -> None:
+    """A task that was ready before it was blocked goes into a line, where no claim meets it."""
+    leave_ready(state, task)
+    line_up(state, task)
+    save_task(state, task)
+
+
+def _in_turn(
+    state: State, queue: Queue, plain: Task | None, ahead: dict[bytes, Task]
+) -> Task | None:
+    """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
+    if queue.name in state.flow.asking:
+        reserve_for(state, queue.name, plain)
+    line = next_line(state, state.flow.bands[queue.name], plain)
+    if line is None:
+        return plain
+    if plain is not None:
+        queue.window.push(plain.place, plain.id)
+        ahead[plain.id] = plain
+    task = load_task(state, line.front[0][keys.PLACE_SIZE :])
+    assert task is not None, "a line without its task"
+    return task
+
+
+def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
+    stop_ttl(state, task)
+    if task.line:
+        step_out(state, task)
+    else:
+        leave_ready(state, task)
+    move(state, task, LEASED)
+    state.token += 1
+    state.counters.claimed += 1
+    deadline, run_deadline = state.elapsed + lease_ms, 0
+    if task.timeout_ms:
+        run_deadline = state.elapsed + task.timeout_ms
+        deadline = min(deadline, run_deadline)
+        claim.plain = False
+    token = state.token
+    lease = Lease(claim, token, task.id, lease_ms, deadline, run_deadline)
+    claim.leases[token] = lease
+    begin_run(task, lease)
+    if state.flow.bands:
+        count_run(state, task, 1)
+
+
+def with_payloads(state: State, granted: Granted) -> Claimed:
+    """The reply to a claim. To be called before the next entry is applied."""
+    tasks = []
+    for lease in granted.leases:
+        task = state.leases.task_of(lease)
+        if task.state != LEASED or task.token != lease.token:
+            continue  # taken away within the same entry
+        payload = payload_of(state, task)
+        headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
+        # fmt: off
+        fields = (
+            task.id, lease.token, task.queue, task.name, payload, headers, task.priority,
+            task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
+        )
+        # fmt: on
+        tasks.append(tuple.__new__(ClaimedTask, fields))  # the call takes twice as long
+    return tuple.__new__(Claimed, (tasks, granted.max_tasks))
+
+
+def _with_terms(headers: dict[str, str], terms: Terms) -> dict[str, str]:
+    told = dict(headers)
+    for name, value in ((LIMITS_HEADER, terms.limits), (LANE_HEADER, terms.lane)):
+        if value and len(told) < HEADER_COUNT_MAX:
+            told[name] = value[:HEADER_SIZE_MAX]
+    return told

@@ -1,0 +1,140 @@
+"""How tasks end and how runs are remembered: the moves to final states, and attempts.
+
+A finished task keeps its head, result and attempts until retention drops them; its payload goes
+at once, but for dead tasks, which may be redriven.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
+from taskq.machine.flow.submits.unique import after_run, free_key
+from taskq.machine.flow.submits.webhooks import note_end
+from taskq.machine.flow.traffic import quit_line
+from taskq.machine.live import age
+from taskq.machine.live.ready import leave_ready, make_ready
+from taskq.machine.live.ttl import has_run_out, start_ttl, stop_ttl
+from taskq.machine.records import keys
+from taskq.machine.records.record import pack
+from taskq.machine.rules.schedule import leave_schedule
+from taskq.machine.store.task import (
+    CANCELLED,
+    CONTENT_SIZE_IN_HEAD,
+    DEAD,
+    EXPIRED,
+    READY,
+    Task,
+    move,
+    save_task,
+    shown,
+)
+
+if TYPE_CHECKING:
+    from taskq.machine.live.state import State
+
+# Of an error text, what the head keeps; the whole stands with the attempt.
+REASON_SIZE_MAX = 500
+TTL_ENDED = "TTL ended before a worker took it"
+
+
+def finish(state: State, task: Task, to: int, reason: str) -> None:
+    """Moves a task to a final state and indexes it for retention. The caller saves it."""
+    move(state, task, to)
+    task.ended_wall, task.ended_ms, task.reason = state.wall, state.elapsed, reason
+    if to == DEAD:
+        state.indices[keys.DEAD].add(age.now(state), task.id)
+        state.counters.dead += 1
+    else:
+        state.finished.add(task.id)
+        if task.payload_size > CONTENT_SIZE_IN_HEAD:
+            state.view.delete(keys.PAYLOAD + task.id)
+        task.content = b""
+    state.ended.append(task.id)
+    if task.line:
+        quit_line(state, task)
+    terms = task.terms
+    if terms is not None:
+        if terms.unique:
+            free_key(state, task, terms)
+        if terms.notify:
+            note_end(state, task, terms.notify)
+
+
+def cancel_now(state: State, task: Task, reason: str) -> None:
+    """A task that does not wait any more (or never did) ends as cancelled."""
+    finish(state, task, CANCELLED, reason)
+    state.counters.cancelled += 1
+
+
+def leave_waiting(state: State, task: Task) -> None:
+    """Takes a ready, scheduled or retrying task out of all indices, before it ends."""
+    stop_ttl(state, task)
+    if task.state == READY:
+        leave_ready(state, task)
+    else:
+        leave_schedule(state, task)
+
+
+def end_waiting(state: State, task: Task, to: int, reason: str) -> None:
+    """Ends a waiting task as CANCELLED or EXPIRED, and saves it."""
+    leave_waiting(state, task)
+    if to == EXPIRED:
+        finish(state, task, EXPIRED, reason)
+        state.counters.expired += 1
+    else:
+        cancel_now(state, task, reason)
+    save_task(state, task)
+
+
+def expire_if_over(state: State, task: Task) -> bool:
+    """Ends a waiting task if its TTL has run out. Returns whether it did."""
+    if not has_run_out(state, task):
+        return False
+    end_waiting(state, task, EXPIRED, TTL_ENDED)
+    return True
+
+
+def cancel_if_replaced(state: State, task: Task) -> bool:
+    """A task would be tried again after a run. Cancels it instead if a later submit of its unique
+    key has replaced it meanwhile, and returns whether it did. The caller saves it."""
+    successor: bytes = b"" if task.terms is None else after_run(state, task)
+    if successor:
+        cancel_now(state, task, f"replaced by {shown(successor)}")
+    return bool(successor)
+
+
+def return_to_place(state: State, task: Task) -> None:
+    """A released or reclaimed task is ready again where it was."""
+    make_ready(state, task)
+    start_ttl(state, task)
+
+
+def record_attempt(state: State, task: Task, outcome: str, error: str) -> None:
+    """Remembers a run that did not complete; the oldest beyond the limit is forgotten. To be called
+    while the task counts as leased: `history_size` is part of what other states count."""
+    error = cut(error, ERROR_SIZE_MAX)
+    run = pack(task.worker, task.started_wall, state.wall, outcome, error)
+    state.view.put(keys.attempt_key(task.id, task.attempt), run)
+    task.history_size += len(run)
+    if task.attempt > ATTEMPT_HISTORY_MAX:
+        oldest = keys.attempt_key(task.id, task.attempt - ATTEMPT_HISTORY_MAX)
+        task.history_size -= len(state.view.get(oldest) or b"")
+        state.view.delete(oldest)
+
+
+def cut(text: str, size_max: int) -> str:
+    """At most `size_max` bytes of UTF-8 of a text, its end rather than its beginning: a traceback
+    names the error in its last line."""
+    if len(text) * 4 <= size_max:
+        return text
+    data = text.encode("utf-8", "replace")
+    if len(data) <= size_max:
+        return text
+    return data[-size_max:].decode("utf-8", "ignore")
+
+
+def last_line(error: str) -> str:
+    """The last line of an error text that says something, for the head."""
+    lines = [line.strip() for line in error.splitlines() if line.strip()]
+    return lines[-1][:REASON_SIZE_MAX] if lines else ""

@@ -1,0 +1,143 @@
+"""Submitting: one id makes one task, however often it is sent."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from taskq.commands import SubmitTask
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX, WEBHOOK_QUEUE
+from taskq.machine.flow.traffic import join_line
+from taskq.machine.live.queue import Queue, ensure_queue
+from taskq.machine.live.ready import make_ready
+from taskq.machine.live.ttl import start_ttl
+from taskq.machine.records import keys
+from taskq.machine.records.due import NEVER
+from taskq.machine.records.record import pack_raw
+from taskq.machine.rules.schedule import wait_until
+from taskq.machine.store.draft import Draft
+from taskq.machine.store.task import (
+    BY_ELAPSED,
+    BY_WALL,
+    CONTENT_SIZE_IN_HEAD,
+    SCHEDULED,
+    Task,
+)
+from taskq.results import BatchReply, Submitted
+
+if TYPE_CHECKING:
+    from taskq.commands import SubmitTasks
+    from taskq.machine.live.state import State
+
+RETRY_AFTER_MS = 1_000
+# A task that no frame can carry could never be claimed.
+CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
+
+
+def submit_task(state: State, command: SubmitTask) -> Submitted | Refusal:
+    """Puts a task into its queue, or finds it there.
+
+    Known ids are answered before any limit is looked at. Refused: INVALID_REQUEST,
+    PAYLOAD_TOO_LARGE, QUEUE_FULL, TOO_MANY_QUEUES.
+    """
+    return submit(state, Draft(list(command))) or tuple.__new__(Submitted, (command.id,))
+
+
+def submit_tasks(state: State, command: SubmitTasks) -> BatchReply:
+    """Many submits; one bad task does not spoil the others."""
+    answers: list[list[object]] = []
+    members: list[Any] = command.tasks  # lists, as they came
+    for fields in members:
+        draft = Draft(fields)
+        refusal = submit(state, draft)
+        answers.append([True, (draft.task.id,)] if refusal is None else [False, refusal])
+    return BatchReply(answers)
+
+
+def submit(state: State, draft: Draft) -> Refusal | None:
+    """As `submit_task`; None if the task is there afterwards."""
+    task = draft.task
+    if is_known(state, task.id):
+        return None
+    refusal = why_invalid(state, draft) or why_full(state, 1, task.size)
+    if refusal is not None:
+        return refusal
+    queue = ensure_queue(state, task.queue)
+    if not isinstance(queue, Queue):
+        return queue
+    add_task(state, draft, queue)
+    return None
+
+
+def add_task(state: State, draft: Draft, queue: Queue) -> None:
+    """Puts a task that nothing forbids into its queue."""
+    task, run_at_wall_ms = draft.task, draft.run_at_wall_ms
+    task.queue = queue.name  # many tasks in memory share one text
+    count_submitted(state, task)
+    if run_at_wall_ms is not None and run_at_wall_ms > state.wall:
+        wait_until(state, task, SCHEDULED, BY_WALL, run_at_wall_ms)
+    elif draft.delay_ms:
+        wait_until(state, task, SCHEDULED, BY_ELAPSED, state.elapsed + draft.delay_ms)
+    else:
+        state.young.admit(task, state.flow.lines[task.line].ready if task.line else queue.ready)
+        make_ready(state, task)
+        start_ttl(state, task)
+    store_task(state, task, draft.payload)
+
+
+def count_submitted(state: State, task: Task) -> None:
+    """The task exists from now on. The caller moves it to its first state and stores it."""
+    task.submitted_wall = state.wall
+    state.counters.submitted += 1
+    terms = task.terms
+    if terms is not None and (terms.lane or terms.limits):
+        join_line(state, task)
+
+
+def store_task(state: State, task: Task, payload: bytes) -> None:
+    """Writes the records of a new task."""
+    state.young.create_head(task)
+    if task.payload_size > CONTENT_SIZE_IN_HEAD:
+        state.view.create(keys.PAYLOAD + task.id, pack_raw(payload))
+
+
+def is_known(state: State, task_id: bytes) -> bool:
+    """Whether the id belongs to a task, or to one that was removed lately."""
+    if task_id in state.young.by_id or state.view.get(keys.TASK + task_id) is not None:
+        return True
+    if state.bundles.has(task_id):
+        return True
+    # If none was removed, that spares the look-up.
+    return state.forgotten.next() != NEVER and state.forgotten_ids.has(task_id)
+
+
+def why_invalid(state: State, draft: Draft) -> Refusal | None:
+    """Why a task is refused however much room there is, or None."""
+    task = draft.task
+    if not task.id:
+        return refuse(ErrorCode.INVALID_REQUEST, "id: the node that proposes a task names it")
+    if draft.delay_ms and draft.run_at_wall_ms is not None:
+        text = "delay_ms and run_at_wall_ms: give one of them at most"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
+    if task.queue == WEBHOOK_QUEUE and state.runs(2):  # its tasks are signed when delivered
+        return refuse(ErrorCode.INVALID_REQUEST, f"queue: only the cluster fills {WEBHOOK_QUEUE}")
+    settings, size, head_size = state.settings, task.payload_size, task.head_size
+    if size > settings.payload_size_max:
+        text = f"payload: {size} bytes; at most {settings.payload_size_max} (payload_size_max)"
+        return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
+    if size + head_size > CONTENT_SIZE_MAX:
+        text = f"payload, name and headers: {size + head_size} bytes do not fit a claim's frame"
+        return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
+    return None
+
+
+def why_full(state: State, count: int, size: int) -> Refusal | None:
+    """Why there is no room for `count` more tasks of `size` bytes together, or None."""
+    settings = state.settings
+    if state.counters.by_state.waiting + count > settings.queue_depth_threshold:
+        text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
+        return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    if state.counters.waiting_size + size > settings.queue_bytes_threshold:
+        text = f"{state.counters.waiting_size} bytes are waiting (queue_bytes_threshold)"
+        return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    return None

@@ -1,0 +1,1 @@
+"""How tasks and their counts are stored."""

@@ -1,0 +1,172 @@
+"""A bundle: the heads of completed tasks whose ids are of the same millisecond, in one record.
+
+    record = [ids, how many tasks each group has, groups]
+    group  = [the head of its first task, a row for each task]
+
+Tasks that were submitted and run together differ in little more than their ids. So a group has one
+head, and a row has what differs from it. Tasks are in the order in which they ended. Retention
+removes them in that order, so they only leave at the front.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from taskq.machine.records.id_records import ID_SIZE, position_of, split_ids
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.store.task import Task
+from taskq.primitives.packing import pack_array, unpack_array
+
+# Token and time of the submit, both less those of the head; payload size, result size, result.
+_ROW_COUNT: Final = 5
+
+
+class _Group:
+    """A group, decoded. Rows are counted from the end, so the last is -1: the first group of a
+    bundle keeps the rows of tasks that have left."""
+
+    __slots__ = ("_head", "_rows", "_submitted_wall", "_token", "encoded", "shared")
+
+    def __init__(self, encoded: bytes) -> None:
+        self.encoded = encoded
+        parts: list[Any] = unpack_array(encoded)
+        self._head: bytes = parts[0]
+        self._rows: list[Any] = parts[1]
+        self.shared = Task.decode(b"", self._head)  # for callers that need one task at a time
+        self._token, self._submitted_wall = self.shared.token, self.shared.submitted_wall
+
+    def task(self, task_id: bytes, row: int) -> Task:
+        return self.fill(Task.decode(task_id, self._head), task_id, row)
+
+    def fill(self, task: Task, task_id: bytes, row: int) -> Task:
+        """Turns any task of this group into that of a row."""
+        rows, at = self._rows, row * _ROW_COUNT
+        token: int = rows[at]
+        submitted_wall: int = rows[at + 1]
+        task.token, task.submitted_wall = self._token + token, self._submitted_wall + submitted_wall
+        task.payload_size, task.result_size, task.content = rows[at + 2], rows[at + 3], rows[at + 4]
+        task.id, task.place, task.is_bundled = task_id, b"", True
+        return task
+
+
+class Bundle:
+    """A record, decoded as far as needed. `size`: its bytes; 0 if there is no record."""
+
+    __slots__ = ("_counts", "_groups", "_ids", "_last", "_start", "size")
+
+    def __init__(self, record: bytes | None) -> None:
+        self._ids = b""
+        self._start = 0  # bytes of `_ids` that have left
+        self._counts: list[int] = []
+        self._groups: list[bytes] = []
+        self._last: _Group | None = None  # the group that was read last
+        self.size = 0
+        if record is not None:
+            self._ids, self._counts, self._groups = unpack(record)
+            self.size = len(record)
+
+    def encode(self) -> bytes | None:
+        """The record; None if no task is left."""
+        self._ids, self._start = self._ids[self._start :], 0
+        return pack(self._ids, self._counts, self._groups) if self._counts else None
+
+    def has(self, task_id: bytes) -> bool:
+        """Whether the task is here."""
+        return position_of(self._ids, task_id, self._start) >= 0
+
+    def find(self, task_id: bytes) -> Task | None:
+        """The task, or None."""
+        at = position_of(self._ids, task_id, self._start)
+        if at < 0:
+            return None
+        position = (at - self._start) // ID_SIZE
+        number = 0
+        while position >= self._counts[number]:
+            position -= self._counts[number]
+            number += 1
+        return self._group(number).task(task_id, position - self._counts[number])
+
+    def tasks(self) -> list[Task]:
+        """All tasks, in the order in which they ended."""
+        ids = split_ids(self._ids[self._start :])
+        assert len(ids) == sum(self._counts), "a bundle with more or fewer ids than rows"
+        found: list[Task] = []
+        for number, count in enumerate(self._counts):
+            for row in range(-count, 0):
+                found.append(self._group(number).task(ids[len(found)], row))
+        return found
+
+    def take_first(self, task_id: bytes) -> Task | None:
+        """Removes the task that ended first and returns it, if it has this id. The next call may
+        change the object."""
+        if self._ids[self._start : self._start + ID_SIZE] != task_id:
+            return None
+        group, count = self._group(0), self._counts[0]
+        self._start += ID_SIZE
+        if count == 1:
+            del self._counts[0], self._groups[0]
+        else:
+            self._counts[0] = count - 1
+        return group.fill(group.shared, task_id, -count)
+
+    def _group(self, number: int) -> _Group:
+        group = self._last
+        if group is None or group.encoded is not self._groups[number]:
+            group = self._last = _Group(self._groups[number])
+        return group
+
+    def add(self, tasks: list[Task], size_max: int) -> bool:
+        """Adds tasks that have just been completed, unless the record would get larger than
+        `size_max`. Returns whether it did."""
+        counts, groups = _grouped(tasks)
+        size = self.size + ID_SIZE * len(tasks) + sum([len(group) for group in groups])
+        if size > size_max:
+            return False
+        self._ids += b"".join([task.id for task in tasks])
+        self._counts += counts
+        self._groups += groups
+        return True
+
+
+def _grouped(tasks: list[Task]) -> tuple[list[int], list[bytes]]:
+    counts: list[int] = []
+    groups: list[bytes] = []
+    start = 0
+    while start < len(tasks):
+        first, end = tasks[start], start
+        rows: list[object] = []
+        while end < len(tasks) and _are_alike(first, tasks[end]):
+            task = tasks[end]
+            rows.append(task.token - first.token)
+            rows.append(task.submitted_wall - first.submitted_wall)
+            rows.append(task.payload_size)
+            rows.append(task.result_size)
+            rows.append(task.content)
+            end += 1
+        counts.append(end - start)
+        groups.append(pack_array((first.encode(), rows)))
+        start = end
+    return counts, groups
+
+
+def _are_alike(a: Task, b: Task) -> bool:
+    """Whether the heads differ only in the fields of a row, and in their places. A completed task
+    needs no place."""
+    # fmt: off
+    return (
+        a.started_ms == b.started_ms and a.started_wall == b.started_wall and a.worker == b.worker
+        and a.ended_ms == b.ended_ms and a.ended_wall == b.ended_wall and a.reason == b.reason
+        and a.name == b.name and a.queue == b.queue and a.priority == b.priority
+        and a.head_size == b.head_size and a.history_size == b.history_size
+        and a.due_clock == b.due_clock and a.due_ms == b.due_ms and a.due_sequence == b.due_sequence
+        and a.ttl_left == b.ttl_left and a.ttl_deadline == b.ttl_deadline
+        and a.timeout_ms == b.timeout_ms and a.keep_result == b.keep_result
+        and a.max_retries == b.max_retries and a.retries == b.retries and a.expiries == b.expiries
+        and a.backoff_ms == b.backoff_ms and a.backoff_max_ms == b.backoff_max_ms
+        and a.attempt == b.attempt and a.unknown_releases == b.unknown_releases
+        and a.state == b.state and a.outcome == b.outcome and a.outcome_state == b.outcome_state
+        and a.cancel_requested == b.cancel_requested and a.line == b.line
+        and (a.terms is b.terms or a.terms == b.terms)
+        and (a.headers is b.headers or list(a.headers.items()) == list(b.headers.items()))
+    )
+    # fmt: on

@@ -1,0 +1,106 @@
+"""Counts over the whole cluster: tasks by state, cumulative totals, run times, sizes.
+
+Part of the replicated state, so that they survive restarts and failover; written once per entry.
+`submitted` = sum of `states` + `removed`, always (`check`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from taskq.limits import DURATION_BUCKETS_MS
+from taskq.machine.records import keys
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
+from taskq.machine.store.state_counts import StateCounts
+
+_BOUNDS_MS: Final[list[int]] = list(DURATION_BUCKETS_MS)
+
+# Cumulative counts, in the order of the record; append only.
+TOTALS = (
+    *("submitted", "completed", "failed", "retried", "dead", "cancelled", "expired", "released"),
+    *("lease_expiries", "worker_deaths", "timeouts", "redriven", "removed", "claimed"),
+)
+
+
+class Counters:
+    """See the module. Every total is an attribute of its name."""
+
+    __slots__ = (
+        *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
+        *("dead_size", "waiting_size_max", *TOTALS),
+    )
+
+    by_state: StateCounts
+    durations: list[int]
+    duration_sum_ms: int
+    waiting_size: int
+    # No waiting task is larger. Not part of the state: `apply` never depends on it.
+    waiting_size_max: int
+    finished_size: int
+    dead_size: int
+    submitted: int
+    completed: int
+    failed: int
+    retried: int
+    dead: int
+    cancelled: int
+    expired: int
+    released: int
+    lease_expiries: int
+    worker_deaths: int
+    timeouts: int
+    redriven: int
+    removed: int
+    claimed: int
+
+    def __init__(self, record: bytes | None) -> None:
+        self.by_state = StateCounts()
+        if record is None:
+            self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
+            self.duration_sum_ms = self.waiting_size = self.finished_size = self.dead_size = 0
+            totals: list[int] = []
+        else:
+            fields = unpack(record)
+            states, self.durations, self.duration_sum_ms = fields[:3]
+            for state, count in enumerate(states):
+                self.by_state.add(state, count)
+            self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:]
+        self.waiting_size_max = self.waiting_size  # their heads are not read
+        for position, name in enumerate(TOTALS):
+            setattr(self, name, totals[position] if position < len(totals) else 0)
+
+    @property
+    def states(self) -> list[int]:
+        """How many tasks are in each state, at its number."""
+        return self.by_state.as_list()
+
+    def save(self, view: View) -> None:
+        """Writes the record."""
+        totals = [getattr(self, name) for name in TOTALS]
+        sizes = (self.waiting_size, self.finished_size, self.dead_size)
+        record = pack(self.states, self.durations, self.duration_sum_ms, *sizes, totals)
+        view.put(keys.COUNTERS, record)
+
+    def add_waiting(self, growth: int, size: int) -> None:
+        """A task of `size` bytes waits, of which `growth` were not counted before."""
+        self.waiting_size += growth
+        self.waiting_size_max = min(max(self.waiting_size_max, size), self.waiting_size)
+
+    def observe(self, duration_ms: int) -> None:
+        """Counts the run time of a completed task."""
+        bucket = 0
+        while bucket < len(_BOUNDS_MS) and _BOUNDS_MS[bucket] < duration_ms:
+            bucket += 1
+        self.durations[bucket] += 1
+        self.duration_sum_ms += duration_ms
+
+    def totals(self) -> dict[str, int]:
+        """Name -> cumulative count."""
+        return {name: getattr(self, name) for name in TOTALS}
+
+    def check(self) -> None:
+        """The account of P2. A failure is a bug."""
+        assert self.submitted == sum(self.states) + self.removed
+        assert min(self.states) >= 0, self.states
+        assert min(self.waiting_size, self.finished_size, self.dead_size) >= 0

@@ -1,0 +1,374 @@
+"""Which tasks there are by state, queue and name, so that a listing costs what it finds.
+
+    a task changes its state --> noted: in memory and, once per entry, in a record of `j`
+    8,192 are noted          --> the 8,192 before them go to their sets (`id_sets.py`)
+
+A task that ends before its turn comes is moved once, whatever happened to it, and many tasks of
+one moment cost few records. Until then the sets say what was: a noted task's `origin` is the state
+under which they have it, NEW for none.
+
+A running task counts as ready, as in its head: its lease tells the difference.
+
+The index came with feature level 2. Tasks of before are added step by step (`build`), in the order
+of their ids; those behind `built_to` are in no set, and nothing is noted of them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from hashlib import blake2b
+from heapq import merge
+from itertools import compress, filterfalse
+from typing import NamedTuple
+
+from taskq.machine.records import id_sets, keys
+from taskq.machine.records.id_records import ID_SIZE, split_ids
+from taskq.machine.records.id_sets import SET_SIZE, Places, by_place
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.view import View
+from taskq.machine.store.bundles import Bundles
+from taskq.machine.store.task import (
+    CANCELLED,
+    COMPLETED,
+    DEAD,
+    EXPIRED,
+    HEADS_AT_ONCE,
+    NEW,
+    READY,
+    RETRYING,
+    SCHEDULED,
+    Task,
+)
+
+# The feature level from which on a state has an index.
+SINCE_LEVEL = 2
+# Tasks that are moved to their sets together. Twice as many are in memory, 100 bytes for each.
+GENERATION_COUNT = 8_192
+# Greater than every id: all tasks are in the index.
+_ALL = b"\xff" * (ID_SIZE + 1)
+# Heads read at once while the index is built. A step stops behind so many bytes of them: 32 headers
+# make one 256 KiB.
+_BUILD_COUNT = 500
+_BUILD_SIZE_MAX = 1 << 22
+
+# State -> what it is called in the index.
+_INDEXED_AS = (NEW, SCHEDULED, READY, READY, RETRYING, COMPLETED, DEAD, CANCELLED, EXPIRED)
+_STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
+
+# A note on a task that is in the sets: its id and its origin.
+_NOTE_SIZE = ID_SIZE + 1
+
+
+class Kind(NamedTuple):
+    """What a task is listed by. Compiled code would copy a plain tuple for each task."""
+
+    state: int
+    queue: str
+    name: str
+
+
+class Wanted(NamedTuple):
+    """What a listing asks for; None: whatever it is."""
+
+    state: int | None
+    queue: str | None
+    name: str | None
+
+    def fits(self, kind: Kind) -> bool:
+        """Whether a task of this kind is asked for."""
+        return (
+            (self.state is None or self.state == kind.state)
+            and (self.queue is None or self.queue == kind.queue)
+            and (self.name is None or self.name == kind.name)
+        )
+
+
+EVERYTHING = Wanted(None, None, None)
+_shared_kind = lru_cache(maxsize=64)(Kind)
+
+
+@lru_cache(maxsize=1_024)
+def _set_name(state: int, queue: str | None, name: str | None) -> bytes:
+    """The set of the tasks in a state, of a queue and of a name where these are given. Two that
+    share a name by chance share their ids: the reader looks at each task."""
+    words = [b"-" if word is None else b"=" + word.encode() for word in (queue, name)]
+    return bytes((state,)) + blake2b(b"\0".join(words), digest_size=SET_SIZE - 1).digest()
+
+
+def sets_of(kind: Kind) -> tuple[bytes, ...]:
+    """All sets that have a task of this kind: one for each question that could ask for it."""
+    state, queue, name = kind
+    return (
+        _set_name(state, None, None),
+        _set_name(state, queue, None),
+        _set_name(state, None, name),
+        _set_name(state, queue, name),
+    )
+
+
+class Generation:
+    """Tasks that were noted one after another. `kinds`: what they are now; `origins`: of those that
+    are in the sets; `noted`: how many notes the records have, also of tasks that are gone."""
+
+    __slots__ = ("kinds", "noted", "number", "origins", "records")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.kinds: dict[bytes, Kind] = {}
+        self.origins: dict[bytes, int] = {}
+        self.records = 0
+        self.noted = 0
+
+    def key(self, record: int) -> bytes:
+        """Where one of its records stands; they count from 1."""
+        return keys.NOTED + keys.place(self.number, record)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next task belongs to the next generation."""
+        return self.noted >= GENERATION_COUNT
+
+
+class TaskIndex:
+    """See the module. `built_to`: tasks up to this id are in the index.
+
+    `submitted` and `completed` are called once for every task there is: each line of theirs counts.
+    """
+
+    __slots__ = (
+        *("_changed", "_done", "_fresh", "_gone", "_kinds", "_last", "_now", "_usual", "_view"),
+        *("built_to", "complete"),
+    )
+
+    def __init__(self, view: View, bundles: Bundles) -> None:
+        """Reads what is noted, or begins the index of a state that has none."""
+        self._view = view
+        self._now = Generation(1)
+        self._last = Generation(0)
+        self._kinds = self._now.kinds
+        # What the last new and the last completed task were: mostly the next is the same.
+        self._usual = Kind(NEW, "", "")
+        self._done = Kind(COMPLETED, "", "")
+        self._fresh: list[bytes] = []  # notes of this entry on new tasks
+        self._changed: list[bytes] = []  # notes of this entry on tasks that are in the sets
+        self._gone: dict[Kind, list[bytes]] = {}  # removed in this entry, as the sets have them
+        self.built_to = b""
+        self.complete = False  # whether all tasks are in the index: until then it answers nothing
+        record = view.get(keys.INDEXED_TO)
+        if record is None:
+            self.build(0)
+        else:
+            self.built_to = unpack(record)[0]
+            self.complete = self.built_to == _ALL
+            self._load(bundles)
+            self._kinds = self._now.kinds
+
+    def _load(self, bundles: Bundles) -> None:
+        for key, record in self._view.scan(keys.NOTED, None, 2 * GENERATION_COUNT):
+            number, _ = keys.from_place(key[1:])
+            if number > self._now.number:
+                self._last, self._now = self._now, Generation(number)
+            elif number < self._now.number:
+                assert not self._now.records, "generations are out of order"
+                self._now = Generation(number)
+            self._load_record(record, bundles)
+        if self._now.is_full:
+            self._last, self._now = self._now, Generation(self._now.number + 1)
+
+    def _load_record(self, record: bytes, bundles: Bundles) -> None:
+        generation = self._now
+        fresh, changed = unpack(record)
+        notes = [(task_id, NEW) for task_id in split_ids(fresh)]
+        for at in range(0, len(changed), _NOTE_SIZE):
+            notes.append((changed[at : at + ID_SIZE], changed[at + ID_SIZE]))
+        generation.records += 1
+        generation.noted += len(notes)
+        for first in range(0, len(notes), HEADS_AT_ONCE):
+            some = notes[first : first + HEADS_AT_ONCE]
+            tasks = bundles.read([task_id for task_id, _ in some])
+            for task_id, origin in some:
+                self._forget(task_id)  # it was removed and submitted again
+                if task_id in tasks:
+                    generation.kinds[task_id] = kind_of(tasks[task_id])
+                    if origin != NEW:
+                        generation.origins[task_id] = origin
+
+    # --- changes ----------------------------------------------------------------------------------
+
+    def submitted(self, task: Task, to: int) -> None:
+        """A new task is in its first state."""
+        task_id, kind = task.id, self._usual
+        if task.name != kind.name or task.queue != kind.queue or to != kind.state:
+            kind = self._usual = Kind(to, task.queue, task.name)
+        task.name = kind.name  # many tasks in memory share one text
+        if self.complete or task_id <= self.built_to:
+            self._kinds[task_id] = kind
+            self._fresh.append(task_id)
+
+    def completed(self, task: Task) -> None:
+        """A running task is completed."""
+        task_id, kind = task.id, self._done
+        if task.name != kind.name or task.queue != kind.queue:
+            kind = self._done = Kind(COMPLETED, task.queue, task.name)
+        self._move(task_id, READY, kind)
+
+    def moved(self, task: Task, origin: int, to: int) -> None:
+        """A task goes from one state to another in any other way. Claims need not be told."""
+        self._move(task.id, _INDEXED_AS[origin], Kind(_INDEXED_AS[to], task.queue, task.name))
+
+    def _move(self, task_id: bytes, origin: int, kind: Kind) -> None:
+        """Notes what a task is now; `origin`: what it was before."""
+        if task_id in self._kinds:
+            self._kinds[task_id] = kind
+        elif task_id in self._last.kinds:
+            self._last.kinds[task_id] = kind
+        elif task_id <= self.built_to:
+            self._kinds[task_id] = kind
+            self._now.origins[task_id] = origin
+            self._changed.append(task_id + bytes((origin,)))
+
+    def removed(self, task: Task) -> None:
+        """An ended or dead task is deleted."""
+        if task.id > self.built_to:
+            return
+        origin = self._forget(task.id)
+        if origin is None:
+            origin = task.state
+        elif origin != NEW and self._changed:
+            # The same id may be submitted again in this entry: its last note counts.
+            note = task.id + bytes((origin,))
+            self._changed = [one for one in self._changed if one != note]
+        if origin != NEW:
+            self._gone.setdefault(_shared_kind(origin, task.queue, task.name), []).append(task.id)
+
+    def _forget(self, task_id: bytes) -> int | None:
+        """Nothing is noted of a task any more; its origin, if anything was."""
+        generation = self._now if task_id in self._now.kinds else self._last
+        if task_id not in generation.kinds:
+            return None
+        del generation.kinds[task_id]
+        return generation.origins.pop(task_id, NEW)
+
+    def save(self) -> None:
+        """Writes what this entry has changed."""
+        if self._gone:
+            self._change(id_sets.remove, self._gone)
+            self._gone = {}
+        if self._fresh or self._changed:
+            now = self._now
+            now.records += 1
+            now.noted += len(self._fresh) + len(self._changed)
+            record = pack(b"".join(self._fresh), b"".join(self._changed))
+            self._view.create(now.key(now.records), record)
+            self._fresh, self._changed = [], []
+            if now.is_full:
+                self._file(self._last)
+                self._last, self._now = now, Generation(now.number + 1)
+                self._kinds = self._now.kinds
+
+    def _file(self, generation: Generation) -> None:
+        """Brings the sets up to date for the tasks of a generation."""
+        gone: dict[Kind, list[bytes]] = {}
+        added: dict[Kind, list[bytes]] = {}
+        kinds, origins = generation.kinds, generation.origins
+        for task_id, origin in origins.items():
+            kind = kinds[task_id]
+            if origin == kind[0]:
+                del kinds[task_id]
+            else:
+                gone.setdefault(Kind(origin, kind.queue, kind.name), []).append(task_id)
+        known: Kind | None = None
+        ids: list[bytes] = []
+        for task_id, kind in kinds.items():
+            if kind is not known:
+                known, ids = kind, added.setdefault(kind, [])
+            ids.append(task_id)
+        self._change(id_sets.remove, gone)
+        self._change(id_sets.add, added)
+        for record in range(1, generation.records + 1):
+            self._view.delete(generation.key(record))
+
+    def _change(
+        self, act: Callable[[View, bytes, Places], None], kinds: dict[Kind, list[bytes]]
+    ) -> None:
+        """Adds tasks to all sets of their kind, or removes them; each record is written once.
+        Sorted, because after a restart memory has another order."""
+        sets: dict[bytes, Places] = {}
+        for kind, ids in sorted(kinds.items()):
+            ids.sort()
+            places = by_place(ids)
+            for name in sets_of(kind):
+                known = sets.setdefault(name, {})
+                for place, some in places.items():
+                    known[place] = known[place] + some if place in known else some
+        for name, places in sets.items():
+            act(self._view, name, places)
+
+    def build(self, limit: int) -> None:
+        """Adds at most `limit` tasks that were there before the index."""
+        if self.complete:
+            return
+        added: dict[Kind, list[bytes]] = {}
+        size = 0
+        while size < _BUILD_SIZE_MAX:
+            count = min(limit, _BUILD_COUNT)
+            # One more than is taken tells whether there are others.
+            found = self._view.scan(keys.TASK, keys.TASK + self.built_to, count + 1)
+            for key, head in found[:count]:
+                self.built_to = key[1:]
+                task = Task.decode(self.built_to, head)
+                added.setdefault(kind_of(task), []).append(task.id)
+                size += len(head)
+            limit -= count
+            if len(found) <= count:
+                self.built_to, self.complete = _ALL, True
+                break
+            if not limit:
+                break
+        self._change(id_sets.add, added)
+        self._view.put(keys.INDEXED_TO, pack(self.built_to))
+
+    # --- questions --------------------------------------------------------------------------------
+
+    def find(self, wanted: Wanted, after: bytes) -> Iterator[bytes]:
+        """Ids greater than `after`, in order, of all tasks that are wanted, and maybe of a few
+        others. Running tasks are among the ready ones. Between entries, once it is `complete`."""
+        noted = self._noted(wanted)
+        sets = [id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted)]
+        return merge(noted[bisect_right(noted, after) :], self._not_noted(merge(*sets)))
+
+    def find_back(self, wanted: Wanted, before: bytes) -> Iterator[bytes]:
+        """As `find`: ids less than `before` (empty: all), the greatest first."""
+        noted = self._noted(wanted)
+        if before:
+            del noted[bisect_left(noted, before) :]
+        sets = [id_sets.ids_before(self._view, name, before) for name in _sets_for(wanted)]
+        return merge(reversed(noted), self._not_noted(merge(*sets, reverse=True)), reverse=True)
+
+    def _noted(self, wanted: Wanted) -> list[bytes]:
+        """The ids of the noted tasks that are wanted, sorted. It reads two generations, however
+        many tasks there are."""
+        found: list[bytes] = []
+        for kinds in (self._last.kinds, self._now.kinds):
+            # There are few kinds: each is looked at once.
+            fitting = set(filter(wanted.fits, set(kinds.values())))
+            if fitting:
+                found += compress(kinds, map(fitting.__contains__, kinds.values()))
+        found.sort()
+        return found
+
+    def _not_noted(self, ids: Iterator[bytes]) -> Iterator[bytes]:
+        rest = filterfalse(self._last.kinds.__contains__, ids)
+        return filterfalse(self._now.kinds.__contains__, rest)
+
+
+def _sets_for(wanted: Wanted) -> list[bytes]:
+    states = _STATES if wanted.state is None else (wanted.state,)
+    return [_set_name(state, wanted.queue, wanted.name) for state in states]
+
+
+def kind_of(task: Task) -> Kind:
+    """What a task is listed by."""
+    return _shared_kind(_INDEXED_AS[task.state], task.queue, task.name)

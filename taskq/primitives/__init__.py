@@ -1,0 +1,1 @@
+"""Small building blocks that know nothing of tasks: packing, exact types, compiler hints."""

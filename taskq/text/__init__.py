@@ -1,0 +1,1 @@
+"""Text that people write and read: durations, rates, hosts, files and reasons. Pure."""

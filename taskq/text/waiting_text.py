@@ -1,0 +1,142 @@
+"""Why a task waits, as an English sentence: made where it is shown, from the code and its data.
+
+waiting_text     a sentence about one task
+waiting_words    a few words about the tasks of a queue, for tables
+"""
+
+from __future__ import annotations
+
+from taskq.limits import UNKNOWN_RELEASES_MAX
+from taskq.results import Cause, WaitCode
+from taskq.text.duration import duration_text
+
+_DISK_FULL = (
+    " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
+)
+_DEADLOCK = " This is a deadlock: the runs that hold it up wait for other tasks in a circle."
+_UNHEARD = " Some workers have not said yet which queues they serve."
+
+
+def waiting_text(cause: Cause, now_wall_ms: int) -> str:
+    """One or two sentences; empty for a task that has ended."""
+    text = _sentence(cause, now_wall_ms)
+    return text + _DEADLOCK if cause.deadlock else text
+
+
+def _sentence(cause: Cause, now_wall_ms: int) -> str:
+    until = _moment(cause.until_wall_ms, now_wall_ms)
+    match cause.code:
+        case WaitCode.NONE:
+            return ""
+        case WaitCode.SCHEDULED:
+            return f"It is scheduled, and can start {until}."
+        case WaitCode.RETRYING:
+            return f"It failed, and is tried again {until}. The error: {cause.error}"
+        case WaitCode.RELEASED:
+            return f"A worker gave it back; it can start again {until}."
+        case WaitCode.UNKNOWN_NAME:
+            return (
+                f"No worker that got it knows a task of its name ({_times(cause.unknown_releases)}"
+                f" so far; after {UNKNOWN_RELEASES_MAX} it is dead). The next try is {until}."
+            )
+        case WaitCode.PAUSED:
+            return f"Queue {cause.queue} is paused."
+        case WaitCode.NO_WORKER:
+            return f"No worker serves queue {cause.queue}.{_UNHEARD * cause.unheard}"
+        case WaitCode.QUEUED:
+            return _queued(cause)
+        case WaitCode.DISK_FULL:
+            return _queued(cause) + _DISK_FULL
+        case WaitCode.RUNNING:
+            ran = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
+            return f"It has been running for {ran} at worker {cause.worker_name or cause.worker}."
+        case WaitCode.NO_LEADER:
+            return "No node leads the cluster, so no task is handed out."
+    return _held_text(cause, until)
+
+
+def _held_text(cause: Cause, until: str) -> str:
+    """The sentence about a task that flow control holds back."""
+    by, note = cause.held_by, f" ({cause.note})" if cause.note else ""
+    used = f"{cause.used:,} of {cause.allowed:,}"
+    match cause.code:
+        case WaitCode.BLOCKED:
+            end = f"; that ends {until}" if cause.until_wall_ms else ""
+            return f"Tasks of {by} are blocked{note}{end}."
+        case WaitCode.LANE_FULL:
+            return f"It waits for its lane {by} ({used} running)."
+        case WaitCode.LIMIT_FULL:
+            return f"It waits for its limit {by} ({used} running)."
+        case WaitCode.RATE_USED:
+            started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
+            return f"It waits for its limit {by} ({started}); the next can start {until}."
+        case WaitCode.LIMIT_CLOSED:
+            return f"Its limit {by} is closed{note}, and opens {until}."
+        case WaitCode.KEY_HELD:
+            return f"It waits for the end of task {by}, which has the same unique key."
+        case WaitCode.RESERVED:
+            return (
+                f"The last room in its {by} is reserved for a task that was overtaken before;"
+                f" that ends {until} at the latest."
+            )
+    return f"It waits: {cause.code}."
+
+
+def block_words(name: str, lane: str) -> str:
+    """What a block is about: "shop.charge", "lane acme", "shop.charge in lane acme"."""
+    return " in ".join(filter(None, (name, lane and f"lane {lane}")))
+
+
+def waiting_words(cause: Cause) -> str:
+    """Why the next task of a queue is not running; empty if none waits."""
+    match cause.code:
+        case WaitCode.NONE:
+            return ""
+        case WaitCode.SCHEDULED:
+            return "not due yet"
+        case WaitCode.NO_WORKER:
+            return "no worker known yet" if cause.unheard else "no worker"
+        case WaitCode.QUEUED:
+            return _busy(cause)
+        case WaitCode.DISK_FULL:
+            return "disk full, workers busy"
+    words = cause.code.replace("_", " ")
+    return f"{words}: {cause.held_by}" if cause.held_by else words
+
+
+def _queued(cause: Cause) -> str:
+    if cause.ahead is None:
+        place = "It waits for a worker"
+    elif cause.ahead == 0:
+        place = "It is next"
+    else:
+        least = "More than " if cause.more_ahead else ""
+        tasks = "1 task is" if cause.ahead == 1 else f"{cause.ahead:,} tasks are"
+        place = f"{least}{tasks} before it"
+    if cause.held_by:
+        place += f" in its lane {cause.held_by}"
+    busy = _busy(cause)
+    return f"{place}; {busy}." if busy else f"{place}."
+
+
+def _busy(cause: Cause) -> str:
+    """ "all 3 workers are busy"."""
+    count, busy = cause.workers, cause.busy
+    if not count:
+        return ""
+    if busy is None:
+        return f"{count:,} workers serve the queue"
+    if busy < count:
+        return f"{busy:,} of {count:,} worker{'s' * (count > 1)} busy"
+    return "its worker is busy" if count == 1 else f"all {count:,} workers are busy"
+
+
+def _times(count: int) -> str:
+    return "once" if count == 1 else f"{count} times"
+
+
+def _moment(wall_ms: int, now_wall_ms: int) -> str:
+    """ "in 5 s", "now"."""
+    if wall_ms - now_wall_ms < 1000:
+        return "now"
+    return f"in {duration_text((wall_ms - now_wall_ms) // 1000)}"
