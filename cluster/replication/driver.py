@@ -215,11 +215,14 @@ class Driver:
         """Refuses new proposals, flushes the earlier ones, writes the state and ends the executors.
         After a failed write it writes nothing."""
         self._stopping = True
-        if self.raft.behind:  # a follower applies entries only in whole rounds
-            self._is_steady = False
-            self._round()
         until = self._loop.time() + STOP_SECS
         try:
+            # A follower applies entries only in whole rounds, and in each for a bounded time.
+            while self.raft.behind and not self.stopped and self._loop.time() < until:
+                self._is_steady = False
+                self._round()
+                if self.raft.behind:
+                    await asyncio.sleep(0.001)
             while self.failure is None and (
                 self._proposals or self._proposed or self._journal.dirty
             ):

@@ -10,6 +10,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from itertools import repeat
 from typing import Any
 from unittest.mock import patch
 
@@ -132,6 +133,7 @@ class Rig:
         # What the others run, as they said on their present connection.
         self.builds = dict.fromkeys(others, OWN_BUILD)
         self.wall_secs = WALL_START_SECS
+        self.work_times = repeat(0.0)  # readings of the clock that bounds the applying of a round
         self._sync_interval_secs = sync_interval_secs
         self._checkpoint_size = checkpoint_size
         self.open()
@@ -157,6 +159,7 @@ class Rig:
             ),
             on_voters=self.applier.set_voters,
             in_group=bool(self.others),
+            clock=lambda: next(self.work_times),
         )
         executors = {"log": self.log, "state": self.state}
         machine = self.applier.machine

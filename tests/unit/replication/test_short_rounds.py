@@ -1,5 +1,7 @@
 """What the driver leaves for later while only entries pass, and that it comes soon."""
 
+from itertools import count
+
 import pytest
 
 from cluster.replication.driver import SHORT_ROUNDS_SECS, SMALL_SIZE
@@ -74,8 +76,10 @@ def test_an_answer_does_not_overtake_one_that_waited_for_the_term(group):
     assert rounds == [1, 2]
 
 
-def test_a_follower_that_stops_applies_what_it_knows_to_be_committed(group, row):
+@pytest.mark.parametrize("entry_secs", [0, 1])
+def test_a_follower_that_stops_applies_what_it_knows_to_be_committed(group, row, entry_secs):
     node = group[row[1]]
+    node.work_times = count(0, entry_secs)
     assert node.raft.applied_index < node.raft.commit_index
     node.stop()
     assert node.applier.written_index == node.raft.commit_index
