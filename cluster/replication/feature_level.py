@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 
 Builds = Mapping[str, Build | None]
 
-# The first leader of a new cluster waits this long to hear from all members. If it does not, the
+# The leaders of a new cluster wait this long to hear from all members. If none does, the
 # cluster stays at the first level until an operator raises it. Seconds.
 FOUNDING_SECS = 10.0
 RETRY_MS = 300
@@ -77,6 +77,7 @@ class FeatureLevel:
     `machine()`: the applied state.
     `builds()`: the versions of all members and of nodes that are being added. None for a node that
     was not heard from on its present connection.
+    `last_builds()`: the same, but a member that is gone counts with what it told last.
     `propose`: see `Replica.propose`.
     """
 
@@ -84,11 +85,14 @@ class FeatureLevel:
         self,
         machine: Callable[[], Machine],
         builds: Callable[[], Builds],
+        last_builds: Callable[[], Builds],
         propose: Callable[[Any, Sink, Any], None],
     ) -> None:
         self._machine = machine
         self._builds = builds
+        self._last_builds = last_builds
         self._propose = propose
+        self._is_leader = False
         self._founding_until = 0.0
         self._raises = 0  # proposals to raise the level that are not applied yet
 
@@ -117,24 +121,36 @@ class FeatureLevel:
 
     # --- founding ---------------------------------------------------------------------------------
 
+    def founded(self, now: float) -> None:
+        """This process has just founded the cluster with the other members. Only such a node, and
+        the first leader, raise the level unasked: later the members may have been upgraded."""
+        self._founding_until = now + FOUNDING_SECS
+
     def leads(self, noop_index: int, now: float) -> None:
         """This node leads from now on, and its no-op is entry `noop_index`; 0: it does not lead any
-        more. The leader with the first no-op of a cluster proposes the level before anything else,
-        if it has heard from all members. A later leader never does, because the members may have
-        been upgraded since."""
-        self._founding_until = now + FOUNDING_SECS if noop_index == FIRST_NO_OP else 0.0
+        more. The leader of a new cluster proposes the level before anything else, if it has heard
+        from all members."""
+        self._is_leader = noop_index > 0
+        if noop_index == FIRST_NO_OP:
+            self.founded(now)
         self.look(now)
 
     def look(self, now: float) -> None:
         """Twice a second."""
-        if now >= self._founding_until:
-            self._founding_until = 0.0
+        if not self._founding_until or self._raises:
             return
-        highest = highest_common(self._builds())
-        if highest:
+        highest = highest_common(self._last_builds())
+        if 0 < highest <= self._machine().level:
             self._founding_until = 0.0
-            if highest > self._machine().level:
-                self._raise(highest, _founded)
+        elif now >= self._founding_until:
+            self._founding_until = 0.0
+            if self._is_leader:
+                log.warning(
+                    "the new cluster stays at feature level 1, because not all members were heard"
+                    " from. `taskq cluster upgrade` raises it"
+                )
+        elif highest and self._is_leader:
+            self._raise(highest, lambda _: None)  # after a refusal, the next leader proposes it
 
     # --- ordered by an operator -------------------------------------------------------------------
 
@@ -163,12 +179,3 @@ class FeatureLevel:
                 before=current,
             )
             self._raise(target, done)
-
-
-def _founded(value: Any) -> None:
-    """The cluster serves with or without the entry that was proposed at its founding."""
-    if isinstance(value, Refusal):
-        log.warning(
-            "the new cluster stays at the first feature level. `taskq cluster upgrade` raises it",
-            error=value.message,
-        )

@@ -85,7 +85,10 @@ class Replica:
         self._machine = Machine(MemoryView())
         self.build = self._environment.build
         self.level = FeatureLevel(
-            lambda: self._machine, lambda: status.builds(self, self._membership), self.propose
+            lambda: self._machine,
+            lambda: status.builds(self, self._membership),
+            lambda: status.last_builds(self, self._membership),
+            self.propose,
         )
         self._ready: asyncio.Future[None] | None = None
         self._leader = ""
@@ -110,7 +113,7 @@ class Replica:
             self._directory,
             self._environment,
             note=lambda: status.note(self, self._core, self._membership),
-            on_formed=keeper.open_when_formed,
+            on_formed=self._formed,
             on_failure=keeper.failed,
             on_state=keeper.take_state,
             on_forward=self._forwards.tell,
@@ -179,6 +182,11 @@ class Replica:
     @property
     def _core(self) -> Core | None:
         return self._keeper.core
+
+    def _formed(self) -> None:
+        if self._membership is not None and self._membership.listed:
+            self.level.founded(asyncio.get_running_loop().time())
+        self._keeper.open_when_formed()
 
     def _opened(self, core: Core) -> None:
         self._machine = core.applier.machine

@@ -39,7 +39,10 @@ class Rig:
     def __init__(self, *builds: Build | None) -> None:
         self.machine = Machine(MemoryView(), 9)
         self.builds = {f"n{number}": build for number, build in enumerate(builds, 1)}
-        self.level = FeatureLevel(lambda: self.machine, lambda: self.builds, self.propose)
+        self.gone: dict[str, Build] = {}  # what members told before they went
+        self.level = FeatureLevel(
+            lambda: self.machine, lambda: self.builds, lambda: self.builds | self.gone, self.propose
+        )
         self.proposed: list[int] = []
         self.delivered: list[Any] = []
         self.answer: Refusal | None = None
@@ -177,6 +180,25 @@ def test_a_later_leader_leaves_it_alone_though_nothing_was_ever_done() -> None:
     rig = Rig(NEW, NEW)
     rig.level.leads(FIRST_NO_OP + 1, 100.0)
     rig.level.look(100.5)
+    assert rig.proposed == []
+
+
+def test_a_founder_raises_the_level_if_the_first_leader_dies_before_it() -> None:
+    rig = Rig(None, NEW, NEW)
+    rig.gone["n1"] = NEW
+    rig.level.founded(100.0)
+    rig.level.look(100.5)
+    assert rig.proposed == [], "it follows"
+    rig.level.leads(FIRST_NO_OP + 1, 100.7)
+    assert rig.proposed == [2]
+
+
+def test_a_cluster_that_was_founded_with_an_old_member_is_not_raised_after_its_upgrade() -> None:
+    rig = Rig(NEW, OLD)
+    rig.level.founded(100.0)
+    rig.level.look(100.5)
+    rig.builds["n2"] = NEW
+    rig.level.leads(FIRST_NO_OP + 1, 103.0)
     assert rig.proposed == []
 
 
