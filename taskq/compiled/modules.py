@@ -12,7 +12,7 @@ _PACKAGES = {
     "taskq.client.network": "connection",
     "taskq.machine": "machine settings",
     "taskq.machine.flow": (
-        "blocks gates limit line memory ranking records reservations shares traffic waits"
+        "blocks gates limit line memory ranking records reservations rivals shares traffic waits"
     ),
     "taskq.machine.flow.submits": "conflicts enqueue",
     "taskq.machine.live": "age forgetting lease queue ready state ttl worker",

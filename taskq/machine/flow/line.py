@@ -71,6 +71,20 @@ class Band:
         self.kinds: dict[KindName, Kind] = {}
         self.with_lane = Gate(queue, Barrier(), None)
         self.without_lane = Gate(queue, Barrier(), None)
+        self.rivals: dict[str, list[str]] = {}  # lanes by `Share.rival_at`, sorted
+
+    def add_rival(self, lane: str) -> None:
+        """The share of a lane has got its `rival_at`."""
+        insort(self.rivals.setdefault(self.shares[lane].rival_at, []), lane)
+
+    def drop_rival(self, lane: str) -> None:
+        """A lane is no rival any more. The caller saves its share."""
+        share = self.shares[lane]
+        lanes = self.rivals[share.rival_at]
+        del lanes[bisect_left(lanes, lane)]
+        if not lanes:
+            del self.rivals[share.rival_at]
+        share.rival_at, share.turn = "", 0
 
 
 class Named:

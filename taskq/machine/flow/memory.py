@@ -77,6 +77,8 @@ class Flow:
         for (queue, priority, lane), fields in load(records.SHARE):
             share = self.bands[queue][priority].shares[lane] = Share(queue, priority, lane, 0)
             share.decode(fields)
+            if share.rival_at:
+                self.bands[queue][priority].add_rival(lane)
             if share.kept_until:
                 self.idle.append((share.kept_until, queue, priority, lane))
         self.idle.sort()

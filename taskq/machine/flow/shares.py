@@ -19,6 +19,8 @@ from taskq.machine.records.record import pack
 
 # Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
 UNITS: Final = 10_000
+# What a start is charged by itself: lanes take turns inside one claim, where no time passes.
+START_UNITS: Final = UNITS // 10
 _WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years; compiled code is slow with greater numbers
 
 # An idle lane keeps its sum for as long as it is ahead of the others, within these bounds. The
@@ -49,24 +51,31 @@ class Share:
         self.is_new = False  # it has not been idle yet
         self.kept_until = 0  # cluster time at which an idle lane is forgotten; 0: it has tasks
         self.owed = 0  # how far it may start below the lane that was served last
+        self.rival_at = ""  # the limits at which it is a rival of other lanes; see `rivals.py`
+        self.turn = 0  # as `worked`, among these rivals
 
     def encode(self) -> bytes:
         """Its record."""
-        if self.is_new or self.kept_until or self.owed:
+        if self.is_new or self.kept_until or self.owed or self.rival_at:
             more = (self.first_worked, self.is_new, self.kept_until, self.owed)
-            return pack(self.worked, self.running, self.charged_ms, *more)
+            rival = (self.rival_at, self.turn) if self.rival_at else ()
+            return pack(self.worked, self.running, self.charged_ms, *more, *rival)
         return pack(self.worked, self.running, self.charged_ms)
 
     def decode(self, fields: list[Any]) -> None:
         """Takes over the fields of its record."""
         self.worked, self.running, self.charged_ms = fields[:3]
         if len(fields) > 3:
-            self.first_worked, self.is_new, self.kept_until, self.owed = fields[3:]
+            self.first_worked, self.is_new, self.kept_until, self.owed = fields[3:7]
+        if len(fields) > 7:
+            self.rival_at, self.turn = fields[7:]
 
     def charge(self, now: int, weight: int, more: int = 0) -> None:
         """Adds what its runs have worked since the last time, and `more` units."""
         worked = self.running * (now - self.charged_ms) * UNITS + more
         self.worked = min(self.worked + worked // weight, _WORKED_MAX)
+        if self.rival_at:
+            self.turn = min(self.turn + worked // weight, _WORKED_MAX)
         self.charged_ms = now
 
 

@@ -6,11 +6,12 @@ lane with long tasks cannot take all workers before the first of them ends.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from taskq.machine.flow.line import Band, Kind, Line, LineName, first_line
 from taskq.machine.flow.reservations import note_overtakes, start_anew
-from taskq.machine.flow.shares import UNITS, Share
+from taskq.machine.flow.rivals import by_weight, note_start
+from taskq.machine.flow.shares import START_UNITS, Share
 from taskq.machine.records import keys
 from taskq.machine.store.task import Task
 from taskq.terms import NO_TERMS
@@ -18,8 +19,6 @@ from taskq.terms import NO_TERMS
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
-# What a start is charged by itself: lanes take turns inside one claim, where no time passes.
-START_UNITS: Final = UNITS // 10
 # Kinds of a ranking that `startable_count` looks at.
 _KINDS_SEEN = 16
 
@@ -80,6 +79,9 @@ def step_out(state: State, task: Task) -> Line:
     flow.records.changed[line.key] = line.encode
     if not line.ready:
         start_anew(flow, line)
+        if line.share.rival_at:
+            line.band.drop_rival(line.name.lane)
+            flow.records.changed[line.share.key] = line.share.encode
     return line
 
 
@@ -97,6 +99,9 @@ def count_run(state: State, task: Task, step: int) -> None:
     if step > 0 and state.runs(3):
         start_anew(flow, line)
         note_overtakes(state, line, task)
+        if line.share.rival_at or (line.has_lane and line.kind.limits):
+            line.share.charge(now, line.lane.weight)
+            note_start(state, line)
     _charge(state, line.band, line.share, line.lane.weight, step)
     line.running += step
     line.lane.running += step
@@ -138,6 +143,8 @@ def next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line 
         place = own if line is None else line.front[0]
         if place and (not best_place or place < best_place):
             best, best_place = line, place
+    if best is not None and best.share.rival_at and best.share.rival_at == best.name.limits:
+        return by_weight(state, best)
     return best
 
 
