@@ -66,7 +66,7 @@ class LoopThread:
 
         Ctrl-C cancels it and raises KeyboardInterrupt at once. Raises RuntimeError if it is called
         on the loop itself, which would wait for ever, or after Python has stopped its threads. If
-        the loop has stalled, raises what `Watch.check` raises.
+        the loop has stalled, raises what `Watch.pauses` raises.
         """
         if threading.get_ident() == self._runner:
             coroutine.close()
@@ -75,21 +75,13 @@ class LoopThread:
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
         bell = Bell()
-        watch = self._watch(coroutine, patience, bell.ring)
-        try:
-            watch.start()
-            while True:
-                seconds = min(watch.pause(), _STEP_SECONDS_MAX)
+        with self._watch(coroutine, patience, bell.ring) as watch:
+            for pause in watch.pauses():
+                seconds = min(pause, _STEP_SECONDS_MAX)
                 if self._has_thread.locked():
                     bell.wait(seconds)
                 elif not self._take_turn(watch, seconds):
                     bell.wait(_TURN_SECONDS)
-                if watch.is_done:
-                    break
-                watch.check()
-        except BaseException:
-            watch.abandon()
-            raise
         return watch.result()
 
     async def run_async(
@@ -103,20 +95,12 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # the caller has left, and closed its loop
                 own_loop.call_soon_threadsafe(ended.set_result, None)
 
-        watch = self._watch(coroutine, patience, wake)
-        try:
-            watch.start()
-            while True:
-                seconds = watch.pause()
+        with self._watch(coroutine, patience, wake) as watch:
+            for pause in watch.pauses():
+                seconds = pause
                 if not self._has_thread.locked():
                     seconds = 0 if self._take_turn(watch, _TURN_SECONDS) else _TURN_SECONDS
                 await asyncio.wait((ended,), timeout=seconds)
-                if watch.is_done:
-                    break
-                watch.check()
-        except BaseException:
-            watch.abandon()
-            raise
         return watch.result(asyncio.CancelledError)
 
     def _watch(

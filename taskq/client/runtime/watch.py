@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.errors import ConnectionFailed, OutcomeUnknown
@@ -86,9 +86,26 @@ class Watch(Generic[Reply]):
         self._is_abandoned = False
         self.is_done = False
 
-    def start(self) -> None:
-        """Hands the coroutine to the loop."""
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is not None:
+            self.abandon()
+
+    def pauses(self) -> Iterator[float]:
+        """Hands the coroutine to the loop. Until it is done, yields how many seconds the caller may
+        wait for `on_end` before the next check. Use it inside `with`.
+
+        If the loop has stalled and the deadline has passed, raises ConnectionFailed, OutcomeUnknown
+        or TimeoutError."""
         self._loop.call_soon_threadsafe(self._begin)
+        while True:
+            rest = self._deadline - time.monotonic()
+            yield min(max(rest, CHECK_SECONDS_MIN), CHECK_SECONDS_MAX)
+            if self.is_done:
+                return
+            self._check()
 
     def _begin(self) -> None:
         self._task = self._loop.create_task(self._run())
@@ -128,14 +145,7 @@ class Watch(Generic[Reply]):
         if self.is_done:
             self._loop.stop()
 
-    def pause(self) -> float:
-        """Seconds until the next `check`."""
-        rest = self._deadline - time.monotonic()
-        return min(max(rest, CHECK_SECONDS_MIN), CHECK_SECONDS_MAX)
-
-    def check(self) -> None:
-        """If the loop has stalled and the deadline has passed, raises ConnectionFailed,
-        OutcomeUnknown or TimeoutError."""
+    def _check(self) -> None:
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS_MIN / 2:
             return
