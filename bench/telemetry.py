@@ -81,11 +81,11 @@ def noop() -> None:
 def points_secs() -> float:
     """Seconds that one task spends at the points of `taskq/telemetry/points.py`; most of those of a
     worker are passed once for many tasks."""
-    from taskq.client.submission import submit_command
+    from taskq.client.submission import TaskSpec
     from taskq.functions.context import TaskContext
     from taskq.telemetry.points import running, sending
 
-    command = submit_command("noop")
+    command = TaskSpec(queue="noop").command()
     context = TaskContext(bytes(16), 1, "noop", "", 1, {})
 
     def task() -> None:

@@ -1,7 +1,8 @@
-"""The terms of a task: its unique key, lane, limits, and whom to notify.
+"""The terms of a task: the options that the machine stores beside the fields of `SubmitTask`.
 
-On the wire they are a map of texts, so that a later feature level can add some without a new
-command. Numbers are decimal digits; limits are names with commas between them.
+On the wire they are a map of strings, so that a later feature level can add some without a new
+command. Numbers are decimal digits; lists are names with commas between them.
+`taskq/client/options.py` says what each one means to a caller.
 """
 
 from __future__ import annotations
@@ -11,68 +12,75 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from taskq.limits import (
-    CONCURRENCY_MAX,
-    DURATION_MS_MAX,
-    LANE_SIZE_MAX,
-    LIMITS_PER_TASK_MAX,
-    QUEUE_NAME_PATTERN,
-    TERM_SIZE_MAX,
-    UNIQUE_SIZE_MAX,
-)
+from taskq import limits
+from taskq.fields import Int, ListOf, Text
+from taskq.levels import LEVEL_MAX
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 # From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
 SUBMITTER = "submitted_by"
 # What terms cost beside their texts. For limits in bytes.
 _TERMS_SIZE = 64
+# The feature level of the first terms.
+_FIRST_LEVEL = 2
 
 # Ranges of tokens, each with its first and its last.
 Tokens = list[tuple[int, int]]
 
 
 class Terms(NamedTuple):
-    """Empty texts and zeros say nothing."""
+    """An empty string or 0 means "not set". Stored by position: add new fields at the end."""
 
-    # A tenant or customer. The lanes of a queue share its workers by time worked.
     lane: str = ""
-    # The task starts only while fewer tasks of its lane run in its queue.
     lane_concurrency: int = 0
-    # Names of the limits that it counts against: sorted, with commas between them.
-    limits: str = ""
-    # A key that only one task of the queue has at a time.
+    limits: str = ""  # sorted
     unique: str = ""
-    # A completed task keeps its key until so long after its submit.
     unique_for_ms: int = 0
-    # What a submit does if the key is taken: JOIN (also if empty), REFUSE or REPLACE.
-    on_conflict: str = ""
-    # The task starts so long after the last submit of its key, with the payload of that submit.
+    on_conflict: str = ""  # JOIN if empty
     debounce_ms: int = 0
-    # But at most so long after the first.
     debounce_max_ms: int = 0
-    # A URL that is told when the task ends.
     notify: str = ""
 
 
-NO_TERMS = Terms()
+class TermRule(NamedTuple):
+    """When a term is valid."""
 
-_NUMBER_MAX = {
-    "lane_concurrency": CONCURRENCY_MAX,
-    "unique_for_ms": DURATION_MS_MAX,
-    "debounce_ms": DURATION_MS_MAX,
-    "debounce_max_ms": DURATION_MS_MAX,
+    # Its values: a Text, an Int (also a duration or a time), or a ListOf names.
+    kind: Any
+    # The feature level that introduced it.
+    since: int
+    # The term without which it has no meaning.
+    needs: str = ""
+    # The only values of a Text, if there are few.
+    choices: tuple[str, ...] = ()
+
+
+_DURATION = Int(1, limits.DURATION_MS_MAX)
+_NAME = Text(200, 1, limits.QUEUE_NAME_PATTERN)
+_CONFLICT = Text(10, 1, f"({JOIN}|{REFUSE}|{REPLACE})")
+RULES = {
+    "lane": TermRule(Text(limits.LANE_SIZE_MAX, 1), since=2),
+    "lane_concurrency": TermRule(Int(1, limits.CONCURRENCY_MAX), since=2, needs="lane"),
+    "limits": TermRule(ListOf(_NAME, limits.LIMITS_PER_TASK_MAX), since=2),
+    "unique": TermRule(Text(limits.UNIQUE_SIZE_MAX, 1), since=2),
+    "unique_for_ms": TermRule(_DURATION, since=2, needs="unique"),
+    "on_conflict": TermRule(_CONFLICT, since=2, needs="unique", choices=(JOIN, REFUSE, REPLACE)),
+    "debounce_ms": TermRule(_DURATION, since=2, needs="unique"),
+    "debounce_max_ms": TermRule(_DURATION, since=2, needs="debounce_ms"),
+    "notify": TermRule(Text(limits.TERM_SIZE_MAX, 1), since=2),
 }
-_SIZE_MAX = {"lane": LANE_SIZE_MAX, "unique": UNIQUE_SIZE_MAX, "notify": TERM_SIZE_MAX}
-# Term -> the term without which it means nothing.
-_NEEDS = {
-    "lane_concurrency": "lane",
-    "unique_for_ms": "unique",
-    "on_conflict": "unique",
-    "debounce_ms": "unique",
-    "debounce_max_ms": "debounce_ms",
-}
+assert tuple(RULES) == Terms._fields, "taskq/terms.py: Terms and RULES must list the same terms"
+_LEVELS = [rule.since for rule in RULES.values()]
+_FIRST_COUNT = _LEVELS.count(_FIRST_LEVEL)
+assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
+    f"taskq/terms.py: add a new term at the end, with a level that is not released: {LEVEL_MAX}"
+)
+assert max(_LEVELS) <= LEVEL_MAX, "taskq/levels.py: add the feature level of the new term"
+
+NO_TERMS = Terms()
+# The positions of the terms whose length counts towards the size of a task.
+_SIZED = [at for at, one in enumerate(RULES.values()) if NO_TERMS[at] == "" and not one.choices]
 _is_number = re.compile("[0-9]{1,18}").fullmatch
-_is_name = re.compile(QUEUE_NAME_PATTERN).fullmatch
 
 
 def write_terms(terms: Terms) -> dict[str, str]:
@@ -80,28 +88,40 @@ def write_terms(terms: Terms) -> dict[str, str]:
     return {name: str(value) for name, value in zip(Terms._fields, terms, strict=True) if value}
 
 
-def read_terms(written: Mapping[str, str]) -> Terms:
-    """The terms of a map. Raises ValueError that names the first invalid term."""
-    return _terms_of(tuple(written.items()))
+def stored_terms(terms: Terms | None) -> tuple[Any, ...] | None:
+    """The array in a task's head. Later terms that are not set are left out at its end, so that
+    a new term does not change the bytes of tasks without it."""
+    stored: Any = terms
+    while stored is not None and len(stored) > _FIRST_COUNT and not stored[-1]:
+        stored = stored[:-1]
+    return stored  # type: ignore[no-any-return]
+
+
+def read_terms(written: Mapping[str, str], level: int = LEVEL_MAX) -> Terms:
+    """The terms of a map, as a cluster of this feature level reads it. Raises ValueError that
+    names the first invalid term."""
+    return _terms_of(tuple(written.items()), max(level, _FIRST_LEVEL))
 
 
 @lru_cache(maxsize=1_024)  # most tasks have the terms of one shortly before
-def _terms_of(written: tuple[tuple[str, str], ...]) -> Terms:
-    values = {name: _read(name, text) for name, text in written}
+def _terms_of(written: tuple[tuple[str, str], ...], level: int) -> Terms:
+    values = {name: _read(name, text, level) for name, text in written}
     for name, value in values.items():
-        if value and name in _NEEDS and not values.get(_NEEDS[name]):
-            raise ValueError(f"{name}: give {_NEEDS[name]} as well")
+        needed = RULES[name].needs
+        if value and needed and not values.get(needed):
+            raise ValueError(f"{name}: requires {needed}")
     terms = Terms(**values)
     if terms.debounce_ms and (terms.unique_for_ms or terms.on_conflict not in ("", JOIN)):
-        raise ValueError("debounce_ms: cannot go with unique_for_ms or on_conflict")
+        raise ValueError("debounce_ms: cannot be combined with unique_for_ms or on_conflict")
     if 0 < terms.debounce_max_ms < terms.debounce_ms:
-        raise ValueError("debounce_max_ms: at least debounce_ms")
+        raise ValueError("debounce_max_ms: must be at least debounce_ms")
     return terms
 
 
 def terms_size(terms: Terms) -> int:
     """The bytes that a task is counted with for its terms."""
-    texts: str = terms.lane + terms.limits + terms.unique + terms.notify
+    values: Any = terms
+    texts = "".join([values[at] for at in _SIZED])
     return len(texts.encode()) + _TERMS_SIZE if texts else 0
 
 
@@ -112,7 +132,7 @@ def write_tokens(tokens: Iterable[int]) -> str:
         first = ranges.pop()[0] if ranges and ranges[-1][1] + 1 >= token else token
         ranges.append((first, token))
     text = ",".join([str(low) if low == high else f"{low}-{high}" for low, high in ranges])
-    return text if len(text) <= TERM_SIZE_MAX else f"{ranges[0][0]}-{ranges[-1][1]}"
+    return text if len(text) <= limits.TERM_SIZE_MAX else f"{ranges[0][0]}-{ranges[-1][1]}"
 
 
 def read_tokens(text: str) -> Tokens:
@@ -123,28 +143,28 @@ def read_tokens(text: str) -> Tokens:
     return [(int(ends[0]), int(ends[-1])) for ends in ranges]
 
 
-def limit_names(limits: str) -> list[str]:
-    """The names in `Terms.limits`."""
-    return limits.split(",") if limits else []
+def limit_names(names: str) -> list[str]:
+    """The names in `Terms.limits`, or in another term that is a list."""
+    return names.split(",") if names else []
 
 
-def _read(name: str, text: str) -> Any:
-    if name in _SIZE_MAX:
-        if len(text) > _SIZE_MAX[name]:
-            raise ValueError(f"{name}: {len(text)} characters; at most {_SIZE_MAX[name]}")
-        return text
-    if name in _NUMBER_MAX:
-        if not _is_number(text) or int(text) > _NUMBER_MAX[name]:
-            raise ValueError(f"{name}: a whole number from 0 to {_NUMBER_MAX[name]}")
+def _read(name: str, text: str, level: int) -> Any:
+    rule = RULES.get(name)
+    if rule is None or rule.since > level:  # the same answer as from a version without the term
+        known = ", ".join([other for other, one in RULES.items() if one.since <= level])
+        raise ValueError(f"{name}: unknown term; this feature level has {known}")
+    kind = rule.kind
+    if isinstance(kind, Int):
+        if not _is_number(text) or int(text) > kind.high:
+            raise ValueError(f"{name}: must be an integer from 0 to {kind.high}")
         return int(text)
-    if name == "limits":
-        names = sorted(set(limit_names(text)))
-        if len(names) > LIMITS_PER_TASK_MAX or not all(map(_is_name, names)):
-            allowed = f"at most {LIMITS_PER_TASK_MAX} names that match {QUEUE_NAME_PATTERN}"
-            raise ValueError(f"limits: {allowed}")
+    if isinstance(kind, ListOf):
+        names, pattern = sorted(set(limit_names(text))), rule.kind.inner.pattern
+        if len(names) > kind.count_max or not all(re.fullmatch(pattern, one) for one in names):
+            raise ValueError(f"{name}: must be at most {kind.count_max} names that match {pattern}")
         return ",".join(names)
-    if name == "on_conflict":
-        if text not in ("", JOIN, REFUSE, REPLACE):
-            raise ValueError(f"on_conflict: {JOIN}, {REFUSE} or {REPLACE}")
-        return text
-    raise ValueError(f"{name}: there is no such term, only {', '.join(Terms._fields)}")
+    if rule.choices and text and text not in rule.choices:
+        raise ValueError(f"{name}: must be one of {', '.join(rule.choices)}")
+    if len(text) > kind.size_max:
+        raise ValueError(f"{name}: must have at most {kind.size_max} characters, not {len(text)}")
+    return text

@@ -26,12 +26,12 @@ import sys
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from taskq.app.arguments import Arguments
+from taskq.app.given_options import GivenOptions
 from taskq.app.handle import AsyncHandle, Handle, on_client_loop
-from taskq.app.keys import Lane, Unique
-from taskq.app.options import SubmitOptions, TaskOptions, run_rules, submit_options
+from taskq.app.options import BatchOptions, DecoratorOptions, decorator_options, run_rules
 from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
 from taskq.client import Client
@@ -42,6 +42,7 @@ from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
 from taskq.client.features.schedules import Schedules
 from taskq.client.identifier import TaskIdLike, task_id_bytes
+from taskq.client.keywords import documents, takes
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
@@ -206,69 +207,31 @@ class App:
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
     @overload
-    def task(self, /, **options: Unpack[TaskOptions]) -> MakesTask: ...
+    @takes(DecoratorOptions)
+    def task(self, /) -> MakesTask: ...
 
     @overload
-    def task(
-        self, /, *, batch: int, **options: Unpack[TaskOptions]
-    ) -> Callable[[Callable[..., Any]], Task[..., Any]]: ...
+    @takes(BatchOptions)
+    def task(self, /) -> Callable[[Callable[..., Any]], Task[..., Any]]: ...
 
-    def task(
-        self,
-        function: Callable[..., Any] | None = None,
-        /,
-        *,
-        name: str | None = None,
-        queue: str | None = None,
-        priority: str | int = "normal",
-        max_retries: int = 3,
-        timeout: Duration | None = None,
-        soft_timeout: Duration | None = None,
-        ttl: Duration | None = None,
-        backoff: Duration = 1.0,
-        backoff_max: Duration = 3600.0,
-        keep_result: bool = True,
-        hide_args: bool = False,
-        codec: str | None = None,
-        raw: bool = False,
-        retry_on: type[BaseException] | Sequence[type[BaseException]] | None = None,
-        give_up_on: type[BaseException] | Sequence[type[BaseException]] = (),
-        batch: int | None = None,
-        batch_wait: Duration | None = None,
-        unique: Unique | None = None,
-        unique_for: Duration | None = None,
-        on_conflict: str | None = None,
-        debounce: Duration | None = None,
-        debounce_max: Duration | None = None,
-        lane: Lane | None = None,
-        lane_concurrency: int | None = None,
-        limits: Sequence[str] | None = None,
-        notify: str | None = None,
-    ) -> Any:
+    @documents(BatchOptions)
+    def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         """Makes a function a task: `@app.task` or `@app.task(queue="mails", max_retries=5)`.
 
-        `name` is what workers find it by, default "module.function"; a task keeps it when it is
-        moved to another module only if it is given here. The other arguments are the defaults of
-        `Task.options`; `raw=True` is for functions that take and return bytes. Here, text in
-        `unique` and `lane` is the name of an argument.
-
-        With `retry_on` only these exceptions of the function are retried. Exceptions in
-        `give_up_on` are never retried. A task that is not retried becomes a dead letter at once.
-
-        With `batch` each submit has one argument, and the function gets a list of at most so many.
-        A worker waits up to `batch_wait` (default 0.2 s) for the list to fill.
+        The keywords are the [options of a task](reference.md#options-of-a-task). They are the
+        defaults for its submits; `Task.options` overrides them. `timeout` is another name for
+        `run_timeout`, the limit of one run.
 
         Defining a function again, as a notebook does, replaces its task. Raises ValueError or
         TypeError, naming the argument, also if another function has the name.
         """
-        queue = self._queue if queue is None else queue
-        given = locals()
-        rules, settings = run_rules(given), submit_options(given)
-        chosen = self._codec if codec is None else _codec(codec)
+        given = decorator_options(options, self._queue)
+        rules, settings = run_rules(given), GivenOptions.of_decorator(given)
+        chosen = self._codec if given["codec"] is None else _codec(given["codec"])
 
         def make(function: Callable[..., Any]) -> Task[..., Any]:
-            chosen_name = exact(name) or _name_of(function)
-            return self._register(function, chosen_name, chosen, settings, rules, is_raw=raw)
+            name = exact(given["name"]) or _name_of(function)
+            return self._register(function, name, chosen, settings, rules, is_raw=given["raw"])
 
         return make if function is None else make(function)
 
@@ -277,7 +240,7 @@ class App:
         function: Callable[..., Any],
         name: str,
         codec: Codec,
-        settings: SubmitOptions,
+        settings: GivenOptions,
         rules: Rules,
         *,
         is_raw: bool,
@@ -342,7 +305,7 @@ class App:
         if name in self._tasks:
             return self._tasks[name]
         arguments = Arguments(name, _UNKNOWN_TYPES, self._codec)
-        return Submission(self, name, arguments, SubmitOptions(queue=self._queue))
+        return Submission(self, name, arguments, GivenOptions({"queue": self._queue}))
 
     def submit(self, name: str, /, *args: Any, **kwargs: Any) -> Handle:
         """Short for `app.by_name(name).submit(...)`."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
-from uuid import UUID
 
 from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
+from taskq.client.handle import BaseHandle
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_patience, result_patience
 from taskq.client.views import CancelStatus, TaskStatus
@@ -48,10 +48,10 @@ async def on_client_loop(
     return await loop_thread().run_async(coroutine, patience)
 
 
-class _Asked(Generic[Result]):
-    """A task and the client that asks for it."""
+class _AppHandle(BaseHandle[Client], Generic[Result]):
+    """A handle that decodes the result."""
 
-    __slots__ = ("_app", "_client", "_decode", "_id", "_joined")
+    __slots__ = ("_app", "_decode")
 
     def __init__(
         self,
@@ -62,21 +62,9 @@ class _Asked(Generic[Result]):
         *,
         joined: bool = False,
     ) -> None:
-        self._client = client
+        self._client, self._id, self._joined = client, task_id, joined
         self._app = app  # kept: an app that nothing refers to closes its client
-        self._id = task_id
         self._decode = decode
-        self._joined = joined
-
-    @property
-    def joined(self) -> bool:
-        """Whether the submit made no task, because this earlier one has the same unique key."""
-        return self._joined
-
-    @property
-    def id(self) -> UUID:
-        """The task's id: `app.handle(id)` is this handle again, in any process."""
-        return UUID(bytes=self._id)
 
     async def _fetch(self, timeout: Duration | None) -> Callable[[], Any]:
         """Waits for the result; returns what reads it. The caller's thread does that: the classes
@@ -104,16 +92,12 @@ class _Asked(Generic[Result]):
         return self._result(None).__await__()
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Asked) and self._id == other._id
+        return isinstance(other, _AppHandle) and self._id == other._id
 
-    def __hash__(self) -> int:
-        return hash(self._id)
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id}>"
+    __hash__ = BaseHandle.__hash__
 
 
-class Handle(_Asked[Result]):
+class Handle(_AppHandle[Result]):
     """A task that was submitted. Its methods block; `await handle` waits for the result."""
 
     __slots__ = ()
@@ -139,7 +123,7 @@ class Handle(_Asked[Result]):
         return self._client.cancel(self._id, force=force)
 
 
-class AsyncHandle(_Asked[Result]):
+class AsyncHandle(_AppHandle[Result]):
     """A task that was submitted, for asyncio code. `await handle` waits for the result."""
 
     __slots__ = ()

@@ -15,6 +15,10 @@ from enum import Enum
 from typing import Any
 
 import taskq
+from taskq.app.options import BatchOptions, CallOptions
+from taskq.client.handle import BaseHandle
+from taskq.client.keywords import LIST_HEADING, options_of
+from taskq.client.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.protocol.page_fields import meaning_of
 
@@ -29,6 +33,25 @@ Everything that `import taskq` offers. Names that are not on this page may chang
   [repeats and errors](client.md#repeats-and-errors).
 
 This page is generated from the docstrings. After a change, run `make docs`.
+"""
+OPTIONS_CHAPTER = """\
+## Options of a task
+
+An option has the same name and meaning wherever it is accepted. *Decorator* is `App.task`, and
+*client* is `Client.submit` and `TaskSpec`. The flags are those of `taskq submit`. A schedule takes
+a task with any of these options, except for `delay`, `run_at` and `task_id`.
+
+| option | meaning | default | accepted by | on the wire |
+|---|---|---|---|---|
+{rows}
+
+`run_timeout` always limits one run of the task. What `timeout` means depends on the place:
+
+| `timeout` in | meaning |
+|---|---|
+| `App.task`, `Task.options`, the body of a REST submit or schedule | The same as `run_timeout`. |
+| `App(...)`, `Client(...)`, `Client.submit` and other requests | The deadline of a request. |
+| `result(...)`, `taskq submit --wait --timeout` | How long the caller waits for the result. |
 """
 
 # Each name that is listed in full, and its counterpart for asyncio, which has the same methods.
@@ -144,7 +167,20 @@ def render() -> str:
         f"## {title}\n\n" + "\n".join(_entry(name) for name in names)
         for title, names in CHAPTERS.items()
     ]
-    return "\n".join([BEGINNING, *chapters])
+    return "\n".join([BEGINNING, _options(), *chapters])
+
+
+def _options() -> str:
+    """The chapter with the options of a task: a row for each, from the tables."""
+    places = {"decorator": options_of(BatchOptions), "`options`": options_of(CallOptions)}
+    rows = []
+    for name, one in (OPTIONS | places["decorator"] | places["`options`"]).items():
+        where = [place for place, table in places.items() if name in table]
+        where += ["client", f"`{flag_of(name)}`"] if name in OPTIONS else []
+        default = "" if one.default in (None, "", ()) else f"`{one.default!r}`"
+        wire = f"`{OPTIONS[name].wire}`" if name in OPTIONS and not one.alias_of else ""
+        rows.append(f"| `{name}` | {one.meaning} | {default} | {', '.join(where)} | {wire} |")
+    return OPTIONS_CHAPTER.format(rows="\n".join(rows))
 
 
 def _entry(name: str) -> str:
@@ -174,9 +210,8 @@ def _class(name: str, thing: type) -> Iterator[str]:
         yield _fields(thing)
     elif dataclasses.is_dataclass(thing) and not _is_made_by_callers(thing):
         yield _attributes(thing)
-    for key, member in vars(thing).items():
-        if not key.startswith("_") and f"{name}.{key}" not in INSIDE:
-            yield _member(f"{name}.{key}", key, member)
+    for key, member in _public(name, thing).items():
+        yield _member(f"{name}.{key}", key, member)
 
 
 def _twin(name: str, twin: str) -> Iterator[str]:
@@ -202,15 +237,16 @@ def _twin(name: str, twin: str) -> Iterator[str]:
         yield "\n".join([*head, *rows]) + "\n"
 
 
-def _public(name: str, thing: type) -> list[str]:
-    """The names of the methods and properties that the page shows."""
-    return [
-        key
-        for key, member in vars(thing).items()
+def _public(name: str, thing: type) -> dict[str, Any]:
+    """The methods and properties that the page shows. A handle inherits some."""
+    inherited = vars(BaseHandle) if issubclass(thing, BaseHandle) else {}
+    return {
+        key: member
+        for key, member in {**inherited, **vars(thing)}.items()
         if not key.startswith("_")
         and f"{name}.{key}" not in INSIDE
         and (inspect.isfunction(member) or isinstance(member, property))
-    ]
+    }
 
 
 def _arguments(thing: type, key: str) -> list[str]:
@@ -231,16 +267,13 @@ def _is_made_by_callers(thing: type) -> bool:
 
 
 def _member(title: str, key: str, member: Any) -> str:
-    """A method or property; nothing for other attributes."""
+    """A method or property."""
     if isinstance(member, property):
         assert member.fget is not None
         kind = member.fget.__annotations__.get("return", "")
         return f"#### `{title}`\n\n{_typed(kind)}. {_prose(member, title)}"
-    if inspect.isfunction(member):
-        begin = "async " if inspect.iscoroutinefunction(member) else ""
-        signature = _code(begin + _signature(key, member))
-        return f"#### `{title}`\n\n{signature}\n{_prose(member, title)}"
-    return ""
+    begin = "async " if inspect.iscoroutinefunction(member) else ""
+    return f"#### `{title}`\n\n{_code(begin + _signature(key, member))}\n{_prose(member, title)}"
 
 
 def _prose(thing: Any, title: str) -> str:
@@ -248,7 +281,7 @@ def _prose(thing: Any, title: str) -> str:
     text = text or inspect.getdoc(thing) or ""
     if not text or text.startswith(f"{title}("):  # what a dataclass makes of itself
         raise ValueError(f"{title} has no docstring")
-    return text + "\n"
+    return text.partition(LIST_HEADING)[0].replace("(reference.md#", "(#") + "\n"
 
 
 def _code(text: str) -> str:
@@ -285,7 +318,6 @@ def _default(value: object) -> str:
 def _typed(annotation: object, mark: str = "`") -> str:
     """A type as a reader of the public interface knows it."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    text = re.sub(r" \| Unset\b", "", text)
     return f"{mark}{text}{mark}"
 
 

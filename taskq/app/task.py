@@ -13,18 +13,16 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import fields
-from datetime import datetime
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
 from taskq.app.arguments import Arguments
+from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Handle, Result
-from taskq.app.keys import Keys, Lane, Unique
-from taskq.app.options import UNSET, SubmitOptions, Unset
+from taskq.app.keys import Keys
+from taskq.app.options import CallOptions
 from taskq.client.blocking_methods import run_for
-from taskq.client.calls.moment import Duration
-from taskq.client.identifier import TaskIdLike
+from taskq.client.keywords import takes
 from taskq.client.submission import TaskSpec
 from taskq.functions.codec import Codec
 from taskq.functions.function import is_raw
@@ -42,7 +40,7 @@ Awaited = TypeVar("Awaited")
 # Methods of other task queues -> ours.
 _HABITS = {
     **dict.fromkeys(("delay", "send", "enqueue"), "submit(...)"),
-    "apply_async": "options(delay=..., at=..., queue=...).submit(...)",
+    "apply_async": "options(delay=..., run_at=..., queue=...).submit(...)",
 }
 
 
@@ -52,7 +50,7 @@ class Submission(Generic[P, Result]):
     if not TYPE_CHECKING:  # the type of the result may be left out
         __class_getitem__ = classmethod(GenericAlias)
 
-    def __init__(self, app: App, name: str, arguments: Arguments, settings: SubmitOptions) -> None:
+    def __init__(self, app: App, name: str, arguments: Arguments, settings: GivenOptions) -> None:
         self._app = app
         self._name = name
         self._arguments = arguments
@@ -61,58 +59,16 @@ class Submission(Generic[P, Result]):
     def __repr__(self) -> str:
         return f"<Submission of {self._name}>"
 
-    def options(
-        self,
-        *,
-        queue: str | Unset = UNSET,
-        priority: str | int | Unset = UNSET,
-        delay: Duration | Unset | None = UNSET,
-        at: datetime | Unset | None = UNSET,
-        ttl: Duration | Unset | None = UNSET,
-        timeout: Duration | Unset | None = UNSET,
-        soft_timeout: Duration | Unset | None = UNSET,
-        max_retries: int | Unset = UNSET,
-        backoff: Duration | Unset = UNSET,
-        backoff_max: Duration | Unset = UNSET,
-        headers: Mapping[str, str] | Unset | None = UNSET,
-        keep_result: bool | Unset = UNSET,
-        task_id: TaskIdLike | Unset | None = UNSET,
-        hide_args: bool | Unset = UNSET,
-        unique: Unique | Unset | None = UNSET,
-        unique_for: Duration | Unset | None = UNSET,
-        on_conflict: str | Unset | None = UNSET,
-        debounce: Duration | Unset | None = UNSET,
-        debounce_max: Duration | Unset | None = UNSET,
-        lane: Lane | Unset | None = UNSET,
-        lane_concurrency: int | Unset | None = UNSET,
-        limits: Sequence[str] | Unset | None = UNSET,
-        notify: str | Unset | None = UNSET,
-    ) -> Submission[P, Result]:
-        """The same with other options; what is left out stays as it was.
+    @takes(CallOptions, default=UNCHANGED)
+    def options(self, **options: Any) -> Submission[P, Result]:
+        """The same task with other [options](reference.md#options-of-a-task). Those that are left
+        out keep their values. None also clears the options that depend on the one it is given for.
 
-        `delay` (cluster time) or `at` (a date with a time zone) say when it may start. `ttl` counts
-        while it is not running, `timeout` limits one run. A retry waits `backoff` seconds,
-        doubling up to `backoff_max`. The same `task_id` again makes no second task. With
-        `hide_args` nobody but workers is given the arguments: `taskq status` does not show them.
-        After `soft_timeout`, SoftTimeout is raised in the run.
-
-        `unique` is a key that only one task of the queue has at a time: text, True (all arguments),
-        a list of names of arguments, or a function of the arguments. Except for text, the app's
-        carried variables are part of it. `on_conflict` is "join" (the default), "refuse" or
-        "replace". A completed task keeps its key until `unique_for` after its submit. With
-        `debounce` the task starts so long after the last submit of its key, with the last
-        arguments, but at most `debounce_max` after the first.
-
-        `lane` is a tenant, or a function of the arguments that returns one. At most
-        `lane_concurrency` tasks of a lane run at a time. `limits` are names from `app.limits`.
-        `notify` is a URL that is told when the task ends.
+        `timeout` is another name for `run_timeout`, the limit of one run; `at` for `run_at`.
 
         Raises TypeError or ValueError, naming the option.
         """
-        given = locals()
-        names = (field.name for field in fields(SubmitOptions))
-        changes = {name: given[name] for name in names if given[name] is not UNSET}
-        settings = self._settings.changed(changes)
+        settings = self._settings.changed(options, self._name)
         settings.check(self._name, self._arguments)
         return Submission(self._app, self._name, self._arguments, settings)
 
@@ -228,7 +184,7 @@ class PendingSubmit:
     @property
     def headers(self) -> Mapping[str, str]:
         """The headers that the caller and earlier hooks have given."""
-        return dict(self._submission._settings.headers or {})
+        return dict(self._submission._settings.headers)
 
     def options(self, **options: Any) -> PendingSubmit:
         """As `Submission.options`, but `headers` are added to those that are there."""
@@ -246,7 +202,7 @@ class Task(Submission[P, R]):
         name: str,
         function: Callable[P, R],
         codec: Codec,
-        settings: SubmitOptions,
+        settings: GivenOptions,
         rules: Rules,
     ) -> None:
         arguments = Arguments(name, rules.types, codec, raw=is_raw(function))

@@ -13,7 +13,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from datetime import datetime
-from typing import Any, Self, Unpack
+from typing import Any, Self
 from uuid import UUID
 
 from taskq.client.blocking_methods import PAGE_COUNT
@@ -27,13 +27,12 @@ from taskq.client.features.maps import AsyncMaps
 from taskq.client.features.run_wait import RunWait
 from taskq.client.features.schedules import AsyncSchedules
 from taskq.client.features.submitter import Submitter
-from taskq.client.features.term_arguments import TermArguments
-from taskq.client.features.terms import with_terms
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
+from taskq.client.keywords import takes
 from taskq.client.network.channel import Channel
 from taskq.client.network.tls import FilePath, given_tls
-from taskq.client.submission import TaskSpec, as_command, submit_command
+from taskq.client.submission import SubmitArguments, TaskSpec, as_command, make_command
 from taskq.client.views import (
     CancelStatus,
     QueueStatus,
@@ -172,72 +171,27 @@ class AsyncClient:
 
     # --- submitting --------------------------------------------------------------------------
 
+    @takes(SubmitArguments)
     async def submit(
         self,
         queue: str,
         payload: bytes = b"",
         *,
         name: str = "",
-        priority: str | int = "normal",
-        delay: Duration | None = None,
-        run_at: datetime | None = None,
-        ttl: Duration | None = None,
-        run_timeout: Duration | None = None,
-        max_retries: int = 3,
-        backoff: Duration = 1.0,
-        backoff_max: Duration = 3600.0,
-        headers: Mapping[str, str] | None = None,
-        keep_result: bool = True,
-        task_id: TaskIdLike | None = None,
         timeout: Duration | None = None,
         retry_full: bool = False,
-        **terms: Unpack[TermArguments],
+        **options: Any,
     ) -> AsyncTaskHandle:
         """Puts a task into a queue. When it returns, the task is on disk on a majority of nodes.
 
-        - `priority`: `"high"`, `"normal"`, `"low"` or 0..255.
-        - `delay` or `run_at`: when the task may start. `delay` runs in cluster time; `run_at` is a
-          date with a time zone.
-        - `ttl`: how long the task may wait. The time during which it runs does not count.
-        - `run_timeout`: how long one run may take.
-        - `backoff`: seconds before the first retry. They double with each retry, up to
-          `backoff_max`.
-        - `task_id`: if the cluster knows this id already, no second task is made.
-        - `retry_full`: if the cluster is full, wait for room within `timeout` instead of raising
-          QueueFull.
-
-        `terms` need feature level 2:
-
-        - `unique`: a key that only one task of the queue has at a time. `unique_for`: a completed
-          task keeps it until so long after its submit. `on_conflict`: if the key is taken, `"join"`
-          that task (the default), `"refuse"`, or `"replace"` it.
-        - `debounce`: the task starts so long after the last submit of its key, with the payload of
-          that submit; at most `debounce_max` after the first.
-        - `lane`: its tenant. `lane_concurrency`: how many tasks of the lane may run at once.
-        - `limits`: the names of limits that it counts against.
-        - `notify`: a URL that is told when it ends.
+        `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
+        limits one run of the task. With `retry_full`, the request waits for room within `timeout`
+        instead of raising QueueFull. The other keywords are the
+        [options of a task](reference.md#options-of-a-task).
 
         Raises ValueError or TypeError if an argument is invalid.
         """
-        command = submit_command(
-            queue,
-            payload,
-            name=name,
-            priority=priority,
-            delay=delay,
-            run_at=run_at,
-            ttl=ttl,
-            run_timeout=run_timeout,
-            max_retries=max_retries,
-            backoff=backoff,
-            backoff_max=backoff_max,
-            headers=headers,
-            keep_result=keep_result,
-            task_id=task_id,
-        )
-        return await self._submit(
-            with_terms(command, terms) if terms else command, timeout, retry_full
-        )
+        return await self._submit(make_command(queue, payload, name, options), timeout, retry_full)
 
     async def submit_spec(
         self,

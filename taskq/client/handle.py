@@ -7,23 +7,26 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
 from taskq.client.views import CancelStatus, TaskStatus
 
 if TYPE_CHECKING:
-    from taskq.client.asynchronous import AsyncClient
-    from taskq.client.blocking import Client
+    from taskq.client.asynchronous import AsyncClient  # noqa: F401  # named in a base class
+    from taskq.client.blocking import Client  # noqa: F401
 
 
-class AsyncTaskHandle:
-    """A submitted task, for asyncio code. `await handle` waits for its result."""
+AnyClient = TypeVar("AnyClient")
+
+
+class BaseHandle(Generic[AnyClient]):
+    """What the handles of clients and of apps share: a task's id, and a client to ask about it."""
 
     __slots__ = ("_client", "_id", "_joined")
 
-    def __init__(self, client: AsyncClient, task_id: bytes, joined: bool = False) -> None:
+    def __init__(self, client: AnyClient, task_id: bytes, joined: bool = False) -> None:
         self._client = client
         self._id = task_id
         self._joined = joined
@@ -35,8 +38,23 @@ class AsyncTaskHandle:
 
     @property
     def id(self) -> UUID:
-        """The task's id."""
+        """The task's id. `app.handle(id)` and `client.task(id)` give a handle in any process."""
         return UUID(bytes=self._id)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, type(self)) and self._id == other._id
+
+    def __hash__(self) -> int:
+        return hash(self._id)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id}>"
+
+
+class AsyncTaskHandle(BaseHandle["AsyncClient"]):
+    """A submitted task, for asyncio code. `await handle` waits for its result."""
+
+    __slots__ = ()
 
     async def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""
@@ -53,35 +71,11 @@ class AsyncTaskHandle:
     def __await__(self) -> Generator[Any, None, bytes | None]:
         return self.result().__await__()
 
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, AsyncTaskHandle) and self._id == other._id
 
-    def __hash__(self) -> int:
-        return hash(self._id)
-
-    def __repr__(self) -> str:
-        return f"<AsyncTaskHandle {self.id}>"
-
-
-class TaskHandle:
+class TaskHandle(BaseHandle["Client"]):
     """A submitted task."""
 
-    __slots__ = ("_client", "_id", "_joined")
-
-    def __init__(self, client: Client, task_id: bytes, joined: bool = False) -> None:
-        self._client = client
-        self._id = task_id
-        self._joined = joined
-
-    @property
-    def joined(self) -> bool:
-        """Whether the submit made no task, because this earlier one has the same unique key."""
-        return self._joined
-
-    @property
-    def id(self) -> UUID:
-        """The task's id."""
-        return UUID(bytes=self._id)
+    __slots__ = ()
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""
@@ -94,12 +88,3 @@ class TaskHandle:
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""
         return self._client.cancel(self._id, force=force)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, TaskHandle) and self._id == other._id
-
-    def __hash__(self) -> int:
-        return hash(self._id)
-
-    def __repr__(self) -> str:
-        return f"<TaskHandle {self.id}>"

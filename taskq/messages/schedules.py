@@ -7,6 +7,7 @@ from typing import Annotated, NamedTuple
 from taskq import limits
 from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue, WorkerId
 from taskq.fields import Bytes, Int, ListOf, MapOf, Maybe, Record, Text
+from taskq.levels import LEVEL_MAX
 from taskq.registry import Role, Sort, message
 from taskq.results import (
     BatchReply,
@@ -162,7 +163,7 @@ class PutSchedule(NamedTuple):
     terms: TermMap = {}  # noqa: RUF012  # never changed
 
 
-def check_schedule(command: PutSchedule) -> None:
+def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
     """Raises ValueError if fields do not go together. `cron` itself is for `due_times.py`."""
     if bool(command.cron) == (command.every_ms is not None):
         raise ValueError("cron, every: give exactly one of them")
@@ -175,7 +176,7 @@ def check_schedule(command: PutSchedule) -> None:
         raise ValueError("end: must not be before start")
     if command.queue == limits.WEBHOOK_QUEUE:
         raise ValueError(f"queue: only the cluster fills {command.queue}")
-    read_terms(command.terms)
+    read_terms(command.terms, level)
 
 
 @message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)

@@ -23,7 +23,7 @@ from functools import cache
 from typing import Any
 from uuid import UUID
 
-from taskq.client.submission import PRIORITIES
+from taskq.client.options import PRIORITIES
 from taskq.fields import (
     Answer,
     Bool,

@@ -17,9 +17,15 @@ from taskq.cli.completion import PATIENCE_SECS, queue_names
 from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.tasks.app_submission import load_app
-from taskq.cli.tasks.submit import headers_of, payload_of, priority_of, tell_joined
+from taskq.cli.tasks.option_flags import task_flags
+from taskq.cli.tasks.submit import payload_of, tell_joined
 from taskq.cli.terminal.output import note, print_json, print_text, show
-from taskq.client.features.schedule_options import ScheduleOptions, put_command, zone_name
+from taskq.client.features.schedule_options import (
+    SET_BY_SCHEDULE,
+    ScheduleOptions,
+    put_command,
+    zone_name,
+)
 from taskq.client.features.schedules import BACKFILL_COUNT
 from taskq.client.submission import TaskSpec
 from taskq.cron.dialects import translate
@@ -133,23 +139,13 @@ def show_schedule(
 @click.option("--grace", type=DURATION, help="A due time this late always runs. Default: 10s.")
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
-@click.option("--priority", default="normal", metavar="P", help="high, normal, low or 0 to 255.")
-@click.option("--ttl", type=DURATION, help="A run expires if it waits longer than this.")
-@click.option("--run-timeout", type=DURATION, help="How long one run may take.")
-@click.option("--max-retries", type=click.IntRange(0), default=3, show_default=True)
-@click.option("--header", "header_pairs", multiple=True, metavar="NAME=VALUE", help="Repeatable.")
-@click.option("--unique", metavar="KEY", help="Skip a due time while a task has this key.")
-@click.option("--lane", help="The lane of its tasks.")
-@click.option("--lane-concurrency", type=click.IntRange(1), help="Runs of the lane at once.")
-@click.option("--limit", "limits", multiple=True, metavar="NAME", help="Runs count against it.")
-@click.option("--notify", metavar="URL", help="A webhook that is told when a run ends.")
+@task_flags(*SET_BY_SCHEDULE)
 @cluster_options
 def put_schedule(
     name: str,
     task: str,
     json_args: str | None,
     file: BinaryIO | None,
-    header_pairs: tuple[str, ...],
     url: str | None,
     request_timeout: float,
     as_json: bool,
@@ -164,10 +160,8 @@ def put_schedule(
     given = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
     when: Any = {option: value for option, value in given.items() if value is not None}
     payload, headers = payload_of(json_args, file)
-    options["priority"] = priority_of(options["priority"])
-    spec = TaskSpec(
-        name=task, payload=payload, headers=headers | headers_of(header_pairs), **options
-    )
+    options["headers"] = headers | options["headers"]
+    spec = TaskSpec(name=task, payload=payload, **options)
     try:
         zone = translate(when.get("cron", "")).timezone or when["timezone"]
         for option in when.keys() & {"start", "end"}:

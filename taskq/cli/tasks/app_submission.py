@@ -10,22 +10,8 @@ from typing import Any
 import click
 
 from taskq.app.application import App
-from taskq.client.features.term_arguments import TERM_ARGUMENTS
 from taskq.client.submission import TaskSpec
 from taskq.functions.target import WorkerError, load, parse_target
-
-# Options of `taskq submit` -> those of `Task.options`.
-OPTIONS = {
-    "priority": "priority",
-    "delay": "delay",
-    "run_at": "at",
-    "ttl": "ttl",
-    "run_timeout": "timeout",
-    "max_retries": "max_retries",
-    "headers": "headers",
-    "task_id": "task_id",
-    **{name: name for name in TERM_ARGUMENTS},
-}
 
 
 def app_spec(
@@ -43,9 +29,7 @@ def app_spec(
     if task is None:
         known = ", ".join(sorted(app.tasks)) or "none"
         raise click.UsageError(f"{target} has no task {name!r}. Its tasks: {known}.")
-    options = {OPTIONS[option]: value for option, value in given.items()}
-    if queue:
-        options["queue"] = queue
+    options = {**given, "queue": queue} if queue else given
     try:
         chosen = task.options(**options)
         if isinstance(arguments, dict):

@@ -17,6 +17,9 @@ from taskq.registry import MESSAGE_OF
 from taskq.text.duration import duration_warning, parse_duration
 from taskq.text.spelling import plain
 
+# The options of a submit that the task of a schedule cannot have.
+SET_BY_SCHEDULE = ("delay", "run_at", "at", "task_id")
+
 
 class ScheduleOptions(TypedDict, total=False):
     """When a schedule is due; see `Schedules.put`."""
@@ -74,7 +77,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
 
 
 def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
-    if spec.delay or spec.run_at is not None or spec.task_id is not None:
+    if any(getattr(spec, option) for option in SET_BY_SCHEDULE):
         raise ValueError("its task cannot have a delay, a date or an id: the schedule gives these")
     submit = spec.command()._asdict()
     shared = {field: submit[field] for field in submit.keys() & PutSchedule._fields}

@@ -48,7 +48,7 @@ def why_not(state: State, commands: Sequence[PutSchedule]) -> Refusal | None:
     count, size = len(schedules.by_name), schedules.size
     for command in commands:
         try:
-            check_schedule(command)
+            check_schedule(command, state.level)
         except ValueError as error:
             return invalid(command, error)
         if len(command.payload) > size_max:

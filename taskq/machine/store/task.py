@@ -30,7 +30,7 @@ from taskq.machine.records.record import unpack_raw
 from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
 from taskq.results import TaskState
-from taskq.terms import Terms
+from taskq.terms import Terms, stored_terms
 
 if TYPE_CHECKING:
     from taskq.machine.live.queue import Queue
@@ -195,7 +195,8 @@ class Task:
         ))
         # fmt: on
         if self.terms is not None or self.line:
-            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array((self.line, self.terms))
+            more = pack_array((self.line, stored_terms(self.terms)))
+            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + more
         return record
 
     def encode_as_submitted(self) -> bytes:

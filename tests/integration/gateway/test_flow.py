@@ -53,7 +53,7 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ({"debounce": 5}, "debounce: give unique as well"),
+        ({"debounce": 5}, "debounce: requires unique"),
         ({"limits": "openai"}, "limits: allowed is array"),
         ({"unique": ""}, "unique: allowed is string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import json
-from dataclasses import fields
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -14,8 +13,6 @@ import pytest
 
 import taskq
 from taskq import App, InvalidRequest, TaskSpec, raw
-from taskq.app.options import SubmitOptions
-from taskq.app.task import Submission
 from taskq.functions.function import run
 from taskq.worker.functions.workload import TaskSource, Workload
 
@@ -142,14 +139,18 @@ def test_options_add_up_and_none_takes_back(app: App) -> None:
     ("options", "error", "text"),
     [
         ({"at": datetime(2030, 1, 1)}, ValueError, "at: .* has no time zone"),  # noqa: DTZ001
-        ({"at": datetime(2030, 1, 1, tzinfo=UTC), "delay": 1}, ValueError, "delay, at: give one"),
-        ({"priority": "urgent"}, ValueError, "priority: 0..255 or one of"),
+        (
+            {"at": datetime(2030, 1, 1, tzinfo=UTC), "delay": 1},
+            ValueError,
+            "delay: cannot be combined with run_at or at",
+        ),
+        ({"priority": "urgent"}, ValueError, "priority: must be high"),
         ({"delay": -1}, ValueError, "delay: must be"),
         ({"timeout": "60"}, TypeError, "timeout: seconds or a timedelta"),
         ({"queue": "a b"}, InvalidRequest, "queue"),
         ({"max_retries": -1}, InvalidRequest, "max_retries"),
         ({"task_id": "x"}, ValueError, "task id"),
-        ({"headers": {"content-type": "x"}}, ValueError, "content-type is the codec's"),
+        ({"headers": {"content-type": "x"}}, ValueError, "content-type is set by the codec"),
     ],
 )
 def test_a_wrong_option_fails_at_once(
@@ -198,11 +199,6 @@ def test_raw_tasks_take_and_give_bytes(app: App) -> None:
     for wrong in ("text", None):
         with pytest.raises(TypeError, match="takes one argument, bytes"):
             reverse.spec(wrong)
-
-
-def test_options_are_the_settings_and_both_faces_have_them() -> None:
-    names = [field.name for field in fields(SubmitOptions)]
-    assert set(inspect.signature(Submission.options).parameters) == {"self", *names}
 
 
 def test_a_worker_finds_functions_and_queues(app: App) -> None:

@@ -1,22 +1,23 @@
 from __future__ import annotations
 
 import dataclasses
-import inspect
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 import pytest
 
 from taskq import limits
-from taskq.client.asynchronous import AsyncClient
 from taskq.client.calls.batch import in_frames
-from taskq.client.features.term_arguments import TERM_ARGUMENTS
-from taskq.client.submission import TaskSpec, as_command, submit_command
+from taskq.client.submission import TaskSpec, as_command, make_command
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest
 from taskq.registry import MESSAGE_OF
 
 ID = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
+
+
+def submit_command(queue, payload=b"", name="", **options):
+    return make_command(queue, payload, name, options)
 
 
 def test_the_defaults_are_those_of_the_protocol():
@@ -65,10 +66,14 @@ def test_every_field():
 @pytest.mark.parametrize(
     ("arguments", "error", "words"),
     [
-        ({"delay": 1, "run_at": datetime(2030, 1, 1, tzinfo=UTC)}, ValueError, "give one of them"),
-        ({"payload": "text"}, TypeError, "payload: bytes, not str; encode it first"),
-        ({"payload": {"a": 1}}, TypeError, "payload: bytes, not dict"),
-        ({"priority": "urgent"}, ValueError, "priority: 0..255 or one of high, normal, low"),
+        (
+            {"delay": 1, "run_at": datetime(2030, 1, 1, tzinfo=UTC)},
+            ValueError,
+            "cannot be combined",
+        ),
+        ({"payload": "text"}, TypeError, "payload: must be bytes, not str; encode it first"),
+        ({"payload": {"a": 1}}, TypeError, "payload: must be bytes, not dict"),
+        ({"priority": "urgent"}, ValueError, "priority: must be high, normal, low or 0 to 255"),
         ({"priority": True}, ValueError, "priority"),
         ({"priority": 256}, InvalidRequest, "priority: got 256"),
         ({"queue": "no way"}, InvalidRequest, "queue: got 'no way'"),
@@ -84,17 +89,6 @@ def test_mistakes_are_named(arguments, error, words):
     with pytest.raises(error) as caught:
         submit_command(**{"queue": "q", **arguments})
     assert words in str(caught.value)
-
-
-def test_a_spec_has_the_arguments_of_submit():
-    spec = dict(inspect.signature(TaskSpec).parameters)
-    assert [spec.pop(name).default for name in TERM_ARGUMENTS] == [None] * len(TERM_ARGUMENTS)
-    for function in (AsyncClient.submit, submit_command):
-        parameters = dict(inspect.signature(function).parameters)
-        for name, parameter in spec.items():
-            assert parameters[name].default == parameter.default, name
-            assert parameters[name].annotation == parameter.annotation, name
-        assert set(parameters) - set(spec) <= {"self", "timeout", "retry_full", "terms"}
 
 
 def test_one_bad_task_does_not_spoil_the_others():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskq.client.submission import submit_command
+from taskq.client.submission import TaskSpec
 from taskq.commands import SubmitTask
 from taskq.functions.context import TaskContext
 from taskq.results import ClaimedTask
@@ -14,7 +14,7 @@ FOREIGN = f"00-{'ab' * 16}-{'cd' * 8}-01"
 
 
 def command(queue: str = "mails", **more: object) -> SubmitTask:
-    return submit_command(queue, **{"name": "greet", "task_id": ID_TEXT, **more})  # type: ignore[arg-type]
+    return TaskSpec(queue=queue, **{"name": "greet", "task_id": ID_TEXT, **more}).command()  # type: ignore[arg-type]
 
 
 def claimed(sent: SubmitTask, token: int = 7) -> ClaimedTask:

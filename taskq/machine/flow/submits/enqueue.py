@@ -118,7 +118,7 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
         if SUBMITTER in written and state.runs(3):
             written = dict(written)
             read_tokens(written.pop(SUBMITTER))
-        terms = read_terms(written)
+        terms = read_terms(written, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
     if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):

@@ -1,0 +1,129 @@
+"""The options that a task of an app has been given, and the `TaskSpec` that they make."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum
+from typing import Any, Final
+
+from taskq.app.arguments import Arguments
+from taskq.app.keys import Keys, Named, check_keys
+from taskq.app.options import CallOptions, part_ms
+from taskq.client.keywords import options_of, unexpected
+from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
+from taskq.client.submission import TaskSpec
+from taskq.functions.codec import CONTENT_TYPE_HEADER
+from taskq.functions.soft_limit import SOFT_TIMEOUT_HEADER
+from taskq.limits import HIDE_ARGS_HEADER
+from taskq.terms import RULES
+
+
+class Unchanged(Enum):
+    """The default in `Task.options`, where None is a value."""
+
+    UNCHANGED = "keeps its value"
+
+
+UNCHANGED: Final = Unchanged.UNCHANGED
+
+
+def _dependents(name: str) -> list[str]:
+    """The options that have no meaning without this one."""
+    direct = [
+        OPTION_OF_TERM[term] for term, one in RULES.items() if one.needs == OPTIONS[name].wire
+    ]
+    return direct + [further for other in direct for further in _dependents(other)]
+
+
+_CALL = options_of(CallOptions)
+_DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
+# These go into a spec only if its call has a unique key, or a lane.
+_OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
+# These go into a spec as they are.
+_DIRECT = {"queue", *OPTIONS} - {"headers", *_OF_UNIQUE, *_OF_LANE}
+
+
+class GivenOptions:
+    """Options of `Task.options`, without aliases. It is never changed."""
+
+    def __init__(self, given: Mapping[str, Any]) -> None:
+        self._given = given
+        self._direct = {name: given[name] for name in given if name in _DIRECT}
+        self._is_unique = any(given.get(name) is not None for name in _OF_UNIQUE)
+        self.has_keys = self._is_unique or any(given.get(name) is not None for name in _OF_LANE)
+        self.queue: str = given["queue"]
+        self.headers: Mapping[str, str] = given.get("headers") or {}
+        self.unique, self.lane = given.get("unique"), given.get("lane")
+
+    @staticmethod
+    def of_decorator(given: Mapping[str, Any]) -> GivenOptions:
+        """Those options of `App.task` that go with each submit. Workers apply `soft_timeout` from
+        their own definition of the task."""
+        names = [name for name in given if name in _CALL and name != "soft_timeout"]
+        kept = {name: given[name] for name in names if given[name] is not _CALL[name].default}
+        return GivenOptions(kept | {"queue": given["queue"]})
+
+    def of_function(self, arguments: Arguments) -> GivenOptions:
+        """As `App.task` means them: there, a string in `unique` and `lane` names an argument."""
+        if not arguments.parameters:
+            return self
+        unique = [self.unique] if isinstance(self.unique, str) else self.unique
+        lane = Named(self.lane) if isinstance(self.lane, str) else self.lane
+        return GivenOptions({**self._given, "unique": unique, "lane": lane})
+
+    def changed(self, options: Mapping[str, Any], title: str) -> GivenOptions:
+        """With other values. Raises TypeError or ValueError."""
+        for name in options.keys() - _CALL:
+            raise unexpected("Submission.options", name)
+        try:
+            changes = without_aliases(
+                {name: value for name, value in options.items() if value is not UNCHANGED}, _CALL
+            )
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"{title}: {error}") from None
+        cleared = [name for name, value in changes.items() if value is None]
+        dropped = {other: None for name in cleared for other in _DEPENDENTS.get(name, ())}
+        return GivenOptions({**self._given, **dropped, **changes})
+
+    def check(self, title: str, arguments: Arguments) -> None:
+        """Raises TypeError or ValueError, naming the option, or InvalidRequest."""
+        try:
+            if CONTENT_TYPE_HEADER in self.headers:
+                raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is set by the codec")
+            spec = self.spec("", b"", {})
+            if self.has_keys:
+                check_keys(self.unique, self.lane, arguments)
+                # Those that depend on a call are not known yet.
+                key = self.unique if isinstance(self.unique, str) else "key"
+                self._set_keys(spec, key, self.lane if isinstance(self.lane, str) else "lane")
+            spec.command()
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"{title}: {error}") from None
+
+    def spec(self, name: str, payload: bytes, headers: Mapping[str, str]) -> TaskSpec:
+        """What goes to the client."""
+        given = self._given
+        headers = {**self.headers, **headers}
+        if given.get("hide_args"):
+            headers[HIDE_ARGS_HEADER] = "yes"
+        if "soft_timeout" in given:
+            limit_ms = part_ms(given["soft_timeout"], "soft_timeout", given.get("run_timeout"))
+            headers[SOFT_TIMEOUT_HEADER] = str(limit_ms)
+        return TaskSpec(name=name, payload=payload, headers=headers, **self._direct)
+
+    def add_keys(self, spec: TaskSpec, keys: Keys) -> None:
+        """Gives a spec the unique key and the lane of its call. Raises TypeError or ValueError."""
+        if self.lane is None:
+            for name in _OF_LANE:
+                if self._given.get(name) is not None:
+                    raise ValueError(f"{keys.name}: {name}: requires lane")
+        unique = self._is_unique if self.unique is None else self.unique
+        lane = None if self.lane is None else keys.lane(self.lane)
+        self._set_keys(spec, keys.unique(unique, hidden=bool(self._given.get("hide_args"))), lane)
+
+    def _set_keys(self, spec: TaskSpec, unique: str | None, lane: str | None) -> None:
+        for key, names in ((unique, _OF_UNIQUE), (lane, _OF_LANE)):
+            if key is not None:
+                setattr(spec, names[0], key)
+                for name in names[1:]:
+                    setattr(spec, name, self._given.get(name, OPTIONS[name].default))

@@ -1,0 +1,150 @@
+"""The options of a task: the type, meaning and default of each, and its name on the wire.
+
+`Client.submit`, `TaskSpec`, `App.task`, `Task.options`, schedules, the command line and the
+reference all get their options from this table. `taskq/app/options.py` adds those that only an app
+has. A new option is a term; CONTRIBUTING.md has the steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from taskq.client.calls.moment import Duration, duration_ms, wall_ms
+from taskq.client.features.terms import as_count, as_label, as_names, as_text
+from taskq.client.identifier import TaskIdLike, task_id_bytes
+from taskq.client.keywords import Option, keywords, option, options_of
+from taskq.commands import SubmitTask
+from taskq.limits import (
+    BACKOFF_MAX_MS_DEFAULT,
+    BACKOFF_MS_DEFAULT,
+    MAX_RETRIES_DEFAULT,
+    PRIORITY_DEFAULT,
+)
+from taskq.primitives.exact import exact
+from taskq.terms import RULES
+
+PRIORITIES = {"high": 255, "normal": PRIORITY_DEFAULT, "low": 50}
+
+
+def _priority(value: object, name: str) -> Any:
+    value = exact(value)
+    if type(value) is int or (isinstance(value, str) and value in PRIORITIES):
+        return PRIORITIES.get(value, value)  # type: ignore[arg-type]
+    raise ValueError(f"{name}: must be {', '.join(PRIORITIES)} or 0 to 255, not {value!r}")
+
+
+# fmt: off
+@keywords
+class TaskOptions:
+    """Options that may be the same for every submit of a task."""
+
+    __slots__ = ()
+
+    priority: str | int = option(
+        "high (255), normal (150), low (50), or 0 to 255. Higher priorities start first.",
+        default="normal", wire="priority", convert=_priority, flag="--priority P")
+    ttl: Duration | None = option(
+        "The task expires after waiting this long. The time of its runs does not count.",
+        default=None, wire="ttl_ms", convert=duration_ms)
+    run_timeout: Duration | None = option(
+        "How long one run may take. A longer run is a failed attempt.",
+        default=None, wire="timeout_ms", convert=duration_ms)
+    max_retries: int = option(
+        "How many times the task is retried after its first run.",
+        default=MAX_RETRIES_DEFAULT, wire="max_retries")
+    backoff: Duration = option(
+        "The delay before the first retry. It doubles with each retry.",
+        default=BACKOFF_MS_DEFAULT / 1000, wire="backoff_ms", convert=duration_ms)
+    backoff_max: Duration = option(
+        "The longest delay before a retry.",
+        default=BACKOFF_MAX_MS_DEFAULT / 1000, wire="backoff_max_ms", convert=duration_ms)
+    keep_result: bool = option(
+        "Whether the cluster stores the result.",
+        default=True, wire="keep_result")
+    unique: str | None = option(
+        "A key that only one task of the queue has at a time.",
+        default=None, wire="unique", convert=as_text, flag="--unique KEY")
+    unique_for: Duration | None = option(
+        "A completed task keeps its key until this long after its submit.",
+        default=None, wire="unique_for_ms", convert=duration_ms)
+    on_conflict: str | None = option(
+        "If a task has the key: join that task (the default), refuse the submit, or replace it.",
+        default=None, wire="on_conflict", convert=as_text)
+    debounce: Duration | None = option(
+        "The task starts this long after the last submit of its key, with that submit's payload.",
+        default=None, wire="debounce_ms", convert=duration_ms)
+    debounce_max: Duration | None = option(
+        "A debounced task starts at most this long after the first submit.",
+        default=None, wire="debounce_max_ms", convert=duration_ms)
+    lane: str | int | None = option(
+        "The tenant of the task. The lanes of a queue share its workers by time worked.",
+        default=None, wire="lane", convert=as_label)
+    lane_concurrency: int | None = option(
+        "How many tasks of the lane may run at once.",
+        default=None, wire="lane_concurrency", convert=as_count)
+    limits: Sequence[str] | None = option(
+        "The rate and concurrency limits that the task counts against.",
+        default=None, wire="limits", convert=as_names, flag="--limit NAME")
+    notify: str | None = option(
+        "The URL of a webhook that is called when the task ends.",
+        default=None, wire="notify", convert=as_text, flag="--notify URL")
+
+
+@keywords
+class SubmitOptions(TaskOptions):
+    """With the options of one submit, which the decorator does not take."""
+
+    __slots__ = ()
+
+    delay: Duration | None = option(
+        "The task does not start before this much cluster time has passed.",
+        default=None, wire="delay_ms", convert=duration_ms)
+    run_at: datetime | None = option(
+        "The task does not start before this date, which must have a time zone.",
+        default=None, wire="run_at_wall_ms", convert=wall_ms)
+    at: datetime | None = option(
+        default=None, alias_of="run_at", convert=wall_ms)
+    headers: Mapping[str, str] | None = option(
+        "Names and values that the worker gets with the task.",
+        default=None, wire="headers", convert=lambda value, _: dict(value or ()),
+        flag="--header NAME=VALUE")
+    task_id: TaskIdLike | None = option(
+        "The id of the task. A second submit with the same id creates no second task.",
+        default=None, wire="id", convert=lambda value, _: task_id_bytes(value), flag="--id UUID")
+# fmt: on
+
+
+OPTIONS = options_of(SubmitOptions)
+# Term -> the name of its option.
+OPTION_OF_TERM = {
+    one.wire: name
+    for name, one in OPTIONS.items()
+    if not one.alias_of and one.wire not in SubmitTask._fields
+}
+for _term in OPTION_OF_TERM.keys() - RULES:
+    raise TypeError(f"taskq/terms.py: add the term {_term!r}, which an option names as its `wire`")
+for _term in RULES.keys() - OPTION_OF_TERM:
+    raise TypeError(f"taskq/client/options.py: add an option with wire={_term!r} to TaskOptions")
+
+
+def flag_of(name: str) -> str:
+    """The flag of an option on the command line, such as --run-at."""
+    return OPTIONS[name].flag.partition(" ")[0] or "--" + name.replace("_", "-")
+
+
+def without_aliases(given: Mapping[str, Any], table: Mapping[str, Option]) -> dict[str, Any]:
+    """The options under their main names. Raises TypeError or ValueError, with the name that the
+    caller used, if the value of an alias is invalid or an option is set under both names."""
+    options = dict(given)
+    for name in given:
+        if name in table and (main := table[name].alias_of):
+            if (value := options.pop(name)) is None:
+                options.setdefault(main, None)
+            elif options.get(main) is None:
+                table[name].convert(value, name)
+                options[main] = value
+            else:
+                raise TypeError(f"{name}: is another name for {main}; pass only one of them")
+    return options
