@@ -211,7 +211,7 @@ def test_an_import_starts_nothing_and_needs_only_the_base_install():
         assert threading.active_count() == 1
         for heavy in ("pydantic", "plyvel", "pysyncobj", "uvloop", "prometheus_client", "cluster"):
             assert heavy not in sys.modules, heavy
-        from taskq.client import loop_thread
+        from taskq.client.runtime import loop_thread
         assert not loop_thread._threads
     """
     ended = run_program(program)
