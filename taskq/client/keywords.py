@@ -19,6 +19,11 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 LIST_HEADING = "\n\nOptions:\n\n"
 
 
+def unconverted(value: Any, _name: str) -> Any:
+    """The conversion of a value that goes on the wire as it is."""
+    return value
+
+
 class Option(NamedTuple):
     """One row of a table of options. `option` makes it."""
 
@@ -27,7 +32,7 @@ class Option(NamedTuple):
     # Its name on the wire: a field of `SubmitTask`, or a term.
     wire: str = ""
     # Takes a caller's value and the name of the option, and returns the value for the wire.
-    convert: Callable[[Any, str], Any] = lambda value, _name: value
+    convert: Callable[[Any, str], Any] = unconverted
     # The option for which it is another name.
     alias_of: str = ""
     # Its flag and placeholder on the command line, if they do not follow from its name and type.

@@ -14,7 +14,7 @@ from typing import Any
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.client.features.terms import as_count, as_label, as_names, as_text
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import Option, keywords, option, options_of
+from taskq.client.keywords import Option, keywords, option, options_of, unconverted
 from taskq.commands import SubmitTask
 from taskq.limits import (
     BACKOFF_MAX_MS_DEFAULT,
@@ -123,10 +123,13 @@ OPTION_OF_TERM = {
     for name, one in OPTIONS.items()
     if not one.alias_of and one.wire not in SubmitTask._fields
 }
-for _term in OPTION_OF_TERM.keys() - RULES:
-    raise TypeError(f"taskq/terms.py: add the term {_term!r}, which an option names as its `wire`")
 for _term in RULES.keys() - OPTION_OF_TERM:
     raise TypeError(f"taskq/client/options.py: add an option with wire={_term!r} to TaskOptions")
+for _term, _name in OPTION_OF_TERM.items():
+    if _term not in RULES:
+        raise TypeError(f"taskq/terms.py: add the term that the option {_name} names in `wire`")
+    if OPTIONS[_name].convert is unconverted:
+        raise TypeError(f"taskq/client/options.py: {_name} needs `convert`, like other terms")
 
 
 def flag_of(name: str) -> str:

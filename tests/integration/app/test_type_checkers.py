@@ -1,0 +1,66 @@
+"""pyright, which editors run, knows the keywords and types of the options in every place."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+HEAD = """\
+from typing import assert_type
+import taskq
+app, client, core = taskq.App(), taskq.Client(), taskq.AsyncClient()
+@app.task(run_timeout=5, unique=True)
+def add(a: int) -> str: ...
+async def main(spec: taskq.TaskSpec) -> None:
+    assert_type(add.options(delay=1, lane=str).submit(1).result(), str)
+    assert_type(client.submit("q", b"", name="n", timeout=1, lane=1), taskq.TaskHandle)
+    assert_type(await core.submit(queue="q", retry_full=True), taskq.AsyncTaskHandle)
+    assert_type(spec.lane_concurrency, int | None)
+""".splitlines()
+PLACES = [
+    "app.task({})",
+    "app.task(batch=5, {})",
+    "add.options({})",
+    'app.by_name("shop.add").options({})',
+    'taskq.TaskSpec(queue="q", {})',
+    'client.submit("q", {})',
+    'await core.submit("q", {})',
+    'client.schedules.put("s", add.options({}).s(1), every=60)',
+]
+RIGHT = [place.format("debounce_max=5, max_retries=1, run_timeout=None") for place in PLACES]
+WRONG = [
+    *(place.format(one) for place in PLACES for one in ("debounce_mx=5", 'debounce_max="5"')),
+    "app.task(delay=5)",
+    "add.options(batch=5)",
+    'add.options(delay=5).submit("1")',
+    'client.submit("q", unique=True)',
+    'client.submit("q", b"", "name")',
+    "taskq.TaskSpec()",
+    "spec.debounce_mx",
+    'spec.debounce_max = "5"',
+]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("node") is None, reason="pyright needs Node.js")
+def test_a_wrong_keyword_and_a_wrong_type_are_errors(tmp_path: Path) -> None:
+    lines = [*HEAD, *(f"    {call}" for call in RIGHT + WRONG)]
+    (tmp_path / "program.py").write_text("\n".join(lines))
+    (tmp_path / "pyrightconfig.json").write_text(json.dumps({"extraPaths": [str(ROOT)]}))
+    done = subprocess.run(
+        [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable],
+        cwd=tmp_path,
+        env={**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"},
+        capture_output=True,
+        text=True,
+    )
+    found = json.loads(done.stdout)["generalDiagnostics"]
+    errors = [one["range"]["start"]["line"] for one in found if one["severity"] == "error"]
+    assert {lines[number].strip() for number in errors} == set(WRONG)
