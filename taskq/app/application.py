@@ -13,10 +13,6 @@
 Importing starts nothing; the connection is made at the first submit, one for the process.
 """
 
-# A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
-# which the rule asks for, could not tell a request that was never sent from one that was.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 import importlib
@@ -26,11 +22,12 @@ import sys
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import GivenOptions
-from taskq.app.handle import AsyncHandle, Handle, on_client_loop
+from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
 from taskq.app.options import BatchOptions, DecoratorOptions, decorator_options, run_rules
 from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
@@ -41,6 +38,7 @@ from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
 from taskq.client.features.schedules import Schedules
+from taskq.client.handle import BaseHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import documents, takes
 from taskq.client.submission import TaskSpec
@@ -65,9 +63,10 @@ from taskq.worker.worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
+H = TypeVar("H", Handle, AsyncHandle)
 Hook = TypeVar("Hook", bound=Callable[..., Any])
 
-# Goes before the url that an app names itself, so that tests and `taskq dev` never reach that one.
+# Overrides the URL that an app names itself, so that tests and `taskq dev` never reach that one.
 APP_URL_VARIABLE = "TASKQ_APP_URL"
 _UNKNOWN_TYPES = Types(None)
 
@@ -92,7 +91,7 @@ class App:
     `url` is `taskq://KEY@host1:6379,host2:6379`, default `TASKQ_URL`, else
     `taskq://127.0.0.1:6379`. `queue`, `codec` ("json" or "msgpack") are those of tasks that name
     none. `include` are modules with tasks, which a worker imports. `timeout` is the deadline of
-    each request, repeats included. The variable `TASKQ_APP_URL` goes before `url`.
+    each request, repeats included. The variable `TASKQ_APP_URL` overrides `url`.
 
     The context variables in `carry` have the same values in a run as at its submit. They are part
     of unique keys, except for those in `unique_ignores`, such as a request id. With `strict_types`,
@@ -179,12 +178,9 @@ class App:
 
     @property
     def schedules(self) -> Schedules[Handle]:
-        """The schedules of the cluster: tasks that it submits again and again."""
+        """The schedules of the cluster: tasks that it submits periodically."""
         client = self.client
-        return Schedules(
-            client.core.schedules,
-            lambda made: Handle(client, made.id.bytes, None, self, joined=made.joined),
-        )
+        return Schedules(client.core.schedules, partial(self._handle, Handle, client))
 
     @property
     def periodic(self) -> Periodic:
@@ -246,22 +242,22 @@ class App:
         is_raw: bool,
     ) -> Task[..., Any]:
         if isinstance(function, Task) or not callable(function):
-            raise TypeError(f"{name}: a task is made of a function, not of {function!r}")
+            raise TypeError(f"{name}: a task must be a function, not {function!r}")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(
                 f"{name}: a generator would never run; return a list in place of `yield`"
             )
         if len(name.encode()) > TASK_NAME_SIZE_MAX:
-            raise ValueError(f"name: at most {TASK_NAME_SIZE_MAX} bytes, not {name!r}")
+            raise ValueError(f"name: must have at most {TASK_NAME_SIZE_MAX} bytes, not {name!r}")
         known = self._tasks.get(name)
         if known is not None and _place_of(known.function) != _place_of(function):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
-                f"name: there is a task {name!r} already; give one of them another{hint}"
+                f"name: a task named {name!r} already exists; rename one of them{hint}"
             )
         types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
-            raise TypeError(f"{name}: with batch, the function takes one argument, the list")
+            raise TypeError(f"{name}: with batch, the function must take one argument, the list")
         rules = rules._replace(types=types)
         made = Task(self, name, raw(function) if is_raw else function, codec, settings, rules)
         self._tasks[name] = made
@@ -282,7 +278,7 @@ class App:
         return _add(self.hooks.around_run, hook, around_hook(hook, "run"))
 
     def on_failure(self, hook: Hook) -> Hook:
-        """Adds `hook(run, error)`, which hears of each failed run, also if a retry follows."""
+        """Adds `hook(run, error)`, which is called for each failed run, also if a retry follows."""
         return _add(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
 
     def on_process_start(self, hook: Hook) -> Hook:
@@ -301,7 +297,7 @@ class App:
         program. Then it has the app's queue and the default options."""
         name = exact(name)
         if type(name) is not str or not name:
-            raise TypeError(f"name: the name of a task, such as 'shop.add', not {name!r}")
+            raise TypeError(f"name: must be the name of a task, such as 'shop.add', not {name!r}")
         if name in self._tasks:
             return self._tasks[name]
         arguments = Arguments(name, _UNKNOWN_TYPES, self._codec)
@@ -318,14 +314,13 @@ class App:
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
         """What `Task.submit` does."""
         client = self.client
-        made = client.submit_spec(spec)
-        return Handle(client, made.id.bytes, arguments.result, self, joined=made.joined)
+        return self._handle(Handle, client, client.submit_spec(spec), arguments.result)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
         made = await on_client_loop(client, client.core.submit_spec(spec))
-        return AsyncHandle(client, made.id.bytes, arguments.result, self, joined=made.joined)
+        return self._handle(AsyncHandle, client, made, arguments.result)
 
     def submit_many(
         self,
@@ -339,12 +334,7 @@ class App:
         waits for room within it instead of giving QueueFull for those that found none."""
         client = self.client
         outcomes = client.submit_many(specs, timeout=timeout, retry_full=retry_full)
-        return [
-            one
-            if isinstance(one, TaskqError)
-            else Handle(client, one.id.bytes, None, self, joined=one.joined)
-            for one in outcomes
-        ]
+        return self._handles(Handle, client, outcomes)
 
     async def submit_many_async(
         self,
@@ -356,11 +346,16 @@ class App:
         """`submit_many` for asyncio code."""
         client = self.client
         submitting = client.core.submit_many(list(specs), timeout=timeout, retry_full=retry_full)
-        outcomes = await on_client_loop(client, submitting, timeout)
+        return self._handles(AsyncHandle, client, await on_client_loop(client, submitting, timeout))
+
+    def _handle(
+        self, kind: type[H], client: Client, made: BaseHandle[Any], decode: Decode | None = None
+    ) -> H:
+        return kind(client, made._id, decode, self, made._joined)
+
+    def _handles(self, kind: type[H], client: Client, outcomes: list[Any]) -> list[H | TaskqError]:
         return [
-            one
-            if isinstance(one, TaskqError)
-            else AsyncHandle(client, one.id.bytes, None, self, joined=one.joined)
+            one if isinstance(one, TaskqError) else self._handle(kind, client, one)
             for one in outcomes
         ]
 
@@ -435,7 +430,7 @@ class App:
 
 def _codec(name: str) -> Codec:
     if name not in CODECS:
-        raise ValueError(f"codec: one of {', '.join(CODECS)}, not {name!r}")
+        raise ValueError(f"codec: must be one of {', '.join(CODECS)}, not {name!r}")
     return CODECS[name]
 
 

@@ -153,7 +153,7 @@ class Arguments:
     def check_name(self, option: str, name: object) -> None:
         """Raises ValueError if the function takes no argument of this name."""
         if self._signature is None:
-            raise ValueError(f"{option}: the function's arguments are not known here; give a value")
+            raise ValueError(f"{option}: the function's arguments are not known here; pass a value")
         takes_any = any(one.kind is one.VAR_KEYWORD for one in self.parameters.values())
         if name not in self.parameters and not (takes_any and isinstance(name, str)):
             known = ", ".join(self.parameters) or "none"
@@ -175,7 +175,7 @@ class Arguments:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise TypeError(
-                f"{self._title}: {error} (delay, priority and the like go into .options(...))"
+                f"{self._title}: {error} (pass options such as delay to .options(...))"
                 f"{self._hint()}"
             ) from None
 

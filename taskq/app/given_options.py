@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any, Final
 
 from taskq.app.arguments import Arguments
-from taskq.app.keys import Keys, Named, check_keys
+from taskq.app.keys import Keys, LaneArgument, check_keys
 from taskq.app.options import CallOptions, part_ms
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
@@ -68,7 +68,7 @@ class GivenOptions:
         if not arguments.parameters:
             return self
         unique = [self.unique] if isinstance(self.unique, str) else self.unique
-        lane = Named(self.lane) if isinstance(self.lane, str) else self.lane
+        lane = LaneArgument(self.lane) if isinstance(self.lane, str) else self.lane
         return GivenOptions({**self._given, "unique": unique, "lane": lane})
 
     def changed(self, options: Mapping[str, Any], title: str) -> GivenOptions:

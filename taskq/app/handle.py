@@ -1,9 +1,5 @@
 """A submitted task of an app: what became of it, with its result as a Python value."""
 
-# A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
-# which the rule asks for, could not tell a request that was never sent from one that was.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
@@ -59,7 +55,6 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         task_id: bytes,
         decode: Decode | None,
         app: App | None = None,
-        *,
         joined: bool = False,
     ) -> None:
         self._client, self._id, self._joined = client, task_id, joined
@@ -114,7 +109,7 @@ class Handle(_AppHandle[Result]):
         return read()
 
     def status(self) -> TaskStatus:
-        """All that is known of the task. Raises NotFound."""
+        """The state and history of the task. Raises NotFound."""
         return self._client.status(self._id)
 
     def cancel(self, force: bool = False) -> CancelStatus:
@@ -133,7 +128,7 @@ class AsyncHandle(_AppHandle[Result]):
         return await self._result(timeout)
 
     async def status(self) -> TaskStatus:
-        """All that is known of the task. Raises NotFound."""
+        """The state and history of the task. Raises NotFound."""
         return await on_client_loop(self._client, self._client.core.status(self._id))
 
     async def cancel(self, force: bool = False) -> CancelStatus:

@@ -40,7 +40,7 @@ _MISSPELT_SIMILARITY = 0.75
 
 
 @dataclass(frozen=True, slots=True)
-class Named:
+class LaneArgument:
     """The lane is the value of this argument."""
 
     argument: str
@@ -52,8 +52,10 @@ def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
         for name in unique:
             arguments.check_name("unique", name)
     elif not (isinstance(unique, str | bool | None) or callable(unique)):
-        raise TypeError(f"unique: True, text, names of arguments or a function, not {unique!r}")
-    if isinstance(lane, Named):
+        raise TypeError(
+            f"unique: must be True, a string, argument names or a function, not {unique!r}"
+        )
+    if isinstance(lane, LaneArgument):
         arguments.check_name("lane", lane.argument)
     elif not callable(lane):
         _lane_text(lane)
@@ -109,9 +111,9 @@ class Keys:
             return f"{self.name}({hashlib.sha256(whole.encode()).hexdigest()})"
         return key
 
-    def lane(self, lane: Lane | Named) -> str | None:
+    def lane(self, lane: Lane | LaneArgument) -> str | None:
         """The lane."""
-        if not isinstance(lane, Named):
+        if not isinstance(lane, LaneArgument):
             return _lane_text(self._call(lane) if callable(lane) else lane)
         argument = self._find("lane", lane.argument, [lane.argument])
         return None if argument is None else _lane_text(_pick(self._plain(), argument))
@@ -205,5 +207,5 @@ def _listed(pairs: list[_Pair]) -> str:
 def _lane_text(value: Any) -> str | None:
     data = json_data(value, "lane: its value")
     if not isinstance(data, str | int | None) or isinstance(data, bool):
-        raise TypeError(f"lane: text, a whole number or a UUID, not {kind_of(value)}")
+        raise TypeError(f"lane: must be a string, an integer or a UUID, not {kind_of(value)}")
     return None if data is None else str(data)

@@ -1,4 +1,4 @@
-"""The schedules that stand in the code of an app, and what its workers declare of them."""
+"""The schedules that the code of an app defines, and what its workers declare of them."""
 
 from __future__ import annotations
 
@@ -87,7 +87,9 @@ class Periodic:
     def _add(self, put: PutSchedule, maker: _Maker) -> None:
         known = self._puts.get(put.name, put)
         if known != put and not (known.task == put.task and maker.repeats(self._makers[put.name])):
-            text = f"there is a schedule {put.name!r} already; give one of them another name="
+            text = (
+                f"a schedule named {put.name!r} already exists; pass another name= to one of them"
+            )
             raise ValueError(f"name: {text}")
         self._puts[put.name], self._makers[put.name] = put, maker
 

@@ -39,7 +39,8 @@ OPTIONS_CHAPTER = """\
 
 An option has the same name and meaning wherever it is accepted. *Decorator* is `App.task`, and
 *client* is `Client.submit` and `TaskSpec`. The flags are those of `taskq submit`. A schedule takes
-a task with any of these options, except for `delay`, `run_at` and `task_id`.
+a task with any of these options, except for `delay`, `run_at` and `task_id`. The client takes
+`queue` and `name` as arguments. Durations on the wire are milliseconds.
 
 | option | meaning | default | accepted by | on the wire |
 |---|---|---|---|---|
@@ -54,46 +55,16 @@ a task with any of these options, except for `delay`, `run_at` and `task_id`.
 | `result(...)`, `taskq submit --wait --timeout` | How long the caller waits for the result. |
 """
 
-# Each name that is listed in full, and its counterpart for asyncio, which has the same methods.
-TWINS = {
-    "AsyncSchedules": "Schedules",
-    "AsyncSchedule": "Schedule",
-    "AsyncMaps": "Maps",
-    "AsyncMap": "Map",
-    "AsyncLimits": "Limits",
-    "AsyncLanes": "Lanes",
-    "AsyncBlocks": "Blocks",
-    "AsyncHandle": "Handle",
-    "AsyncClient": "Client",
-    "AsyncTaskHandle": "TaskHandle",
-    "AsyncWorkerSession": "WorkerSession",
-}
+# A class for asyncio, whose name begins with Async, follows the class that it mirrors.
 CHAPTERS = {
-    "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle", "AsyncHandle"],
+    "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle"],
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
-    "Clients": ["Client", "AsyncClient", "TaskSpec", "TaskHandle", "AsyncTaskHandle"],
-    "Schedules": [
-        "Schedules",
-        "AsyncSchedules",
-        "Schedule",
-        "AsyncSchedule",
-        "ScheduleStatus",
-        "ScheduledRun",
-    ],
-    "Maps": ["Maps", "AsyncMaps", "Map", "AsyncMap", "Pair", "MapView"],
-    "Flow control": [
-        "Limits",
-        "AsyncLimits",
-        "LimitStatus",
-        "Lanes",
-        "AsyncLanes",
-        "LaneStatus",
-        "Blocks",
-        "AsyncBlocks",
-        "BlockStatus",
-    ],
-    "Workers by hand": ["WorkerSession", "AsyncWorkerSession", "ClaimedTask", "HeartbeatReply"],
+    "Clients": ["Client", "TaskSpec", "TaskHandle"],
+    "Schedules": ["Schedules", "Schedule", "ScheduleStatus", "ScheduledRun"],
+    "Maps": ["Maps", "Map", "Pair", "MapView"],
+    "Flow control": ["Limits", "LimitStatus", "Lanes", "LaneStatus", "Blocks", "BlockStatus"],
+    "Workers by hand": ["WorkerSession", "ClaimedTask", "HeartbeatReply"],
     "What the cluster says": [
         "TaskStatus",
         "TaskState",
@@ -160,14 +131,19 @@ SIGNATURE_WIDTH = 88
 def render() -> str:
     """The whole page, as Markdown. Raises KeyError for a public name without a place, and
     ValueError for one without a docstring."""
-    placed = [name for names in CHAPTERS.values() for name in names]
+    placed = [name for names in CHAPTERS.values() for name in _with_twins(names)]
     if odd := set(placed) ^ set(taskq.__all__):
-        raise KeyError(f"public names and chapters differ in {', '.join(sorted(odd))}")
+        raise KeyError(f"taskq/app/reference.py: CHAPTERS and __all__ differ in {sorted(odd)}")
     chapters = [
-        f"## {title}\n\n" + "\n".join(_entry(name) for name in names)
+        f"## {title}\n\n" + "\n".join(_entry(name) for name in _with_twins(names))
         for title, names in CHAPTERS.items()
     ]
     return "\n".join([BEGINNING, _options(), *chapters])
+
+
+def _with_twins(names: list[str]) -> list[str]:
+    twins = {f"Async{name}" for name in names} & set(taskq.__all__)
+    return [one for name in names for one in (name, f"Async{name}") if one == name or one in twins]
 
 
 def _options() -> str:
@@ -192,8 +168,8 @@ def _entry(name: str) -> str:
     elif issubclass(thing, Enum):
         parts.append(_prose(thing, name))
         parts.append(_members(thing))
-    elif name in TWINS:
-        parts.extend(_twin(name, TWINS[name]))
+    elif name.startswith("Async"):
+        parts.extend(_twin(name, name.removeprefix("Async")))
     else:
         parts.extend(_class(name, thing))
     return "\n".join(part for part in parts if part)

@@ -178,7 +178,7 @@ class PendingSubmit:
 
     @property
     def queue(self) -> str:
-        """Where it goes."""
+        """The queue of the task."""
         return self._submission._settings.queue
 
     @property
@@ -215,12 +215,12 @@ class Task(Submission[P, R]):
 
     @property
     def name(self) -> str:
-        """What workers find it by."""
+        """The name by which workers find the function."""
         return self._name
 
     @property
     def queue(self) -> str:
-        """Where it goes unless `options` says otherwise."""
+        """Its queue, unless `options` overrides it."""
         return self._settings.queue
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:

@@ -1,9 +1,5 @@
 """`AsyncClient`: every request of the protocol as a method. `Client` wraps these methods."""
 
-# A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
-# which the rule asks for, could not tell a request that was never sent from one that was.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 import asyncio
@@ -130,7 +126,7 @@ class AsyncClient:
 
     @property
     def schedules(self) -> AsyncSchedules:
-        """The schedules of the cluster: tasks that it submits again and again."""
+        """The schedules of the cluster: tasks that it submits periodically."""
         return AsyncSchedules(self)
 
     @property
@@ -234,7 +230,7 @@ class AsyncClient:
         """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
         specs = [task if isinstance(task, TaskSpec) else TaskSpec(**task) for task in tasks]
         if len(specs) > BATCH_COUNT_MAX:
-            raise ValueError(f"tasks: {len(specs)}; at most {BATCH_COUNT_MAX} go in one request")
+            raise ValueError(f"tasks: must be at most {BATCH_COUNT_MAX}, not {len(specs)}")
         commands = [NewTask(*spec.command()) for spec in specs]
         if not commands:
             return []
@@ -401,7 +397,7 @@ class AsyncClient:
         NotFound if there is none, ValueError if there are several or it is no such text."""
         digits = prefix.strip().replace("-", "").lower()
         if re.fullmatch("[0-9a-f]{4,32}", digits) is None:
-            raise ValueError(f"{prefix!r} is not the beginning of an id: 4 to 32 hex digits")
+            raise ValueError(f"{prefix!r} is not a valid id prefix: it must be 4 to 32 hex digits")
         first, last = (bytes.fromhex(digits.ljust(32, rest)) for rest in "0f")
         found = await self.send(FindTasks(first, last), timeout)
         if len(found.task_ids) == 1 and not found.more:
@@ -410,7 +406,7 @@ class AsyncClient:
             text = f"there is no task whose id begins with {prefix}"
             raise NotFound(ErrorCode.NOT_FOUND.value, text)
         known = ", ".join(str(UUID(bytes=task_id)) for task_id in found.task_ids[:3])
-        raise ValueError(f"several ids begin with {prefix}: write more of it ({known}, ...)")
+        raise ValueError(f"several ids begin with {prefix}: use a longer prefix ({known}, ...)")
 
     async def dead(
         self, *, queue: str | None = None, limit: int | None = None
@@ -460,7 +456,7 @@ class AsyncClient:
             if after is None:
                 return
             if after == command.after:
-                raise ProtocolError("a listing that does not come forward")
+                raise ProtocolError("a listing returned the same cursor twice")
             command = command._replace(after=after)
 
     async def stats(self, *, timeout: Duration | None = None) -> Stats:
@@ -484,7 +480,7 @@ class AsyncClient:
         lease: Duration | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Makes a queue.
+        """Creates a queue.
 
         `ageing`: an older task comes before a newer one of higher priority if it is older by this
         much for each step of priority between them; 0 switches that off. `lease`: the lease of the
@@ -495,7 +491,7 @@ class AsyncClient:
         await self.send(CreateQueue(name, duration_ms(ageing, "ageing"), lease_ms), timeout)
 
     async def pause_queue(self, name: str, *, timeout: Duration | None = None) -> None:
-        """Pauses a queue: workers get none of its tasks. Running tasks go on."""
+        """Pauses a queue: workers get none of its tasks. Running tasks continue."""
         await self.send(PauseQueue(name), timeout)
 
     async def resume_queue(self, name: str, *, timeout: Duration | None = None) -> None:
@@ -513,7 +509,7 @@ class AsyncClient:
                 return count
 
     async def delete_queue(self, name: str, *, timeout: Duration | None = None) -> None:
-        """Deletes an empty queue. A later submit makes it anew.
+        """Deletes an empty queue. A later submit creates it again.
 
         Raises RequestRefused (`WRONG_STATE`) if tasks wait or run in the queue or dead tasks are
         left, and NotFound if there is no such queue.

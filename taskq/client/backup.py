@@ -104,7 +104,7 @@ async def open_backup(
     *,
     node: str = "",
     stale: bool = False,
-    timeout: float = PATIENCE_SECS,  # noqa: ASYNC109 - the repeats share it
+    timeout: float = PATIENCE_SECS,
 ) -> BackupSource:
     """Opens the state of a node for a backup.
 
@@ -131,7 +131,7 @@ async def open_backup(
                 if isinstance(error, PermissionDenied) or not isinstance(error, TaskqError):
                     raise
                 failure = error
-    raise failure or ConnectionFailed("the address of no node is known")
+    raise failure or ConnectionFailed("no node has a known address")
 
 
 def _places(status: ClusterStatus, node: str, target: Target) -> list[Address]:

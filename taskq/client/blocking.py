@@ -31,7 +31,7 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
-    return TaskHandle(client, handle.id.bytes, handle.joined)
+    return TaskHandle(client, handle._id, handle._joined)
 
 
 def _handles(
@@ -133,7 +133,7 @@ class Client:
 
     @property
     def schedules(self) -> Schedules[TaskHandle]:
-        """The schedules of the cluster: tasks that it submits again and again."""
+        """The schedules of the cluster: tasks that it submits periodically."""
         return Schedules(self.core.schedules, lambda made: _handle(self, made))
 
     @property

@@ -1,9 +1,5 @@
 """The handle of a submitted task. It holds nothing that can become outdated."""
 
-# A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
-# which the rule asks for, could not tell a request that was never sent from one that was.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 from collections.abc import Generator

@@ -89,6 +89,6 @@ def task_id_bytes(task_id: object) -> bytes:
             raise ValueError(f"task id: {task_id[:60]!r} is not a UUID") from None
     if isinstance(task_id, bytes):
         if len(task_id) != 16:
-            raise ValueError(f"task id: 16 bytes, not {len(task_id)}")
+            raise ValueError(f"task id: must be 16 bytes, not {len(task_id)}")
         return task_id
-    raise TypeError(f"task id: a UUID, its text or its bytes, not {type(task_id).__name__}")
+    raise TypeError(f"task id: must be a UUID, a string or bytes, not {type(task_id).__name__}")

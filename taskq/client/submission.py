@@ -83,7 +83,8 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
         plain: SubmitTask | None = _row.make(new_task_id(), queue, name, payload)
         if plain is not None:
             return plain
-    fields = [None, queue, name, payload if type(payload) is bytes else _bytes(payload), *_DEFAULTS]
+    payload = payload if type(payload) is bytes else as_bytes(payload, "payload")
+    fields = [None, queue, name, payload, *_DEFAULTS]
     terms: dict[str, str] = {}
     if "at" in options:
         options = without_aliases(options, OPTIONS)
@@ -108,10 +109,11 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
     return with_terms(command, terms) if terms else command
 
 
-def _bytes(payload: object) -> bytes:
-    if isinstance(payload, (bytes, bytearray, memoryview)):
-        return bytes(payload)
-    raise TypeError(f"payload: must be bytes, not {type(payload).__name__}; encode it first")
+def as_bytes(value: object, name: str) -> bytes:
+    """A payload, or a value of a map. Raises TypeError naming the argument `name`."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    raise TypeError(f"{name}: must be bytes, not {type(value).__name__}; encode it first")
 
 
 def as_command(spec: TaskSpec | Mapping[str, Any]) -> Submit | InvalidRequest:

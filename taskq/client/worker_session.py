@@ -7,10 +7,6 @@ others. If the cluster may have taken the worker for dead, the session registers
 no task and no timer: `taskq/worker` decides when to send a heartbeat and what to run.
 """
 
-# A `timeout` here is the deadline of a request, which the repeats share; cancelling from outside,
-# which the rule asks for, could not tell a request that was never sent from one that was.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 import asyncio

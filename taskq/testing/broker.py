@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
@@ -12,9 +13,9 @@ from taskq.client.blocking import Client
 from taskq.client.calls.moment import Duration, datetime_of, duration_ms, wall_ms
 from taskq.machine.live.state import CancelWanted
 from taskq.testing.engine import Engine
-from taskq.testing.port import Port
-from taskq.testing.session import Session
-from taskq.testing.transport import MemoryAsyncClient, MemoryClient
+from taskq.testing.port import LoopbackPort
+from taskq.testing.session import MemorySession
+from taskq.testing.transport import BrokerEnd, MemoryAsyncClient, MemoryClient
 
 
 class Broker:
@@ -38,9 +39,9 @@ class Broker:
         # Blocking clients run on an event loop in another thread than the test.
         self._lock = threading.RLock()
         self._engine = Engine(start_ms, settings or {}, self._cancel)
-        self._sessions: dict[Session, None] = {}
+        self._sessions: dict[MemorySession, None] = {}
         self._clients: list[Client] = []
-        self._port: Port | None = None
+        self._port: LoopbackPort | None = None
         self._closed = False
 
     def __enter__(self) -> Self:
@@ -79,7 +80,7 @@ class Broker:
         """A url for programs that connect by themselves: a worker, the command line, a client that
         the code under test makes. The first use opens a free port on 127.0.0.1."""
         if self._port is None:
-            self._port = Port(self)
+            self._port = LoopbackPort(self)
         return self._port.url
 
     def disconnect(self) -> None:
@@ -125,10 +126,10 @@ class Broker:
         self,
         send: Callable[[bytes], None],
         hang_up: Callable[[], None],
-        later: Callable[[float, Callable[[], None]], None],
-    ) -> _Line:
+        later: Callable[[float, Callable[[], None]], object],
+    ) -> BrokerEnd:
         """A connection of a client: for `taskq.testing.transport` and `port`."""
-        session = Session(
+        session = MemorySession(
             self._engine,
             send,
             hang_up,
@@ -138,18 +139,18 @@ class Broker:
             self._sessions[session] = None
         if self._closed:
             session.close()
-        return _Line(self, session)
+        return BrokerEnd(partial(self.receive, session), partial(self.forget, session))
 
     def _locked(self, act: Callable[[], None]) -> None:
         with self._lock:
             act()
 
-    def receive(self, session: Session, data: bytes) -> None:
+    def receive(self, session: MemorySession, data: bytes) -> None:
         """Bytes of a client."""
         with self._lock:
             session.receive(data)
 
-    def forget(self, session: Session) -> None:
+    def forget(self, session: MemorySession) -> None:
         """A client has hung up."""
         with self._lock:
             self._sessions.pop(session, None)
@@ -161,19 +162,3 @@ class Broker:
             if wanted.worker_id in session.workers:
                 session.cancel(wanted.task_id, wanted.token)
                 return
-
-
-class _Line:
-    """One connection, for its client."""
-
-    def __init__(self, broker: Broker, session: Session) -> None:
-        self._broker = broker
-        self._session = session
-
-    def receive(self, data: bytes) -> None:
-        """Bytes of the client."""
-        self._broker.receive(self._session, data)
-
-    def lose(self) -> None:
-        """The client has hung up."""
-        self._broker.forget(self._session)

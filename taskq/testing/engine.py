@@ -44,7 +44,7 @@ CLUSTER_ID = "in-memory-broker"
 
 
 @dataclass(eq=False)
-class Waiting:
+class WaitingRequest:
     """A request that waits for its answer: until it can be fulfilled, at most until `until_ms` in
     cluster time."""
 
@@ -72,8 +72,8 @@ class Engine:
         self._on_cancel = on_cancel
         self._planner = Planner()
         # By arrival: first come, first served.
-        self._claims: dict[Waiting, None] = {}
-        self._queries: dict[Waiting, None] = {}
+        self._claims: dict[WaitingRequest, None] = {}
+        self._queries: dict[WaitingRequest, None] = {}
         known = Settings().as_map()
         for name in settings:
             if name not in known:
@@ -89,7 +89,9 @@ class Engine:
 
     # --- requests ---------------------------------------------------------------------------------
 
-    def take(self, command: Any, patience_ms: int, answer: Callable[[Any], None]) -> Waiting | None:
+    def take(
+        self, command: Any, patience_ms: int, answer: Callable[[Any], None]
+    ) -> WaitingRequest | None:
         """Carries out a request and calls `answer` with its reply or a `Refusal`. If the request
         has to wait, it is returned, and `answer` is called later. It waits at most `patience_ms`;
         0: as long as the request says.
@@ -105,15 +107,15 @@ class Engine:
             series = [HistorySeries(name, *[[]] * 6) for name in command.queues or [""]]
             answer(History(60_000, [], series))
         elif shape is commands.BeginBackup:
-            answer(refuse(ErrorCode.WRONG_STATE, "the broker in memory has no disk to read"))
+            answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker cannot be backed up"))
         elif shape in (commands.ReadBackup, commands.EndBackup):
             answer(refuse(ErrorCode.NOT_FOUND, "no such backup"))
         elif shape is commands.UpgradeCluster:
             answer(self._level(command.level))
         elif shape is commands.TransferLeadership:
-            answer(refuse(ErrorCode.WRONG_STATE, "the broker in memory has no other member"))
+            answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker has no other member"))
         elif shape in (commands.AddMember, commands.RemoveMember):
-            answer(refuse(ErrorCode.WRONG_STATE, "the broker in memory has no members to change"))
+            answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker cannot change its members"))
         elif MESSAGE_OF[shape].sort is Sort.READ:
             answer(self._read(command))
         elif shape in WITH_TIMINGS and isinstance(
@@ -127,12 +129,12 @@ class Engine:
             self._fire()
         return None
 
-    def drop(self, waiting: Waiting) -> None:
+    def drop(self, waiting: WaitingRequest) -> None:
         """Drops a waiting request whose client has gone."""
         self._claims.pop(waiting, None)
         self._queries.pop(waiting, None)
 
-    def expire(self, waiting: Waiting) -> None:
+    def expire(self, waiting: WaitingRequest) -> None:
         """Answers a request that still waits with what there is now."""
         if waiting not in self._claims and waiting not in self._queries:
             return
@@ -142,7 +144,7 @@ class Engine:
 
     def _claim(
         self, command: commands.ClaimTask, patience_ms: int, answer: Callable[[Any], None]
-    ) -> Waiting | None:
+    ) -> WaitingRequest | None:
         refusal = why_no_claim(command)
         if refusal is not None:
             answer(refusal)
@@ -170,7 +172,7 @@ class Engine:
 
     def _query(
         self, command: Any, patience_ms: int, answer: Callable[[Any], None]
-    ) -> Waiting | None:
+    ) -> WaitingRequest | None:
         if not command.wait_ms or self._has_answer(command):
             answer(self._read(command))
             return None
@@ -183,13 +185,13 @@ class Engine:
 
     def _wait(
         self,
-        line: dict[Waiting, None],
+        line: dict[WaitingRequest, None],
         command: Any,
         patience_ms: int,
         answer: Callable[[Any], None],
-    ) -> Waiting:
+    ) -> WaitingRequest:
         wait_ms = min(command.wait_ms, patience_ms or command.wait_ms)
-        waiting = Waiting(command, answer, self.elapsed_ms + wait_ms)
+        waiting = WaitingRequest(command, answer, self.elapsed_ms + wait_ms)
         line[waiting] = None
         return waiting
 
@@ -206,7 +208,7 @@ class Engine:
         level = self.machine.level
         if wanted in (0, level):
             return Upgraded(level, level)
-        text = f"the broker in memory stays at feature level {level}"
+        text = f"the in-memory broker stays at feature level {level}"
         return refuse(ErrorCode.WRONG_STATE, text)
 
     def _status(self) -> ClusterStatus:

@@ -5,26 +5,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.testing.transport import Connects, Line
+from taskq.testing.transport import BrokerEnd
+
+if TYPE_CHECKING:
+    from taskq.testing.broker import Broker
 
 HOST = "127.0.0.1"
 
 
-class Port:
+class LoopbackPort:
     """Listens on the event loop of the process's blocking clients. `url` has the address."""
 
-    def __init__(self, broker: Connects) -> None:
+    def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._connections: set[_Connection] = set()
+        self._connections: set[_PortConnection] = set()
         self._server = loop_thread().run(self._listen())
         self.url = f"taskq://{HOST}:{self._server.sockets[0].getsockname()[1]}"
 
     async def _listen(self) -> asyncio.Server:
         loop = asyncio.get_running_loop()
-        make = partial(_Connection, loop, self._broker, self._connections)
+        make = partial(_PortConnection, loop, self._broker, self._connections)
         return await loop.create_server(make, HOST, 0)
 
     def close(self) -> None:
@@ -38,16 +41,16 @@ class Port:
         await asyncio.sleep(0)  # transports close their sockets in the next round
 
 
-class _Connection(asyncio.Protocol):
+class _PortConnection(asyncio.Protocol):
     """One connection from outside."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, broker: Connects, all_: set[_Connection]
+        self, loop: asyncio.AbstractEventLoop, broker: Broker, all_: set[_PortConnection]
     ) -> None:
         self._loop = loop
         self._broker = broker
         self._all = all_
-        self._line: Line | None = None
+        self._line: BrokerEnd | None = None
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -56,7 +59,7 @@ class _Connection(asyncio.Protocol):
         self._line = self._broker.connect(
             partial(self._on_loop, self._transport.write),
             partial(self._on_loop, self._transport.close),
-            self._later,
+            self._loop.call_later,
         )
 
     def data_received(self, data: bytes) -> None:
@@ -75,6 +78,3 @@ class _Connection(asyncio.Protocol):
 
     def _on_loop(self, act: Callable[..., None], *arguments: bytes) -> None:
         self._loop.call_soon_threadsafe(act, *arguments)
-
-    def _later(self, secs: float, act: Callable[[], None]) -> None:
-        self._loop.call_later(secs, act)

@@ -11,7 +11,7 @@ from taskq.limits import FRAME_SIZE_MAX
 from taskq.protocol.codec import Rejected, Request
 from taskq.protocol.connection import ServerConnection
 from taskq.results import HelloReply, PingReply
-from taskq.testing.engine import CLUSTER_ID, NODE_ID, Engine, Waiting
+from taskq.testing.engine import CLUSTER_ID, NODE_ID, Engine, WaitingRequest
 
 # No client is dropped for silence: a test may be stopped in a debugger.
 IDLE_TIMEOUT_MS = 3_600_000
@@ -19,7 +19,7 @@ REQUESTS_IN_FLIGHT_MAX = 10_000
 _OF_WORKERS = (commands.RegisterWorker, commands.ClaimTask, commands.Heartbeat)
 
 
-class Session:
+class MemorySession:
     """See the module. `send` takes frames for the client, `hang_up` closes the connection, and
     `later(seconds, act)` calls `act` after that time. `workers`: the workers that were heard
     here."""
@@ -29,7 +29,7 @@ class Session:
         engine: Engine,
         send: Callable[[bytes], None],
         hang_up: Callable[[], None],
-        later: Callable[[float, Callable[[], None]], None],
+        later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self.workers: set[bytes] = set()
         self._engine = engine
@@ -37,7 +37,7 @@ class Session:
         self._hang_up = hang_up
         self._later = later
         self._connection = ServerConnection()
-        self._waiting: set[Waiting] = set()
+        self._waiting: set[WaitingRequest] = set()
         self._closed = False
 
     def receive(self, data: bytes) -> None:
@@ -81,7 +81,7 @@ class Session:
             self._carry_out(request)
 
     def _carry_out(self, request: Request) -> None:
-        waiting: Waiting | None = None
+        waiting: WaitingRequest | None = None
 
         def answer(value: Any) -> None:
             if waiting is not None:
@@ -97,7 +97,7 @@ class Session:
 
     def _greet(self, request: Request) -> None:
         if commands.PROTOCOL_VERSION not in request.command.versions:
-            text = f"this broker speaks version {commands.PROTOCOL_VERSION}"
+            text = f"this broker supports protocol version {commands.PROTOCOL_VERSION}"
             self._answer(request, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
             self._hang_up()
             return

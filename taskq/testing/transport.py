@@ -1,4 +1,4 @@
-"""Connects a client to the broker in memory. All code is the client's own, except that it opens no
+"""Broker a client to the broker in memory. All code is the client's own, except that it opens no
 socket."""
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
@@ -18,30 +18,18 @@ from taskq.client.network.connection import Connection
 from taskq.client.network.dial import Dialer
 from taskq.client.network.link import Link
 
+if TYPE_CHECKING:
+    from taskq.testing.broker import Broker
+
 # No connection is made to it, but a client needs a url, and shows it.
 URL = "taskq://in-memory"
 
 
-class Line(Protocol):
-    """The broker's end of a connection, made by `Broker.connect`. It may be called from any
-    thread."""
+class BrokerEnd(NamedTuple):
+    """The broker's end of a connection, made by `Broker.connect`. Any thread may call it."""
 
-    def receive(self, data: bytes) -> None:
-        """Bytes of the client."""
-
-    def lose(self) -> None:
-        """The client has hung up."""
-
-
-class Connects(Protocol):
-    """The part of the broker that a client needs."""
-
-    def connect(
-        self,
-        send: Callable[[bytes], None],
-        hang_up: Callable[[], None],
-        later: Callable[[float, Callable[[], None]], None],
-    ) -> Line: ...
+    receive: Callable[[bytes], None]  # bytes of the client
+    lose: Callable[[], None]  # the client has hung up
 
 
 class MemoryTransport(asyncio.Transport):
@@ -49,7 +37,7 @@ class MemoryTransport(asyncio.Transport):
     the answer on its own loop, and never from inside `write`."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, broker: Connects
+        self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, broker: Broker
     ) -> None:
         super().__init__()
         self._loop = loop
@@ -57,7 +45,7 @@ class MemoryTransport(asyncio.Transport):
         self._arrived: deque[bytes | None] = deque()  # None: the broker hangs up
         self._closing = False
         self._lost = False
-        self._line = broker.connect(self._arrive, partial(self._arrive, None), self._later)
+        self._line = broker.connect(self._arrive, partial(self._arrive, None), loop.call_later)
         protocol.connection_made(self)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -100,9 +88,6 @@ class MemoryTransport(asyncio.Transport):
         if ended:
             self.abort()
 
-    def _later(self, secs: float, act: Callable[[], None]) -> None:
-        self._loop.call_later(secs, act)
-
     def _lose(self) -> None:
         if not self._lost:
             self._lost = True
@@ -112,7 +97,7 @@ class MemoryTransport(asyncio.Transport):
 class MemoryChannel(Channel):
     """A client's channel whose links reach one broker in memory."""
 
-    def __init__(self, broker: Connects, timeout: float, name: str | None) -> None:
+    def __init__(self, broker: Broker, timeout: float, name: str | None) -> None:
         super().__init__(URL, timeout, name, None)
         self._broker = broker
 
@@ -124,7 +109,7 @@ class MemoryChannel(Channel):
 
 
 async def _connect(
-    broker: Connects,
+    broker: Broker,
     dialer: Dialer,
     address: Address,
     _seconds: float,
@@ -141,7 +126,7 @@ async def _connect(
 class MemoryAsyncClient(AsyncClient):
     """An `AsyncClient` of a broker in memory. Made by `Broker.async_client`."""
 
-    def __init__(self, broker: Connects, timeout: Duration, name: str | None) -> None:
+    def __init__(self, broker: Broker, timeout: Duration, name: str | None) -> None:
         super().__init__(URL, timeout=timeout, name=name)
         self.channel = MemoryChannel(broker, seconds_of(timeout, "timeout"), name)
 
@@ -149,5 +134,5 @@ class MemoryAsyncClient(AsyncClient):
 class MemoryClient(Client):
     """A `Client` of a broker in memory. Made by `Broker.client`."""
 
-    def __init__(self, broker: Connects, timeout: Duration, name: str | None) -> None:
+    def __init__(self, broker: Broker, timeout: Duration, name: str | None) -> None:
         self.core = MemoryAsyncClient(broker, timeout, name)

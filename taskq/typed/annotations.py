@@ -14,7 +14,7 @@ from typing import Any, get_args, get_origin
 from taskq.typed.containers import Either, Many, Nullable, Row, Table
 from taskq.typed.declarations import declared_annotations
 from taskq.typed.models import is_model, model
-from taskq.typed.records import Attrs, Dataclass, KeyedDict, NamedRow, Record
+from taskq.typed.records import Attrs, Dataclass, KeyedDict, NamedRow, RecordShape
 from taskq.typed.scalars import Base64, Choice, Derived, Plain, Scalar, enumeration, textual
 from taskq.typed.shape import Shape
 from taskq.typed.untyped import UNTYPED, Opaque, Unresolved
@@ -171,7 +171,7 @@ class _Itself(Shape):
         return self.shape.read(data)
 
 
-def _empty_record(kind: Any) -> Record | None:
+def _empty_record(kind: Any) -> RecordShape | None:
     if hasattr(kind, "__required_keys__"):
         # The class itself does not see NotRequired in an annotation that is text.
         optional = {

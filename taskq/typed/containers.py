@@ -110,7 +110,7 @@ class Table(Shape):
     def write(self, value: Any) -> Any:
         data = self._each(self._write_key, self._member.write, value)
         if len(data) != len(value):
-            raise Changed("has two keys that would arrive as one", "give keys of one type")
+            raise Changed("has two keys that would arrive as one", "use keys of one type")
         return data
 
     def read(self, data: Any) -> Any:
@@ -134,7 +134,9 @@ class Table(Shape):
             return data
         text = json.dumps(data, default=repr)
         if difference(self._key.read(data), self._read_key(text)):
-            raise Changed(f"is {kind_of(key)}, and would arrive as text", "give keys of one type")
+            raise Changed(
+                f"is {kind_of(key)}, and would arrive as a string", "use keys of one type"
+            )
         return text
 
     def _as_key(self, key: Any) -> Any:
@@ -178,7 +180,7 @@ class Nullable(Shape):
         data = self._shape.write(value)
         if data is None:
             problem = f"is {kind_of(value)}, but would arrive as None"
-            raise Changed(problem, "take None out of the annotation, and out of the default")
+            raise Changed(problem, "remove None from the annotation and from the default")
         return data
 
     def read(self, data: Any) -> Any:
@@ -254,7 +256,7 @@ def _confused(meant: Any, back: Any, confusion: Changed) -> Changed:
     if type(meant) is type(back):
         return confusion
     remedy = (
-        "take str out of the union, or pass text"
+        "remove str from the union, or pass a string"
         if isinstance(back, str)
         else "their data looks the same (classes can differ by a field with a Literal)"
     )

@@ -71,7 +71,7 @@ def _of_hidden(sent: Any, came: Any) -> Changed | None:
     for name in getattr(sent, "__sqlmodel_relationships__", ()):
         if vars(sent).get(name):
             remedy = "pass the primary key of the row, and load it in the task"
-            return Changed("is a relationship, which does not travel", remedy, f".{name}")
+            return Changed("is a relationship, which cannot be serialized", remedy, f".{name}")
     for part in ("__pydantic_extra__", "__pydantic_private__"):
         ours, theirs = getattr(sent, part, None) or {}, getattr(came, part, None) or {}
         names = [name for name in ours if not _are_locks(ours[name], theirs.get(name))]

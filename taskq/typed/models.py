@@ -155,7 +155,7 @@ class _Pydantic(_Model):
                 return data
             if _MASK in json.dumps(data):
                 remedy = "pass a key by which the task can look it up"
-                changed = Changed("holds a secret, which pydantic writes as stars", remedy)
+                changed = Changed("holds a secret, which pydantic masks", remedy)
             changes.append(changed)
         raise changes[-1] if changes else mismatches[0]
 

@@ -17,7 +17,7 @@ from taskq.typed.shape import Changed, Mismatch, Shape, as_base, at, kind_of, un
 from taskq.typed.untyped import UNTYPED
 
 
-class Record(Shape):
+class RecordShape(Shape):
     """A class with fields. `define` follows later, as a field may be of the class itself."""
 
     def __init__(self, kind: Any) -> None:
@@ -75,7 +75,7 @@ class Record(Shape):
             raise Mismatch(f"is not a valid {self.title}: {error}") from None
 
 
-class Dataclass(Record):
+class Dataclass(RecordShape):
     """It travels as a dict."""
 
     def __init__(self, kind: Any) -> None:
@@ -101,7 +101,7 @@ class Dataclass(Record):
 
     def write(self, value: Any) -> Any:
         if self._lost:
-            problem = f"is needed to make {self.title}, but is no field; give it a default"
+            problem = f"is required by {self.title}, but is not a field; give it a default"
             raise Mismatch(problem, f".{self._lost[0]}")
         if not (self.owns(value) or self._is_twin(type(value))):
             if isinstance(value, self._kind):
@@ -124,7 +124,7 @@ class Dataclass(Record):
             is_data = any("__eq__" in vars(owner) for owner in type(one).__mro__[:-1])
             is_data = is_data or one is None or type(one) is not type(came)
             if name not in self._fields and is_data and difference(one, came):
-                remedy = f"make it a field, or {self._unkept[0]}, which does not travel"
+                remedy = f"make it a field, or {self._unkept[0]}, which cannot be serialized"
                 raise Changed("would arrive with another value", remedy, f".{name}")
 
     def _is_twin(self, kind: type) -> bool:
@@ -174,7 +174,7 @@ class Attrs(Dataclass):
         }
 
 
-class NamedRow(Record):
+class NamedRow(RecordShape):
     """A named tuple. It travels as a list, like any tuple."""
 
     def names(self) -> list[str]:
@@ -201,7 +201,7 @@ class NamedRow(Record):
         return self._make(self._read_fields(dict(zip(self._fields, data, strict=False))))
 
 
-class KeyedDict(Record):
+class KeyedDict(RecordShape):
     """A TypedDict that must have the keys `required`. Keys that it does not name are kept."""
 
     def __init__(self, kind: Any, required: frozenset[str]) -> None:

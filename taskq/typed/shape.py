@@ -74,7 +74,7 @@ def as_base(value: Any, base: str) -> Changed:
 
 def unreadable(title: str, error: Exception) -> Changed:
     """The error for a value whose class raises an exception when it is made again."""
-    problem = f"cannot be made again: {title} raises {type(error).__name__}"
+    problem = f"cannot be rebuilt: {title} raises {type(error).__name__}"
     return Changed(problem, "a validator or __post_init__ must also accept a finished value")
 
 

@@ -175,7 +175,7 @@ class CallShape:
                 raise mismatch from None
             if self._misreads(data):
                 raise
-            self._warn(self.result, f"{mismatch}; it travels as if it had no annotation")
+            self._warn(self.result, f"{mismatch}; it is serialized without its annotation")
             return data
 
     def _misreads(self, data: Any) -> bool:
@@ -199,7 +199,7 @@ def _whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
     try:
         return at(place, convert, value)
     except RecursionError:
-        raise Mismatch("is nested too deep (or holds itself)", place) from None
+        raise Mismatch("is nested too deeply, or contains itself", place) from None
 
 
 def is_plain(value: Any) -> bool:

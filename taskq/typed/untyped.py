@@ -38,7 +38,9 @@ class Untyped(Shape):
         if isinstance(value, str | int | float):
             return exact(value)
         if field_names(value) is not None or is_model(type(value)):
-            raise Mismatch(f"is {kind_of(value)}, which travels only if an annotation names it")
+            raise Mismatch(
+                f"is {kind_of(value)}, which is serialized only if an annotation names it"
+            )
         return value
 
     def read(self, data: Any) -> Any:
@@ -63,13 +65,11 @@ class Opaque(Untyped):
         raise self._refusal(value)
 
     def _refusal(self, value: Any) -> Mismatch:
-        problem = (
-            f"is {kind_of(value)}, which cannot be made again from the annotation {self.title}"
-        )
+        problem = f"is {kind_of(value)}, which cannot be rebuilt from the annotation {self.title}"
         return Changed(problem, self._remedy())
 
     def _remedy(self) -> str:
-        return "annotate a type that travels, such as a dataclass; for a row, pass its primary key"
+        return "annotate a serializable type, such as a dataclass; for a row, pass its primary key"
 
 
 class Unresolved(Opaque):

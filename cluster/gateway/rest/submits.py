@@ -23,11 +23,11 @@ def read_batch(given: dict[str, Any], queue: str, key: str | None) -> Enqueue | 
     members = given["tasks"]
     for name in given:
         if name not in Enqueue._fields:
-            raise ValueError(f"{name[:60]}: belongs to each of the tasks")
+            raise ValueError(f"{name[:60]}: must be set on each task, not beside `tasks`")
     if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
-        raise ValueError("tasks: allowed is a list of objects")
+        raise ValueError("tasks: must be an array of objects")
     if not 1 <= len(members) <= BATCH_COUNT_MAX:
-        raise ValueError(f"tasks: allowed is a list of 1 to {BATCH_COUNT_MAX} objects")
+        raise ValueError(f"tasks: must be an array of 1 to {BATCH_COUNT_MAX} objects")
     tasks = []
     for place, member in enumerate(members):
         try:

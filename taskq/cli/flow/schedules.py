@@ -76,7 +76,7 @@ def _past(text: str, timezone: str, option: str) -> datetime:
 
 @click.group("schedules", cls=CommandGroup)
 def schedules_command() -> None:
-    """List, make, pause and trigger schedules."""
+    """List, create, pause and trigger schedules."""
 
 
 @schedules_command.command("list")
@@ -93,7 +93,7 @@ def list_schedules(
     elif found:
         show(schedule_rows(found))
     else:
-        note("No schedules: `taskq schedules put` and @app.periodic make them.")
+        note("No schedules: `taskq schedules put` and @app.periodic create them.")
 
 
 @schedules_command.command("show")
@@ -104,7 +104,7 @@ def list_schedules(
     type=click.IntRange(1, TIME_COUNT_MAX),
     default=3,
     show_default=True,
-    help="How many due times.",
+    help="How many due times to show.",
 )
 @cluster_options
 def show_schedule(
@@ -122,19 +122,19 @@ def show_schedule(
 @click.argument("task", default="")
 @click.option("--cron", metavar="EXPRESSION", help="When it is due, e.g. '30 2 * * MON-FRI'.")
 @click.option("--every", type=DURATION, help="Time between two due times, e.g. 10m.")
-@click.option("--timezone", default="UTC", show_default=True, help="Of --cron, --start and --end.")
+@click.option("--timezone", default="UTC", show_default=True, help="For --cron, --start and --end.")
 @click.option("--start", metavar="DATE", help="No due time before this.")
 @click.option("--end", metavar="DATE", help="No due time after this.")
 @click.option("--jitter", type=DURATION, help="Submit each run up to this much later.")
 @click.option(
     "--overlap",
     type=click.Choice(OVERLAPS, case_sensitive=False),
-    help="If the run before has not ended. Default: all.",
+    help="What to do if the previous run has not ended. Default: all.",
 )
 @click.option(
     "--catch-up",
     type=click.Choice(CATCH_UPS, case_sensitive=False),
-    help="Which due times of an outage run. Default: last.",
+    help="Which due times to run after an outage. Default: last.",
 )
 @click.option("--grace", type=DURATION, help="A due time this late always runs. Default: 10s.")
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
@@ -151,7 +151,7 @@ def put_schedule(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Make or replace a schedule that submits TASK to QUEUE.
+    """Create or replace a schedule that submits TASK to QUEUE.
 
     \b
     taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
@@ -180,12 +180,12 @@ def put_schedule(
 
 @schedules_command.command("pause")
 @name_argument
-@click.option("--note", "why", default="", help="Why, for others.")
+@click.option("--note", "why", default="", help="The reason for the pause.")
 @cluster_options
 def pause_schedule(
     name: str, why: str, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
-    """Give a schedule no more due times. Its tasks go on."""
+    """Pause a schedule. Tasks that it has submitted are not affected."""
     with connected(url, request_timeout) as client:
         client.schedules[name].pause(why)
     _done(as_json, name, "paused")
@@ -195,7 +195,7 @@ def pause_schedule(
 @name_argument
 @cluster_options
 def resume_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Go on with the first due time after now."""
+    """Resume a schedule at its next due time."""
     with connected(url, request_timeout) as client:
         client.schedules[name].resume()
     _done(as_json, name, "resumed")
@@ -205,13 +205,13 @@ def resume_schedule(name: str, url: str | None, request_timeout: float, as_json:
 @name_argument
 @cluster_options
 def delete_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Delete a schedule. Its tasks go on."""
+    """Delete a schedule. Tasks that it has submitted are not affected."""
     with connected(url, request_timeout) as client:
         app = client.schedules[name].status(0).app
         client.schedules.delete(name)
     _done(as_json, name, "deleted")
     if app:
-        note(f"While it stands in the code of {app}, the next worker that starts puts it back.")
+        note(f"It is defined in the code of {app}: the next worker to start will restore it.")
 
 
 @schedules_command.command("trigger")
@@ -265,7 +265,7 @@ def backfill_schedule(
 
 @schedules_command.command("sync")
 @click.argument("target", metavar="MODULE:APP")
-@click.option("--force", is_flag=True, help="Make these the app's only schedules, in any case.")
+@click.option("--force", is_flag=True, help="Replace the app's schedules, even newer ones.")
 @cluster_options
 @click.pass_context
 def sync_schedules(

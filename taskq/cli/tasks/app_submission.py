@@ -21,7 +21,7 @@ def app_spec(
     given: Mapping[str, Any],
 ) -> tuple[TaskSpec, str | None]:
     """What to submit, and the url that the app itself names, if it does. `names`: the queue and the
-    task, or the task alone. `given`: the options of the command line, which go before the task's
+    task, or the task alone. `given`: the options of the command line, which override the task's
     own. Raises click.UsageError."""
     queue, name = names if names[1] else ("", names[0])
     app = load_app(target)

@@ -25,7 +25,7 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
     except json.JSONDecodeError as error:
         raise ValueError(f"not JSON: {error}{_hint(text)}") from None
     except RecursionError:
-        raise ValueError("not JSON that can be read: it is nested too deeply") from None
+        raise ValueError("is nested too deeply") from None
     if not isinstance(values, list | dict):
         raise ValueError("must be a list of arguments, or an object with their names")
     flaw = JSON.flaw(values, "the value")
@@ -53,7 +53,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(found) < len(pairs):
         names = [name for name, _ in pairs]
         double = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"{double!r} is there twice")
+        raise ValueError(f"{double!r} appears twice")
     return found
 
 
@@ -62,5 +62,5 @@ def _hint(text: str) -> str:
         if sign in _OTHER_QUOTES:
             return f'; {strange_signs(sign)} is not a JSON quote: use "'
     if '"' not in text:
-        return "; text needs double quotes, and some shells remove them: write '[\"ann\"]'"
+        return "; strings need double quotes, and some shells remove them: write '[\"ann\"]'"
     return ""

@@ -26,7 +26,7 @@ BYTES = "application/octet-stream"
 def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dict[str, str]]:
     """Payload and headers. Raises click.UsageError if the options exclude each other."""
     if json_args is not None and file is not None:
-        raise click.UsageError("--json-args and --file both give the payload; use one of them.")
+        raise click.UsageError("--json-args and --file cannot be used together.")
     if file is not None:
         is_json = str(getattr(file, "name", "")).endswith(".json")
         return file.read(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON if is_json else BYTES}
@@ -61,7 +61,7 @@ def _check_terms(options: dict[str, Any]) -> None:
 def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
     """Says so if a submit has made no task. Returns the fields that say it in a document."""
     if handle.joined and not as_json:
-        note("An earlier task has this unique key. No new one was made.")
+        note("An earlier task has this unique key. No new task was created.")
     return {"joined": True} if handle.joined else {}
 
 
@@ -98,16 +98,16 @@ def submit_command(
     taskq submit images resize --file photo.png --delay 5m
     taskq submit --app shop:app shop.greet --json-args '["Ann"]'
 
-    With --app the first argument is the task, and everything that the command line does not say is
-    as the app has it: queue, priority, retries, time-outs.
+    With --app the first argument is the task. Its queue and options come from the app, unless a
+    flag overrides them.
     """
     payload, headers = payload_of(json_args, file)
     if timeout is not None and not wait:
-        raise click.UsageError("--timeout needs --wait.")
+        raise click.UsageError("--timeout requires --wait.")
     spec: TaskSpec | None = None
     if app_name is not None:
         if file is not None:
-            raise click.UsageError("--app needs the arguments as --json-args, not --file.")
+            raise click.UsageError("--app requires the arguments as --json-args, not --file.")
         said = {option: value for option, value in options.items() if _is_said(option)}
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app_url = app_spec(app_name, (queue, name), arguments, said)

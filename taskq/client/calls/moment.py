@@ -22,7 +22,7 @@ def seconds_of(value: Duration, name: str) -> float:
     elif type(exact(value)) in (int, float):
         seconds = float(value)
     else:
-        raise TypeError(f"{name}: seconds or a timedelta, not {type(value).__name__}")
+        raise TypeError(f"{name}: must be seconds or a timedelta, not {type(value).__name__}")
     if not 0 <= seconds < math.inf:
         raise ValueError(f"{name}: must be a finite time of 0 seconds or more, not {value!r}")
     return seconds
@@ -38,7 +38,7 @@ def duration_ms(value: Duration, name: str) -> int:
     # Rounded at the microsecond first: 0.1 + 0.2 seconds are 300 ms, not 301.
     milliseconds = math.ceil(round(seconds_of(value, name) * 1000, 3))
     if milliseconds > DURATION_MS_MAX:
-        raise ValueError(f"{name}: at most ten years, not {value!r} (seconds are expected)")
+        raise ValueError(f"{name}: must be at most ten years, not {value!r} (seconds are expected)")
     return milliseconds
 
 
@@ -48,10 +48,10 @@ def wall_ms(value: datetime, name: str) -> int:
     Raises TypeError or ValueError naming the argument `name`, also for a date without a time zone.
     """
     if not isinstance(value, datetime):
-        raise TypeError(f"{name}: a datetime with a time zone, not {type(value).__name__}")
+        raise TypeError(f"{name}: must be a datetime with a time zone, not {type(value).__name__}")
     if value.utcoffset() is None:
         raise ValueError(
-            f"{name}: {value!r} has no time zone; say which is meant,"
+            f"{name}: {value!r} has no time zone; use an aware datetime,"
             " for example datetime.now(timezone.utc) or .astimezone()"
         )
     milliseconds = -((_EPOCH - value) // _MILLISECOND)

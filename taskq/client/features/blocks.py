@@ -1,4 +1,4 @@
-"""`client.blocks`: kinds of task that wait until somebody lets them go on."""
+"""`client.blocks`: kinds of task that do not start until they are unblocked."""
 
 from __future__ import annotations
 
@@ -8,11 +8,8 @@ from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
 from taskq.client.calls.moment import datetime_of, wall_ms
-from taskq.messages.flow import (
-    BlockTasks,
-    ListBlocks,
-    UnblockTasks,
-)
+from taskq.client.features.status import status_of
+from taskq.messages.flow import BlockTasks, ListBlocks, UnblockTasks
 from taskq.primitives.exact import exact
 
 if TYPE_CHECKING:
@@ -45,7 +42,7 @@ class AsyncBlocks:
         until: datetime | None = None,
         note: str = "",
     ) -> None:
-        """Tasks of this name, this lane, or both do not start, in any queue. Runs go on."""
+        """Tasks of this name, this lane, or both do not start, in any queue. Runs continue."""
         until_wall_ms = 0 if until is None else wall_ms(until, "until")
         await self._client.call(BlockTasks(name, str(exact(lane)), until_wall_ms, note))
 
@@ -56,13 +53,11 @@ class AsyncBlocks:
     async def list(self) -> list[BlockStatus]:
         """All blocks, by name and lane."""
         return [
-            BlockStatus(
-                name=view.name,
-                lane=view.lane,
+            status_of(
+                BlockStatus,
+                view,
                 since=datetime_of(view.since_wall_ms),
                 until=datetime_of(view.until_wall_ms),
-                note=view.note,
-                waiting=view.waiting,
             )
             async for page in self._client.pages(ListBlocks())
             for view in page
@@ -70,7 +65,7 @@ class AsyncBlocks:
 
 
 class Blocks:
-    """`client.blocks`: kinds of task that wait until somebody lets them go on."""
+    """`client.blocks`: kinds of task that do not start until they are unblocked."""
 
     def __init__(self, core: AsyncBlocks) -> None:
         self.core = core

@@ -6,10 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking
-from taskq.messages.flow import (
-    ListLanes,
-    WeighLane,
-)
+from taskq.client.features.status import status_of
+from taskq.messages.flow import ListLanes, WeighLane
 from taskq.primitives.exact import exact
 
 if TYPE_CHECKING:
@@ -43,14 +41,11 @@ class AsyncLanes:
     async def list(self, *, queue: str | None = None, limit: int | None = None) -> list[LaneStatus]:
         """Lanes that have tasks or a weight, by queue and name; at most `limit`."""
         return [
-            LaneStatus(
-                lane=view.lane,
+            status_of(
+                LaneStatus,
+                view,
                 queue=view.queue or None,
-                weight=view.weight,
                 concurrency=view.concurrency or None,
-                running=view.running,
-                waiting=view.waiting,
-                holding=view.holding,
             )
             async for page in self._client.pages(ListLanes(queue), limit)
             for view in page

@@ -9,13 +9,10 @@ from typing import TYPE_CHECKING
 
 from taskq.client.blocking_methods import blocking, run_for
 from taskq.client.calls.moment import Duration, datetime_of, duration_ms
+from taskq.client.features.status import status_of
+from taskq.client.features.terms import as_count
 from taskq.client.warning import warn_caller
-from taskq.messages.flow import (
-    CloseLimit,
-    DeleteLimit,
-    ListLimits,
-    PutLimit,
-)
+from taskq.messages.flow import CloseLimit, DeleteLimit, ListLimits, PutLimit
 from taskq.primitives.exact import exact
 from taskq.text.duration import duration_warning
 from taskq.text.rate import parse_rate, rate_text
@@ -42,11 +39,10 @@ class LimitStatus:
 
 
 def _put_command(name: str, rate: str | float | None, concurrency: int | None) -> PutLimit:
-    if concurrency is not None and (type(exact(concurrency)) is not int or concurrency < 1):
-        raise ValueError(f"concurrency: a whole number from 1, or None, not {concurrency!r}")
+    at_once = 0 if concurrency is None else as_count(concurrency, "concurrency")
     count, period_ms = (0, 1_000) if rate is None else parse_rate(str(exact(rate)))
     warn_caller(duration_warning(str(rate)))
-    return PutLimit(name, count, period_ms, concurrency or 0)
+    return PutLimit(name, count, period_ms, at_once)
 
 
 class AsyncLimits:
@@ -62,11 +58,12 @@ class AsyncLimits:
         await self._client.call(_put_command(name, rate, concurrency))
 
     async def delete(self, name: str) -> None:
-        """Deletes a limit. Its tasks go on; new ones that name it are refused. Raises NotFound."""
+        """Deletes a limit and releases its tasks. New tasks that name it are refused. Raises
+        NotFound."""
         await self._client.call(DeleteLimit(name))
 
     async def close(self, name: str, duration: Duration, *, note: str = "") -> None:
-        """No task of the limit starts for so long. Raises NotFound."""
+        """No task of the limit starts for `duration`. Raises NotFound."""
         await self._client.call(CloseLimit(name, duration_ms(duration, "duration"), note))
 
     async def open(self, name: str) -> None:
@@ -76,16 +73,12 @@ class AsyncLimits:
     async def list(self) -> list[LimitStatus]:
         """All limits, by name."""
         return [
-            LimitStatus(
-                name=view.name,
+            status_of(
+                LimitStatus,
+                view,
                 rate=rate_text(view.rate, view.period_ms) if view.rate else None,
                 concurrency=view.concurrency or None,
-                running=view.running,
-                started=view.started,
-                waiting=view.waiting,
-                holding=view.holding,
                 until=datetime_of(view.until_wall_ms),
-                note=view.note,
             )
             async for page in self._client.pages(ListLimits())
             for view in page
@@ -101,7 +94,7 @@ class Limits:
     def put(
         self, name: str, *, rate: str | float | None = None, concurrency: int | None = None
     ) -> None:
-        """Makes a limit, or sets both of its numbers anew; None means no bound.
+        """Creates a limit, or replaces both of its numbers; None means no bound.
 
         `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
         `concurrency`: how many may run at once. Raises ValueError.

@@ -1,8 +1,5 @@
 """`client.maps`: small replicated maps of text keys and byte values (`docs/maps.md`)."""
 
-# A `timeout` here is the deadline of a request, which the repeats share.
-# ruff: noqa: ASYNC109
-
 from __future__ import annotations
 
 import math
@@ -13,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from taskq.client.blocking_methods import blocking, iterating
 from taskq.client.calls.moment import Duration, duration_ms, seconds_of
 from taskq.client.identifier import new_task_id
+from taskq.client.submission import as_bytes
 from taskq.limits import LIST_LIMIT_MAX, WAIT_MS_MAX
 from taskq.messages.maps import (
     KEY_COUNT_MAX,
@@ -64,7 +62,7 @@ class AsyncMap:
     ) -> dict[str, bytes]:
         """The values of those keys that exist. `timeout` is for each hundred keys."""
         if isinstance(keys, str):
-            raise TypeError("keys: a list of keys, not one text")
+            raise TypeError("keys: must be a list of keys, not a string")
         wanted, start = list(keys), 0
         values: dict[str, bytes] = {}
         while start < len(wanted):
@@ -93,11 +91,11 @@ class AsyncMap:
         - `retry_full`: wait for room within `timeout` instead of raising QueueFull.
         """
         if not isinstance(key, str):
-            raise TypeError(f"key: text, not {type(key).__name__}")
+            raise TypeError(f"key: must be a string, not {type(key).__name__}")
         command = SetKey(
             map=self.name,
             key=key,
-            value=_as_bytes(value),
+            value=as_bytes(value, "value"),
             ttl_ms=_ttl_ms(ttl),
             if_version=if_version,
             evictable=evictable,
@@ -111,7 +109,9 @@ class AsyncMap:
     ) -> str:
         """Stores a value under a new key, which sorts after all that were appended before.
         Returns the key."""
-        command = SetKey(self.name, None, _as_bytes(value), _ttl_ms(ttl), change_id=new_task_id())
+        command = SetKey(
+            self.name, None, as_bytes(value, "value"), _ttl_ms(ttl), change_id=new_task_id()
+        )
         return appended_key((await self._client.send(command, timeout)).version)
 
     async def add(
@@ -227,9 +227,3 @@ class Maps:
 
 def _ttl_ms(ttl: Duration | None) -> int | None:
     return None if ttl is None else duration_ms(ttl, "ttl")
-
-
-def _as_bytes(value: object) -> bytes:
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value)
-    raise TypeError(f"value: bytes, not {type(value).__name__}; encode it first")

@@ -47,7 +47,9 @@ def spec_of(task: TaskSpec | WithoutArguments) -> TaskSpec:
     if isinstance(task, TaskSpec):
         return task
     if not hasattr(task, "s"):
-        raise TypeError(f"task: a task of an app, task.s(arguments) or a TaskSpec, not {task!r}")
+        raise TypeError(
+            f"task: must be a task of an app, task.s(arguments) or a TaskSpec, not {task!r}"
+        )
     return task.s()
 
 
@@ -78,7 +80,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
 
 def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
     if any(getattr(spec, option) for option in SET_BY_SCHEDULE):
-        raise ValueError("its task cannot have a delay, a date or an id: the schedule gives these")
+        raise ValueError("its task cannot have a delay, a date or an id: the schedule sets these")
     submit = spec.command()._asdict()
     shared = {field: submit[field] for field in submit.keys() & PutSchedule._fields}
     return PutSchedule(**{**shared, "name": name, "task": spec.name})
@@ -87,11 +89,11 @@ def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
 def _with_options(command: PutSchedule, options: ScheduleOptions) -> PutSchedule:
     known = ScheduleOptions.__annotations__
     if unknown := sorted(options.keys() - known):
-        raise TypeError(f"{unknown[0]}: there is no such option, only {', '.join(known)}")
+        raise TypeError(f"{unknown[0]}: unknown option; the options are {', '.join(known)}")
     cron, every = options.get("cron") or "", options.get("every")
     start, end = options.get("start"), options.get("end")
     if not isinstance(cron, str):
-        raise TypeError(f"cron: a text such as '30 2 * * *', not {cron!r}")
+        raise TypeError(f"cron: must be a string such as '30 2 * * *', not {cron!r}")
     return command._replace(
         cron=" ".join(plain(cron).split()),
         every_ms=None if every is None else _ms(every, "every"),

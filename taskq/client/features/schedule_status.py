@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
+from taskq.client.features.status import status_of
 from taskq.cron.due_times import zone_of
 from taskq.messages.schedules import ScheduleView
 from taskq.results import TaskState
@@ -24,7 +25,7 @@ class ScheduledRun:
 class ScheduleStatus:
     """A schedule. Durations are seconds; dates are in its time zone.
 
-    - `app`: the app in whose code it stands; None if it was made at run time.
+    - `app`: the app whose code defines it; None if it was created at run time.
     - `next`: its next due times. `late`: how long the first of them is overdue.
     - `waits`: why the last due time has no task; empty if it has one.
     - `runs`: tasks that it made. `recent`: the last ten, the newest first.
@@ -63,28 +64,18 @@ def schedule_status(view: ScheduleView) -> ScheduleStatus:
     def date(wall_ms: int) -> datetime:
         return _date(wall_ms, view.timezone)
 
-    return ScheduleStatus(
-        name=view.name,
-        queue=view.queue,
-        task=view.task,
+    return status_of(
+        ScheduleStatus,
+        view,
         cron=view.cron or None,
         every=view.every_ms / 1000 if view.every_ms else None,
-        timezone=view.timezone,
         start=date(view.start_wall_ms) if view.start_wall_ms else None,
         end=date(view.end_wall_ms) if view.end_wall_ms else None,
         jitter=view.jitter_ms / 1000,
-        overlap=view.overlap,
-        catch_up=view.catch_up,
         grace=view.grace_ms / 1000,
         app=view.app or None,
-        paused=view.paused,
-        note=view.note,
         next=[date(due) for due in view.next_wall_ms],
         late=view.late_ms / 1000,
-        waits=view.waits,
-        runs=view.runs,
-        skipped=view.skipped,
-        missed=view.missed,
         recent=[
             ScheduledRun(UUID(bytes=task_id), date(due), TaskState(state) if state else None)
             for task_id, due, state in view.recent

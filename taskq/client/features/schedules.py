@@ -61,11 +61,11 @@ class AsyncSchedule:
         return (await self.status(count)).next
 
     async def pause(self, note: str = "") -> None:
-        """It has no due times until it is resumed. `note` tells others why."""
+        """Pauses it: it has no due times until it is resumed. `note` records the reason."""
         await self._client.send(PauseSchedule(self.name, note))
 
     async def resume(self) -> None:
-        """It goes on with its first due time after now."""
+        """Resumes it at its first due time after now."""
         await self._client.send(ResumeSchedule(self.name))
 
     async def delete(self) -> bool:
@@ -103,7 +103,7 @@ class AsyncSchedule:
             ]
             if error := next((one for one in answers if isinstance(one, TaskqError)), None):
                 made = sum(not one.joined for one in handles)
-                error.add_note(f"Tasks were made for {made} of {len(times)} due times.")
+                error.add_note(f"Tasks were created for {made} of {len(times)} due times.")
                 raise error
         return handles
 
@@ -225,7 +225,7 @@ class Schedules(Generic[H]):
     def put(
         self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
     ) -> Schedule[H]:
-        """Makes or changes a schedule. The same again changes nothing, and a pause stays.
+        """Creates or changes a schedule. Repeating the call changes nothing; a pause is kept.
 
         `task` is a task of an app, `task.s(arguments)`, or a `TaskSpec`. The options:
 

@@ -107,7 +107,7 @@ class Backend(BaseTaskBackend):
             with contextlib.suppress(TaskqError):  # the submit reports it
                 self.client.ping(timeout=_CHECK_TIMEOUT_SECS)
         if (size_max := channel.payload_size_max) is not None and size > size_max:
-            text = f"the arguments have {size} bytes; at most {size_max} (payload_size_max)"
+            text = f"the arguments have {size} bytes; the limit is {size_max} (payload_size_max)"
             raise as_exception(Refusal(ErrorCode.PAYLOAD_TOO_LARGE, text))
 
     def _spec(self, result: TaskResult[Any]) -> TaskSpec:

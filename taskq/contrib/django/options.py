@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
 from taskq.errors import InvalidRequest
@@ -28,7 +29,7 @@ class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's cl
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class BackendOptions:
     """The `OPTIONS` of a backend."""
 
     url: str | None = None
@@ -39,8 +40,8 @@ class Options:
     enqueue_on_commit: bool = True
     # Django's tasks are written for backends that do not retry.
     max_retries: int = 0
-    backoff: Duration = 1.0
-    backoff_max: Duration = 3600.0
+    backoff: Duration = TaskOptions.backoff
+    backoff_max: Duration = TaskOptions.backoff_max
     timeout: Duration | None = None
     ttl: Duration | None = None
 
@@ -54,7 +55,6 @@ class Options:
         return TaskSpec(
             queue="default" if task is None else task.queue_name,
             name="" if task is None else task.module_path,
-            payload=b"",
             max_retries=self.of(task, "max_retries"),
             backoff=self.of(task, "backoff"),
             backoff_max=self.of(task, "backoff_max"),
@@ -63,18 +63,18 @@ class Options:
         )
 
 
-def read_options(alias: str, params: Mapping[str, Any]) -> Options:
+def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
     """The options in an entry of `TASKS`, in either case. Raises ImproperlyConfigured."""
     place = f"TASKS[{alias!r}]['OPTIONS']"
     given = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
     if "ENQUEUE_ON_COMMIT" in params:  # where early versions of the backport had it
         given.setdefault("enqueue_on_commit", params["ENQUEUE_ON_COMMIT"])
-    known = [field.name for field in fields(Options)]
+    known = [field.name for field in fields(BackendOptions)]
     if unknown := sorted(given.keys() - known):
         raise ImproperlyConfigured(
-            f"{place}: there is no option {unknown[0]!r}; allowed are {', '.join(known)}"
+            f"{place}: unknown option {unknown[0]!r}; the options are {', '.join(known)}"
         )
-    options = Options(**given)
+    options = BackendOptions(**given)
     try:
         options.spec(None).command()
         duration_ms(options.request_timeout, "request_timeout")

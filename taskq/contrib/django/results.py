@@ -73,10 +73,10 @@ def new_result(
     )
 
 
-def update(result: TaskResult[Any], **values: Any) -> None:
-    """Changes a result in place, as Django's own backends do; the class is frozen."""
+def update(frozen: TaskResult[Any] | Task[..., Any], **values: Any) -> None:
+    """Changes a result or a task in place, as Django's own backends do."""
     for name, value in values.items():
-        object.__setattr__(result, name, value)
+        object.__setattr__(frozen, name, value)
 
 
 def headers_of(task: Task[..., Any]) -> dict[str, str]:
@@ -93,14 +93,8 @@ def as_enqueued(
     """A task with what `using` had changed. It is not validated again: the settings may have
     changed since."""
     copy = replace(task)
-    changes = {
-        "backend": alias,
-        "queue_name": queue,
-        "priority": int(headers.get(_PRIORITY, task.priority)),
-        "run_after": _date_in(headers, _RUN_AFTER),
-    }
-    for name, value in changes.items():
-        object.__setattr__(copy, name, value)
+    priority, run_after = int(headers.get(_PRIORITY, task.priority)), _date_in(headers, _RUN_AFTER)
+    update(copy, backend=alias, queue_name=queue, priority=priority, run_after=run_after)
     return copy
 
 

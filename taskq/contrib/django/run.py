@@ -35,7 +35,7 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     """The function that a worker calls for a task."""
 
     def plain(*args: Any, **kwargs: Any) -> Any:
-        run = Run(backend, task, args, kwargs)
+        run = DjangoRun(backend, task, args, kwargs)
         try:
             value = task.func(*run.begin(), *args, **kwargs)
             if inspect.iscoroutine(value):  # an async task below a plain decorator
@@ -47,7 +47,7 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
             raise
 
     async def coroutine(*args: Any, **kwargs: Any) -> Any:
-        run = Run(backend, task, args, kwargs)
+        run = DjangoRun(backend, task, args, kwargs)
 
         async def body() -> Any:
             return await task.func(*await sync_to_async(run.begin)(), *args, **kwargs)
@@ -57,7 +57,7 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     return coroutine if is_coroutine(task.func) else plain
 
 
-async def _ending(run: Run, body: Callable[[], Awaitable[Any]]) -> dict[str, Any]:
+async def _ending(run: DjangoRun, body: Callable[[], Awaitable[Any]]) -> dict[str, Any]:
     # Receivers of signals may use the database, which Django forbids on an event loop.
     try:
         return await sync_to_async(run.succeed)(await body())
@@ -93,7 +93,7 @@ def _send_finished(backend: Backend, result: TaskResult[Any], error: BaseExcepti
         signals.task_finished.send_robust(type(backend), task_result=result)
 
 
-class Run:
+class DjangoRun:
     """The current run. An error in a receiver of a signal is logged, and changes no outcome."""
 
     def __init__(
@@ -138,7 +138,7 @@ class Run:
             kind = "TypeError" if isinstance(error, TypeError) else "ValueError"
             raise PayloadError(
                 f"{kind}: the task has run, but its return value cannot be stored as JSON "
-                f"({error}); return text, numbers, lists and dicts"
+                f"({error}); return strings, numbers, lists and dicts"
             ) from error
         self._end(None, kept["return_value"])
         return kept

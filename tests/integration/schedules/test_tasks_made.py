@@ -60,7 +60,7 @@ def test_a_refused_backfill_says_how_far_it_came(broker):
     put(broker, unique="k", on_conflict="refuse")
     said = typed(broker, BACKFILL)
     assert said.exit_code != 0
-    assert "Tasks were made for 1 of 5 due times." in said.stderr
+    assert "Tasks were created for 1 of 5 due times." in said.stderr
 
 
 def test_handles_say_whether_they_joined(broker):
@@ -81,7 +81,7 @@ def test_a_trigger_that_joined(broker):
     assert json.loads(typed(broker, "schedules trigger s --json").stdout) == first | {
         "joined": True
     }
-    assert "No new one was made" in typed(broker, "schedules trigger s").stderr
+    assert "No new task was created" in typed(broker, "schedules trigger s").stderr
 
 
 def test_a_submit_that_joined_and_waits(broker):

@@ -146,7 +146,7 @@ def test_options_add_up_and_none_takes_back(app: App) -> None:
         ),
         ({"priority": "urgent"}, ValueError, "priority: must be high"),
         ({"delay": -1}, ValueError, "delay: must be"),
-        ({"timeout": "60"}, TypeError, "timeout: seconds or a timedelta"),
+        ({"timeout": "60"}, TypeError, "timeout: must be seconds or a timedelta"),
         ({"queue": "a b"}, InvalidRequest, "queue"),
         ({"max_retries": -1}, InvalidRequest, "max_retries"),
         ({"task_id": "x"}, ValueError, "task id"),
@@ -164,11 +164,11 @@ def test_a_wrong_option_fails_at_once(
 def test_a_wrong_default_fails_where_the_task_is_made(app: App) -> None:
     with pytest.raises(ValueError, match="f: priority"):
         app.task(name="f", priority="urgent")(function)
-    with pytest.raises(ValueError, match="codec: one of json, msgpack, not 'pickle'"):
+    with pytest.raises(ValueError, match="codec: must be one of json, msgpack, not 'pickle'"):
         app.task(codec="pickle")
     with pytest.raises(ValueError, match="codec"):
         App(codec="yaml")
-    with pytest.raises(TypeError, match="made of a function"):
+    with pytest.raises(TypeError, match="must be a function"):
         app.task(app.task(name="f")(function))
     assert list(app.tasks) == ["f"]
 

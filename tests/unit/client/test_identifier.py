@@ -71,5 +71,5 @@ def test_what_names_none(value):
 
 
 def test_what_cannot_be_an_id():
-    with pytest.raises(TypeError, match="task id: a UUID, its text or its bytes, not int"):
+    with pytest.raises(TypeError, match="task id: must be a UUID, a string or bytes, not int"):
         task_id_bytes(5)

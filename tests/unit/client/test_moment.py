@@ -34,7 +34,7 @@ def test_durations_that_make_no_sense(value):
 
 @pytest.mark.parametrize("value", ["1", None, True, 1j, datetime(2030, 1, 1, tzinfo=UTC)])
 def test_what_is_no_duration(value):
-    with pytest.raises(TypeError, match=r"^delay: seconds or a timedelta, not "):
+    with pytest.raises(TypeError, match=r"^delay: must be seconds or a timedelta, not "):
         seconds_of(value, "delay")
 
 
@@ -59,7 +59,7 @@ def test_dates_before_1970(year):
 
 
 def test_what_is_no_date():
-    with pytest.raises(TypeError, match="run_at: a datetime"):
+    with pytest.raises(TypeError, match="run_at: must be a datetime"):
         wall_ms(1_893_456_000, "run_at")
 
 

@@ -82,7 +82,7 @@ def test_every_field():
         ({"max_retries": 1_001}, InvalidRequest, "max_retries: got 1001"),
         ({"headers": {"a": 1}}, InvalidRequest, "headers"),
         ({"name": "x" * 201}, InvalidRequest, "name: got"),
-        ({"backoff": "1"}, TypeError, "backoff: seconds or a timedelta"),
+        ({"backoff": "1"}, TypeError, "backoff: must be seconds or a timedelta"),
     ],
 )
 def test_mistakes_are_named(arguments, error, words):

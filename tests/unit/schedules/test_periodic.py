@@ -51,7 +51,7 @@ def test_spellings() -> None:
         ({"every": "often"}, "every"),
         ({"cron": 5}, "cron"),
         ({"cron": "0 0 31 2 *"}, "day-of-month"),
-        ({"every": 1, "tz": "UTC"}, "tz: there is no such option"),
+        ({"every": 1, "tz": "UTC"}, "tz: unknown option"),
         ({"every": 1, "catch_up": True}, "catch_up"),
         ({"every": 1, "name": "a b"}, "name"),
         ({"every": 1, "start": datetime.fromisoformat("2027-01-01")}, "start"),

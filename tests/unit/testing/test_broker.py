@@ -82,7 +82,7 @@ async def test_tasks_by_a_shortened_id_and_the_newest_first(client: taskq.AsyncC
     assert await client.find("01890A5D-AC96") == first.id
     with pytest.raises(ValueError, match=f"several ids begin with 01890: .*{first.id}"):
         await client.find("01890")
-    with pytest.raises(ValueError, match="not the beginning of an id"):
+    with pytest.raises(ValueError, match="not a valid id prefix"):
         await client.find("task")
     with pytest.raises(taskq.NotFound, match="begins with 0189ff"):
         await client.find("0189ff")

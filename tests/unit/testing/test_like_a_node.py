@@ -17,7 +17,7 @@ from taskq.protocol.codec import NO_REQUEST, Push, Reply
 from taskq.protocol.connection import ClientConnection
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.testing.engine import Engine
-from taskq.testing.session import Session
+from taskq.testing.session import MemorySession
 from tests.unit.server.memory_replica import WALL_MS
 from tests.unit.server.rig import Rig, claim, submit, task_id
 
@@ -34,7 +34,7 @@ class Memory:
         self.hung_up = False
         engine = Engine(WALL_MS, {}, lambda wanted: self.session.cancel(*wanted[:2]))
         self.engine = engine
-        self.session = Session(engine, self._read, self._hang_up, lambda secs, act: None)
+        self.session = MemorySession(engine, self._read, self._hang_up, lambda secs, act: None)
         self.session.receive(self.connection.greet("test", None))
 
     def _hang_up(self) -> None:

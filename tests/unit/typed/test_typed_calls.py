@@ -189,7 +189,7 @@ ENDLESS = Order([])
 ENDLESS.parent = ENDLESS
 REFUSED = [
     (Order, Order([Line("1")]), "value.lines[0].count is a str, not an int"),
-    (Salted, Salted(1), "value.salt is needed to make Salted, but is no field"),
+    (Salted, Salted(1), "value.salt is required by Salted, but is not a field"),
     (Order, 5, "value is an int, not an Order"),
     (Order, ENDLESS, "value is nested too deep"),
     (Line, {"count": 1, "pirce": 2}, "value.pirce is not a field of Line"),
@@ -197,11 +197,11 @@ REFUSED = [
     (date, NOW, "value is a datetime, not a date"),
     (bytes, "text", "value is a str, not bytes"),
     (tuple[int, int], (1,), "value has 1 members, not 2"),
-    (dict[int | str, int], {1: 1}, "value has a key that is an int, and would arrive as text"),
+    (dict[int | str, int], {1: 1}, "value has a key that is an int, and would arrive as a string"),
     (Visit, {}, "value['day'] is missing"),
     (Box, DateBox(NOW.date()), "value is a DateBox, but would arrive as its base class Box"),
     (Box | DateBox, DateBox(NOW.date()), "value is a DateBox, but would arrive as a Box"),
-    (Any, [Line(1)], "value[0] is a Line, which travels only if an annotation names it"),
+    (Any, [Line(1)], "value[0] is a Line, which is serialized only if an annotation names it"),
     ("Missing", ID, "value is a UUID, but its annotation cannot be evaluated (name 'Missing'"),
     (User, {"bornOn": 1}, "value.bornOn is not valid for User"),
     (User, User(bornOn=NOW.date(), password=pydantic.SecretStr("x")), "value holds a secret"),

@@ -61,7 +61,7 @@ def test_ids_may_be_shortened(command: str, answer: dict[str, Any], fake: Any, t
 
 
 def test_nothing_is_cancelled_while_an_id_is_not_clear(fake: Any, taskq: Any) -> None:
-    fake.answers["find"] = ValueError("several ids begin with 01a1: write more of it")
+    fake.answers["find"] = ValueError("several ids begin with 01a1: use a longer prefix")
     outcome = taskq("cancel", str(ID), "01a1")
     assert outcome.exit_code == 1
     assert "Several ids begin with 01a1" in outcome.stderr

@@ -137,16 +137,16 @@ def test_arguments_with_what_shells_and_files_add(text: str, submits: Any, taskq
     [
         (["--json-args", "{"], "--json-args: not JSON"),
         (["--json-args", "1"], "--json-args: must be a list"),
-        (["--json-args", "['ann']"], "text needs double quotes"),
+        (["--json-args", "['ann']"], "strings need double quotes"),
         (["--json-args", "[“ann”]"], "U+201C LEFT DOUBLE QUOTATION MARK is not a JSON quote"),
-        (["--json-args", '{"a": 1, "a": 2}'], "'a' is there twice"),
+        (["--json-args", '{"a": 1, "a": 2}'], "'a' appears twice"),
         (["--json-args", "[NaN]"], "the value[0] is nan, which json cannot carry"),
         (["--json-args", "[1e999]"], "the value[0] is inf, which json cannot carry"),
         (["--json-args", '["caf\udce9"]'], "--json-args: is not UTF-8 text"),
         (["--json-args", "[" * 100_000], "nested too deeply"),
         (["—wait"], "begins with U+2014 EM DASH: write --wait"),
         (["––priority=high"], "begins with U+2013 EN DASH: write --priority=high"),
-        (["--json-args", "[]", "--file", "-"], "use one of them"),
+        (["--json-args", "[]", "--file", "-"], "cannot be used together"),
         (["--priority", "256"], "--priority: must be high, normal, low or 0 to 255"),
         (["--priority", "urgent"], "--priority: must be high, normal, low or 0 to 255"),
         (["--delay", "soon"], "'soon' is not a duration"),
@@ -154,7 +154,7 @@ def test_arguments_with_what_shells_and_files_add(text: str, submits: Any, taskq
         (["--run-at", "tomorrow"], "--run-at: TOMORROW is not a date with a time"),
         (["--header", "x"], "'x' is not name=value"),
         (["--id", "x"], "'x' is not a valid UUID"),
-        (["--timeout", "5s"], "--timeout needs --wait"),
+        (["--timeout", "5s"], "--timeout requires --wait"),
     ],
 )
 def test_wrong_submit_names_the_option(
