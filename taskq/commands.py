@@ -1,4 +1,4 @@
-"""Every message: its code, fields, who may send it and what it is answered with.
+"""The core messages: code, fields, reply, who may send each, and its routes in REST.
 
 Fields travel as an array in the order written here; trailing fields with a default may be left
 out. A message is a `NamedTuple`: immutable, cheap to make for every task, and its own wire form.
@@ -10,10 +10,24 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from taskq import limits
-from taskq.fields import Bytes, Int, ListOf, MapOf, Maybe, Record, Text
+from taskq.fields import (
+    Duration,
+    Id,
+    Int,
+    JsonName,
+    ListOf,
+    MapOf,
+    Maybe,
+    Payload,
+    Record,
+    Text,
+    Time,
+)
 from taskq.levels import LEVEL_LIMIT
-from taskq.registry import Role, Sort, message
+from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
+    NAME,
+    STATE,
     U63,
     BackupBegun,
     BackupChunk,
@@ -25,6 +39,7 @@ from taskq.results import (
     Cursor,
     Deregistered,
     Done,
+    DurationMs,
     Explained,
     Extended,
     FailurePage,
@@ -34,36 +49,64 @@ from taskq.results import (
     HeartbeatReply,
     HelloReply,
     History,
+    MaybeData,
+    MaybeDuration,
     MemberChange,
     OutcomeReply,
     PingReply,
+    Priority,
     Purged,
     QueueName,
     QueuePage,
     Registered,
+    Short,
     Stats,
     Submitted,
     TaskDetails,
     TaskId,
+    TaskName,
     TaskPage,
     TaskView,
+    Timeout,
     Token,
+    Tokens,
     Transferred,
     Upgraded,
     WallMs,
+    WorkerId,
     WorkerPage,
 )
 
 PROTOCOL_VERSION = 1
 
-WorkerId = Annotated[bytes, Bytes(16, 16)]
-TaskIds = Annotated[list[bytes], ListOf(Bytes(16, 16), limits.BATCH_COUNT_MAX, 1)]
-Delay = Annotated[int, Int(0, limits.DURATION_MS_MAX)]
-MaybeDuration = Annotated[int | None, Maybe(Int(1, limits.DURATION_MS_MAX))]
-MaybeLease = Annotated[int | None, Maybe(Int(limits.LEASE_MS_MIN, limits.LEASE_MS_MAX))]
-Wait = Annotated[int, Int(0, limits.WAIT_MS_MAX)]
-ListLimit = Annotated[int, Int(1, limits.LIST_LIMIT_MAX)]
-MaybeQueue = Annotated[str | None, Maybe(Text(200, 1, limits.QUEUE_NAME_PATTERN))]
+TaskIds = Annotated[list[bytes], ListOf(Id(), limits.BATCH_COUNT_MAX, 1), "ids of the tasks"]
+Lease = Annotated[int | None, Maybe(Duration(limits.LEASE_MS_MIN, limits.LEASE_MS_MAX))]
+Wait = Annotated[int, Duration(0, limits.WAIT_MS_MAX)]
+Number = Annotated[int, Int(1, U63)]
+Error = Annotated[str, Text(limits.FRAME_SIZE_MAX), "error text; at most 64 KiB are kept"]
+ListLimit = Annotated[int, Int(1, limits.LIST_LIMIT_MAX), "most entries in the answer"]
+MaybeQueue = Annotated[str | None, Maybe(NAME), "only those of this queue; nil: of all queues"]
+MaybeName = Annotated[str | None, Maybe(Text(limits.TASK_NAME_SIZE_MAX))]
+Stale = Annotated[Flag, "true: any node answers from its own state, which may lag behind"]
+Unanswered = Annotated[Number, "lowest claim number whose answer the worker has not seen"]
+
+# The fields of a new task.
+RepeatId = Annotated[bytes | None, Maybe(Id(repeatable=True))]
+NewId = Annotated[RepeatId, JsonName("task_id"), "a UUIDv7 for the task; nil: the node makes one"]
+Target = Annotated[QueueName, "name of the queue; a submit creates it if it is missing"]
+NewPayload = Annotated[bytes, Payload(limits.FRAME_SIZE_MAX), "data for the worker"]
+Delay = Annotated[DurationMs, "not before this much cluster time has passed"]
+RunAt = Annotated[
+    int | None,
+    Maybe(Time(0, limits.WALL_MS_MAX)),
+    JsonName("run_at"),
+    "not before this time; nil: now",
+]
+Ttl = Annotated[MaybeDuration, "expires after waiting this long from its due time; nil: never"]
+Retries = Annotated[int, Int(0, limits.RETRIES_MAX), "retries after the first run"]
+Backoff = Annotated[DurationMs, "delay before the first retry; doubles with each further one"]
+BackoffMax = Annotated[DurationMs, "longest delay before a retry"]
+KeepResult = Annotated[Flag, "false: the result is dropped at completion"]
 
 
 # --- sessions ------------------------------------------------------------------------------------
@@ -71,97 +114,97 @@ MaybeQueue = Annotated[str | None, Maybe(Text(200, 1, limits.QUEUE_NAME_PATTERN)
 
 @message(0x01, Sort.SESSION, reply=HelloReply)
 class Hello(NamedTuple):
-    """First frame of every connection. `versions` are the protocol versions the client speaks."""
+    """The first frame of every connection."""
 
-    versions: Annotated[list[int], ListOf(Int(1, 255), 16, 1)]
-    client: Annotated[str, Text(200)] = ""
-    key: Annotated[str | None, Maybe(Text(500))] = None
+    versions: Annotated[list[int], ListOf(Int(1, 255), 16, 1), "protocol versions of the client"]
+    client: Annotated[Short, "name and version of the client, for logs"] = ""
+    key: Annotated[str | None, Maybe(Text(500)), "the API key; nil for none"] = None
 
 
-@message(0x02, Sort.SESSION, reply=PingReply)
+@message(0x02, Sort.SESSION, reply=PingReply, scope=By.ANSWER)
 class Ping(NamedTuple):
-    """Keeps the connection: sent when nothing else was for a third of the idle time-out."""
+    """Keeps the connection open. Send it after a third of the idle time-out without a request."""
 
 
 # --- tasks ---------------------------------------------------------------------------------------
 
 
-@message(0x10, Sort.COMMAND, role=Role.PRODUCER, reply=Submitted)
+@route("POST /v1/queues/{queue}/tasks", "Submit a task, or up to 1000 as `tasks`", Way.SUBMIT)
+@message(0x10, Sort.COMMAND, role=Role.PRODUCER, reply=Submitted, scope=By.QUEUE)
 class SubmitTask(NamedTuple):
-    """Puts a task into a queue. The same id again is answered alike and makes no second task.
+    """Puts a task into a queue. A repeat with the same `id` gets the same answer and creates no
+    second task. Without an `id`, it does create one.
 
-    `id`: UUIDv7 made by the client, so that it can repeat; nil lets the node make one (a repeat
-    then makes a second task). `delay_ms` is relative and in cluster time, `run_at_wall_ms` is Unix
-    time; one of them at most. `ttl_ms` counts while the task is not running. `timeout_ms` limits
-    one run. `max_retries` counts retries after the first run; the delay before retry n is
-    `backoff_ms` * 2^(n-1), at most `backoff_max_ms`, +-20 %.
+    Give at most one of `delay_ms` and `run_at_wall_ms`. `ttl_ms` counts only while the task is not
+    running. The delay before retry n is `backoff_ms` * 2^(n-1), at most `backoff_max_ms`, +-20 %.
     """
 
-    id: Annotated[bytes | None, Maybe(Bytes(16, 16))]
-    queue: QueueName
-    name: Annotated[str, Text(limits.TASK_NAME_SIZE_MAX)] = ""
-    payload: Annotated[bytes, Bytes(limits.FRAME_SIZE_MAX)] = b""
-    priority: Annotated[int, Int(0, limits.PRIORITY_MAX)] = limits.PRIORITY_DEFAULT
+    id: NewId
+    queue: Target
+    name: TaskName = ""
+    payload: NewPayload = b""
+    priority: Priority = limits.PRIORITY_DEFAULT
     delay_ms: Delay = 0
-    run_at_wall_ms: Annotated[int | None, Maybe(Int(0, limits.WALL_MS_MAX))] = None
-    ttl_ms: MaybeDuration = None
-    timeout_ms: MaybeDuration = None
-    max_retries: Annotated[int, Int(0, limits.RETRIES_MAX)] = limits.MAX_RETRIES_DEFAULT
-    backoff_ms: Delay = limits.BACKOFF_MS_DEFAULT
-    backoff_max_ms: Delay = limits.BACKOFF_MAX_MS_DEFAULT
-    headers: Headers = {}  # noqa: RUF012  # never changed: it is packed or stored as it is
-    keep_result: Flag = True
+    run_at_wall_ms: RunAt = None
+    ttl_ms: Ttl = None
+    timeout_ms: Timeout = None
+    max_retries: Retries = limits.MAX_RETRIES_DEFAULT
+    backoff_ms: Backoff = limits.BACKOFF_MS_DEFAULT
+    backoff_max_ms: BackoffMax = limits.BACKOFF_MAX_MS_DEFAULT
+    headers: Headers = {}
+    keep_result: KeepResult = True
 
 
-@message(0x11, Sort.COMMAND, role=Role.PRODUCER, reply=BatchReply, member=Submitted)
+@message(0x11, Sort.COMMAND, role=Role.PRODUCER, reply=BatchReply, member=Submitted, scope=By.QUEUE)
 class SubmitTasks(NamedTuple):
     """Many submits in one frame, answered one by one in order."""
 
     tasks: Annotated[list[SubmitTask], ListOf(Record(SubmitTask), limits.BATCH_COUNT_MAX, 1)]
 
 
-@message(0x12, Sort.COMMAND, role=Role.WORKER, reply=Claimed)
+@route("POST /v1/queues/{queue}/claims", "Take the next tasks of a queue under a lease", Way.CLAIM)
+@message(0x12, Sort.COMMAND, role=Role.WORKER, reply=Claimed, scope=By.QUEUES)
 class ClaimTask(NamedTuple):
-    """Takes the next ready tasks of the queues, in the order listed, under a lease.
+    """Takes the next ready tasks of the queues under a lease.
 
-    `claim_number` grows by one with each new claim of this worker; the same number again returns
-    those of its tasks whose token is still valid. `lowest_unanswered` is the lowest claim number
-    whose answer the worker has not seen: lower ones are forgotten. With `wait_ms` the claim waits
-    for a task to become ready. `lease_ms` nil takes the queue's lease.
+    The same `claim_number` again returns those of its tasks whose token is still valid. Claims
+    below `lowest_unanswered` are forgotten.
     """
 
     worker_id: WorkerId
-    claim_number: Annotated[int, Int(1, U63)]
-    lowest_unanswered: Annotated[int, Int(1, U63)]
-    queues: Annotated[
-        list[str],
-        ListOf(Text(200, 1, limits.QUEUE_NAME_PATTERN), limits.CLAIM_QUEUE_COUNT_MAX, 1),
-    ]
-    max_tasks: Annotated[int, Int(1, U63)] = 1
-    wait_ms: Wait = 0
-    lease_ms: MaybeLease = None
+    claim_number: Annotated[Number, "grows by one with each new claim of this worker"]
+    lowest_unanswered: Unanswered
+    queues: Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX, 1), "tried in order"]
+    max_tasks: Annotated[Number, "most tasks to claim"] = 1
+    wait_ms: Annotated[Wait, "how long to wait for a task to become ready"] = 0
+    lease_ms: Annotated[Lease, "length of the lease; nil: that of the queue"] = None
 
 
-@message(0x13, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply)
+@route(
+    "POST /v1/claims/{claim}/complete", "Complete a run", Way.LEASE, ok=True, error="", retry=True
+)
+@route("POST /v1/claims/{claim}/fail", "Fail a run", Way.LEASE, ok=False, result=None)
+@message(0x13, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
 class TaskResult(NamedTuple):
-    """Ends a run: completed (`ok` true, with `result`) or failed (`error`; `retry` false: dead)."""
+    """Ends a run as completed or failed."""
 
     task_id: TaskId
     token: Token
-    ok: Flag
-    result: Annotated[bytes | None, Maybe(Bytes(limits.FRAME_SIZE_MAX))] = None
-    error: Annotated[str, Text(limits.FRAME_SIZE_MAX)] = ""
-    retry: Flag = True
+    ok: Annotated[Flag, "true: completed; false: failed"]
+    result: Annotated[MaybeData, "result of a completed task; nil: none"] = None
+    error: Error = ""
+    retry: Annotated[Flag, "false: a failure makes the task dead without another try"] = True
 
 
-@message(0x14, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=OutcomeReply)
+@route("POST /v1/outcomes", "End many runs")
+@message(0x14, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=OutcomeReply, scope=By.TASK)
 class TaskResults(NamedTuple):
     """Many outcomes in one frame, answered one by one in order."""
 
     outcomes: Annotated[list[TaskResult], ListOf(Record(TaskResult), limits.BATCH_COUNT_MAX, 1)]
 
 
-@message(0x15, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply)
+@message(0x15, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
 class Ack(NamedTuple):
     """Completes a task without a result."""
 
@@ -169,203 +212,222 @@ class Ack(NamedTuple):
     token: Token
 
 
-@message(0x16, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply)
+@route("POST /v1/claims/{claim}/release", "Release a task", Way.LEASE)
+@message(0x16, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
 class Nack(NamedTuple):
-    """Gives a task back: it keeps its place (or waits `delay_ms` first); counts as nothing.
+    """Releases a task. It keeps its place in the queue, and does not use up a retry.
 
-    With `unknown_task` the worker knows no task of this name, and the release counts: the tenth
-    makes the task dead, with `UNKNOWN_TASK` as its reason. Until then it always waits, `delay_ms`
-    the first time (0: 1 s) and twice as long each time, up to 64 s.
+    With `unknown_task` the release counts: the tenth makes the task dead, with `UNKNOWN_TASK` as
+    its reason. Until then it always waits, `delay_ms` the first time (0: 1 s) and twice as long
+    each time, up to 64 s.
     """
 
     task_id: TaskId
     token: Token
-    delay_ms: Delay = 0
-    unknown_task: Flag = False
+    delay_ms: Annotated[DurationMs, "how long the task waits first (cluster time)"] = 0
+    unknown_task: Annotated[Flag, "true: the worker knows no task of this name"] = False
 
 
-@message(0x17, Sort.COMMAND, role=Role.WORKER, reply=Extended)
+@route("POST /v1/claims/{claim}/extend", "Extend a lease", Way.LEASE)
+@message(0x17, Sort.COMMAND, role=Role.WORKER, reply=Extended, scope=By.TASK)
 class ExtendLease(NamedTuple):
-    """A longer lease under the same token, from now on; never past the task's timeout."""
+    """Extends a lease under the same token, but never past the task's timeout."""
 
     task_id: TaskId
     token: Token
-    lease_ms: MaybeLease = None
+    lease_ms: Annotated[Lease, "new length of the lease, from now; nil: as in the claim"] = None
 
 
-@message(0x18, Sort.COMMAND, role=Role.WORKER, reply=HeartbeatReply)
+@route("POST /v1/workers/{worker_id}/heartbeat", "Extend the leases of a worker")
+@message(0x18, Sort.COMMAND, role=Role.WORKER, reply=HeartbeatReply, scope=By.WORKER)
 class Heartbeat(NamedTuple):
-    """The worker lives and really holds `tokens`: exactly those leases are extended."""
+    """Reports that the worker is alive, and extends exactly the leases of `tokens`."""
 
     worker_id: WorkerId
-    tokens: Annotated[list[int], ListOf(Int(0, U63), limits.HEARTBEAT_TOKEN_COUNT_MAX)]
-    lowest_unanswered: Annotated[int, Int(1, U63)] = 1
-    cpu_permille: Annotated[int, Int(0, 1_000_000)] = 0
-    memory_size: Count = 0
+    tokens: Annotated[Tokens, "the tokens that the worker holds"]
+    lowest_unanswered: Unanswered = 1
+    cpu_permille: Annotated[int, Int(0, 1_000_000), "CPU in use; 1000 is one core"] = 0
+    memory_size: Annotated[Count, "memory in use by the worker, in bytes"] = 0
 
 
-@message(0x19, Sort.COMMAND, role=Role.WORKER, reply=Registered)
+@route("PUT /v1/workers/{worker_id}", "Register a worker")
+@message(0x19, Sort.COMMAND, role=Role.WORKER, reply=Registered, scope=By.WORKER)
 class RegisterWorker(NamedTuple):
-    """Makes a worker known. `worker_id` is random for each start of a process."""
+    """Registers a worker."""
 
     worker_id: WorkerId
-    name: Annotated[str, Text(limits.WORKER_NAME_SIZE_MAX)] = ""
-    concurrency: Annotated[int, Int(1, 100_000)] = 1
-    heartbeat_interval_ms: Annotated[int, Int(100, 3_600_000)] = (
-        limits.HEARTBEAT_INTERVAL_MS_DEFAULT
-    )
+    name: Annotated[str, Text(limits.WORKER_NAME_SIZE_MAX), "name of the worker, for people"] = ""
+    concurrency: Annotated[int, Int(1, 100_000), "how many tasks the worker runs at once"] = 1
+    heartbeat_interval_ms: Annotated[
+        int, Duration(100, 3_600_000), "time between two heartbeats"
+    ] = limits.HEARTBEAT_INTERVAL_MS_DEFAULT
 
 
-@message(0x1A, Sort.COMMAND, role=Role.WORKER, reply=Deregistered)
+@route("DELETE /v1/workers/{worker_id}", "Deregister a worker")
+@message(0x1A, Sort.COMMAND, role=Role.WORKER, reply=Deregistered, scope=By.WORKER)
 class DeregisterWorker(NamedTuple):
-    """Forgets a worker; the tasks it holds go back to their places and count as nothing. Its claims
-    that wait are answered empty: send no other after it."""
+    """Removes a worker and releases its tasks, as Nack does. Its waiting claims get empty answers;
+    do not send another claim afterwards."""
 
     worker_id: WorkerId
 
 
-@message(0x1B, Sort.COMMAND, role=Role.PRODUCER, reply=CancelReply)
+@route("POST /v1/tasks/{task_id}/cancel", "Cancel a task")
+@message(0x1B, Sort.COMMAND, role=Role.PRODUCER, reply=CancelReply, scope=By.TASK)
 class CancelTask(NamedTuple):
-    """Cancels a waiting task at once; asks a running one to stop; `force` takes its token."""
+    """Cancels a waiting task at once, or asks a running one to stop."""
 
     task_id: TaskId
-    force: Flag = False
+    force: Annotated[Flag, "true: a running task loses its token and is cancelled at once"] = False
 
 
 # --- questions -----------------------------------------------------------------------------------
 
 
-@message(0x20, Sort.READ, role=Role.PRODUCER, reply=TaskView)
+@route("GET /v1/tasks/{task_id}", "Show a task, or wait for its end")
+@message(0x20, Sort.READ, role=Role.PRODUCER, reply=TaskView, scope=By.TASK)
 class QueryStatus(NamedTuple):
-    """What is known of a task. With `wait_ms` the answer waits for the task to end."""
+    """Returns what is known of a task."""
 
     task_id: TaskId
-    wait_ms: Wait = 0
-    with_result: Flag = True
-    stale: Flag = False
+    wait_ms: Annotated[Wait, "how long to wait for the task to end"] = 0
+    with_result: Annotated[Flag, "true: include the result, if one is kept"] = True
+    stale: Stale = False
 
 
-@message(0x21, Sort.READ, role=Role.PRODUCER, reply=Stats)
+@route("GET /v1/stats", "Show the counts of the whole cluster")
+@message(0x21, Sort.READ, role=Role.PRODUCER, reply=Stats, scope=By.ANSWER)
 class GetStats(NamedTuple):
     """Counts over the whole cluster."""
 
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x22, Sort.READ, role=Role.PRODUCER, reply=TaskPage, field_count=5)
+@route("GET /v1/tasks", "List tasks by id")
+@message(
+    0x22, Sort.READ, role=Role.PRODUCER, reply=TaskPage, field_count=5, scope=By.QUEUE, listing=True
+)
 class ListTasks(NamedTuple):
-    """Tasks in the order of their ids, filtered by queue, state and name (nil: all). It costs what
-    it finds, however many tasks are kept. With `newest` the greatest ids first. These are the
-    tasks made last if all ids are UUIDv7, as those that taskq makes."""
+    """Tasks in the order of their ids. The cost depends on the tasks found, not on how many are
+    kept."""
 
     queue: MaybeQueue = None
-    state: Annotated[int | None, Maybe(Int(1, 8))] = None
+    state: Annotated[int | None, Maybe(STATE), "only tasks in this state; nil: any"] = None
     after: Cursor = None
     limit: ListLimit = 100
-    stale: Flag = False
-    name: Annotated[str | None, Maybe(Text(limits.TASK_NAME_SIZE_MAX))] = None
-    newest: Flag = False
+    stale: Stale = False
+    name: Annotated[MaybeName, "only tasks of this name; version 0.1.0 refuses it"] = None
+    newest: Annotated[Flag, "true: greatest ids first; for UUIDv7 these are the newest"] = False
 
 
-@message(0x23, Sort.READ, role=Role.PRODUCER, reply=WorkerPage)
+@route("GET /v1/workers", "List workers")
+@message(0x23, Sort.READ, role=Role.PRODUCER, reply=WorkerPage, scope=By.ANSWER, listing=True)
 class ListWorkers(NamedTuple):
     """Workers in the order of their ids."""
 
     after: Cursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x24, Sort.READ, role=Role.PRODUCER, reply=Explained)
+@route("GET /v1/causes/tasks", "Show why tasks wait")
+@message(0x24, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True)
 class ExplainTasks(NamedTuple):
-    """Why tasks wait: a code for each, with what belongs to it. Cheap: it may be asked again and
-    again for all tasks of a page."""
+    """Why tasks wait: a code for each, with details. It is cheap enough to poll for a page of
+    tasks."""
 
-    task_ids: Annotated[list[bytes], ListOf(Bytes(16, 16), limits.EXPLAIN_COUNT_MAX, 1)]
-    stale: Flag = False
+    task_ids: Annotated[list[bytes], ListOf(Id(), limits.EXPLAIN_COUNT_MAX, 1), "up to 100 tasks"]
+    stale: Stale = False
 
 
-@message(0x25, Sort.READ, role=Role.PRODUCER, reply=Explained)
+@route("GET /v1/causes/queues", "Show why queues wait")
+@message(0x25, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True)
 class ExplainQueues(NamedTuple):
     """Why the next task of each of these queues waits."""
 
-    queues: Annotated[
-        list[str],
-        ListOf(Text(200, 1, limits.QUEUE_NAME_PATTERN), limits.EXPLAIN_COUNT_MAX, 1),
-    ]
-    stale: Flag = False
+    queues: Annotated[list[str], ListOf(NAME, limits.EXPLAIN_COUNT_MAX, 1), "up to 100 queues"]
+    stale: Stale = False
 
 
-@message(0x26, Sort.READ, role=Role.PRODUCER, reply=TaskDetails)
+@route("GET /v1/tasks/{task_id}/details", "Show why a task waits")
+@message(0x26, Sort.READ, role=Role.PRODUCER, reply=TaskDetails, scope=By.TASK)
 class DescribeTask(NamedTuple):
-    """What QueryStatus tells without the result, why the task waits, and the beginning of its
-    payload, at most `payload_size_max` bytes. Costs more than QueryStatus."""
+    """What QueryStatus returns except the result, plus why the task waits and the beginning of its
+    payload. It costs more than QueryStatus."""
 
     task_id: TaskId
-    payload_size_max: Annotated[int, Int(0, limits.FRAME_SIZE_MAX // 2)] = 0
-    stale: Flag = False
+    payload_size_max: Annotated[int, Int(0, limits.FRAME_SIZE_MAX // 2), "most bytes to return"] = 0
+    stale: Stale = False
 
 
-@message(0x27, Sort.READ, role=Role.PRODUCER, reply=FoundTasks)
+@route("GET /v1/ids", "Find tasks whose ids lie between two")
+@message(0x27, Sort.READ, role=Role.PRODUCER, reply=FoundTasks, scope=By.ANSWER, listing=True)
 class FindTasks(NamedTuple):
-    """Tasks whose ids lie between two, both included: what a shortened id may stand for."""
+    """Tasks whose ids lie between two ids, both included. It resolves a shortened id."""
 
-    first: TaskId
-    last: TaskId
-    stale: Flag = False
+    first: Annotated[TaskId, "the lowest id"]
+    last: Annotated[TaskId, "the highest id"]
+    stale: Stale = False
 
 
 # --- queues --------------------------------------------------------------------------------------
 
 
-@message(0x30, Sort.READ, role=Role.PRODUCER, reply=QueuePage)
+@route("GET /v1/queues", "List queues by name")
+@message(0x30, Sort.READ, role=Role.PRODUCER, reply=QueuePage, scope=By.ANSWER, listing=True)
 class ListQueues(NamedTuple):
     """Queues in the order of their names."""
 
     after: Cursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done)
+@route("PUT /v1/queues/{queue}", "Create a queue")
+@message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
 class CreateQueue(NamedTuple):
-    """Makes a queue. `ageing_ms`: what one step of priority is worth in waiting time; 0 switches
-    ageing off. `lease_ms` nil takes the broker's lease. The same again is fine; other settings
-    for a queue that exists are `ALREADY_EXISTS`."""
+    """Creates a queue. A repeat succeeds; other settings for an existing queue are refused with
+    `ALREADY_EXISTS`."""
 
     queue: QueueName
-    ageing_ms: Delay = 0
-    lease_ms: MaybeLease = None
+    ageing_ms: Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"] = 0
+    lease_ms: Annotated[Lease, "length of leases of this queue; nil: that of the broker"] = None
 
 
-@message(0x32, Sort.COMMAND, role=Role.ADMIN, reply=Done)
+@route("POST /v1/queues/{queue}/pause", "Pause a queue")
+@message(0x32, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
 class PauseQueue(NamedTuple):
-    """Claims pass the queue over until it is resumed; running tasks go on."""
+    """Claims skip the queue until it is resumed. Running tasks continue."""
 
     queue: QueueName
 
 
-@message(0x33, Sort.COMMAND, role=Role.ADMIN, reply=Done)
+@route("POST /v1/queues/{queue}/resume", "Resume a queue")
+@message(0x33, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
 class ResumeQueue(NamedTuple):
-    """Claims see the queue again."""
+    """Claims take tasks from the queue again."""
 
     queue: QueueName
 
 
-@message(0x34, Sort.COMMAND, role=Role.ADMIN, reply=Purged)
+@route("POST /v1/queues/{queue}/purge", "Cancel the waiting tasks of a queue")
+@message(0x34, Sort.COMMAND, role=Role.ADMIN, reply=Purged, scope=By.QUEUE)
 class PurgeQueue(NamedTuple):
-    """Cancels waiting and scheduled tasks, never leased ones. Bounded: while the answer says
-    `more`, send it again."""
+    """Cancels waiting and scheduled tasks, never leased ones. Repeat it while the answer has
+    `more`."""
 
     queue: QueueName
-    limit: Annotated[int, Int(1, limits.BATCH_COUNT_MAX)] = limits.BATCH_COUNT_MAX
+    limit: Annotated[int, Int(1, limits.BATCH_COUNT_MAX), "most tasks to cancel"] = (
+        limits.BATCH_COUNT_MAX
+    )
 
 
-@message(0x35, Sort.COMMAND, role=Role.ADMIN, reply=Done)
+@route("DELETE /v1/queues/{queue}", "Delete an empty queue")
+@message(0x35, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
 class DeleteQueue(NamedTuple):
-    """Deletes a queue in which nothing waits, runs or is dead; else `WRONG_STATE`, which says what
-    there is. Tasks that have ended stay known until their retention is over. A later submit makes
-    the queue anew, without settings of its own."""
+    """Deletes a queue that has no waiting, running or dead tasks; otherwise it is refused with
+    `WRONG_STATE`. Ended tasks are kept until their retention is over. A later submit creates the
+    queue again, with default settings."""
 
     queue: QueueName
 
@@ -373,24 +435,29 @@ class DeleteQueue(NamedTuple):
 # --- dead letters --------------------------------------------------------------------------------
 
 
-@message(0x40, Sort.READ, role=Role.PRODUCER, reply=TaskPage)
+@route("GET /v1/dead", "List dead tasks, the oldest first")
+@message(0x40, Sort.READ, role=Role.PRODUCER, reply=TaskPage, scope=By.QUEUE, listing=True)
 class ListDead(NamedTuple):
-    """Dead tasks, those that died first first, filtered by queue (nil: all)."""
+    """Dead tasks, in the order in which they died."""
 
     queue: MaybeQueue = None
     after: Cursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x41, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done)
+@route("POST /v1/tasks/{task_id}/redrive", "Run a dead task again", Way.ONE_OF_MANY)
+@route("POST /v1/dead/redrive", "Run dead tasks again")
+@message(0x41, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done, scope=By.TASK)
 class RedriveDead(NamedTuple):
     """Makes dead tasks ready again: same id, counters at zero, history kept."""
 
     task_ids: TaskIds
 
 
-@message(0x42, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done)
+@route("DELETE /v1/tasks/{task_id}", "Delete a dead task", Way.ONE_OF_MANY)
+@route("POST /v1/dead/delete", "Delete dead tasks")
+@message(0x42, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done, scope=By.TASK)
 class DeleteDead(NamedTuple):
     """Deletes dead tasks."""
 
@@ -400,55 +467,58 @@ class DeleteDead(NamedTuple):
 # --- the nodes themselves; no part of the replicated state ---------------------------------------
 
 
-@message(0x50, Sort.CLUSTER, role=Role.PRODUCER, reply=ClusterStatus)
+@route("GET /v1/cluster", "Show members and leader")
+@message(0x50, Sort.CLUSTER, role=Role.PRODUCER, reply=ClusterStatus, scope=By.ANSWER)
 class GetCluster(NamedTuple):
-    """Who the members are, who leads, and how far each has come. The leader knows most; with
-    `stale` the node that is asked says what it knows, also while nobody leads."""
+    """The members, the leader, and the progress of each member. The leader knows most. With `stale`
+    the node that is asked answers, also while there is no leader."""
 
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x54, Sort.CLUSTER, role=Role.PRODUCER, reply=History)
+@route("GET /v1/history", "Show the last hours of queues")
+@message(0x54, Sort.CLUSTER, role=Role.PRODUCER, reply=History, scope=By.ANSWER, listing=True)
 class GetHistory(NamedTuple):
-    """What went on in these queues (none named: in all together) during the last hours, minute by
-    minute. The leader answers, with `stale` any node: each records for itself. A queue that was not
-    among the 200 busiest of a minute has zeros there."""
+    """The activity of queues during the last hours, minute by minute. The leader answers, or with
+    `stale` any node: each records its own. A queue that was not among the 200 busiest of a minute
+    has zeros there."""
 
-    queues: Annotated[
-        list[str], ListOf(Text(200, 1, limits.QUEUE_NAME_PATTERN), limits.HISTORY_QUEUE_COUNT_MAX)
-    ] = []  # noqa: RUF012  # never changed
-    since_wall_ms: WallMs = 0
-    stale: Flag = False
+    queues: Annotated[list[str], ListOf(NAME, limits.HISTORY_QUEUE_COUNT_MAX), "empty: all"] = []
+    since_wall_ms: Annotated[WallMs, "only steps that ended after this time; 0: all"] = 0
+    stale: Stale = False
 
 
-@message(0x51, Sort.CLUSTER, role=Role.ADMIN, reply=Transferred)
+@route("POST /v1/cluster/transfer", "Transfer leadership")
+@message(0x51, Sort.CLUSTER, role=Role.ADMIN, reply=Transferred, scope=By.DENY)
 class TransferLeadership(NamedTuple):
-    """Hands the lead to `target`, a voting member (empty: the one that has come farthest);
-    answered when another node leads. Nothing is lost and no request fails."""
+    """Transfers leadership to a voting member, by default the most up-to-date one. The answer comes
+    when another node leads. Nothing is lost and no request fails."""
 
-    target: Annotated[str, Text(200)] = ""
+    target: Annotated[Short, "node id of the member that is to lead; empty: any"] = ""
 
 
-@message(0x52, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange)
+@route("PUT /v1/cluster/members/{node_id}", "Add a member")
+@message(0x52, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, scope=By.DENY)
 class AddMember(NamedTuple):
-    """Makes `node_id`, whose Raft port is at `address` ("host:port"), a member. It is given the log
-    first and has no vote; it is added when it has caught up. Answered at once with how far
-    that is: send it again until it is done. One change at a time."""
+    """Adds a member. The node first receives the log without a vote, and is added when it has
+    caught up. The answer reports the progress at once: repeat the request until it is done. Only
+    one change can be in progress."""
 
-    node_id: Annotated[str, Text(64, 1)]
-    address: Annotated[str, Text(300, 1)]
+    node_id: Annotated[str, Text(64, 1), "id of the new member"]
+    address: Annotated[str, Text(300, 1), "`host:port` of its Raft port"]
 
 
-@message(0x53, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange)
+@route("DELETE /v1/cluster/members/{node_id}", "Remove a member")
+@message(0x53, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, scope=By.DENY)
 class RemoveMember(NamedTuple):
-    """Takes `node_id` out of the members, or ends its adding. Refused where those that are left
-    would have no majority. A leader that is to be removed hands over the lead first. Answered at
-    once with how far that is: send it again until it is done."""
+    """Removes a member, or cancels its addition. It is refused if the remaining members would have
+    no majority. A leader transfers leadership first. The answer reports the progress at once:
+    repeat the request until it is done."""
 
-    node_id: Annotated[str, Text(64, 1)]
+    node_id: Annotated[str, Text(64, 1), "id of the member"]
 
 
-@message(0x58, Sort.CLUSTER, role=Role.ADMIN, reply=BackupBegun)
+@message(0x58, Sort.CLUSTER, role=Role.ADMIN, reply=BackupBegun, scope=By.DENY)
 class BeginBackup(NamedTuple):
     """Opens the state on the disk of the node that is asked, as it is now, to be read in chunks
     while the node goes on. It belongs to the connection, and ends with it.
@@ -457,42 +527,42 @@ class BeginBackup(NamedTuple):
     that was answered before, the backup holds all that was acknowledged by then.
     """
 
-    least_index: Count = 0
+    least_index: Annotated[Count, "log entry that the backup must include; 0: any"] = 0
 
 
-@message(0x59, Sort.CLUSTER, role=Role.ADMIN, reply=BackupChunk)
+@message(0x59, Sort.CLUSTER, role=Role.ADMIN, reply=BackupChunk, scope=By.DENY)
 class ReadBackup(NamedTuple):
-    """The next piece of a backup. One at a time: the next is asked for when this one is there."""
+    """The next piece of a backup. Wait for each piece before requesting the next."""
 
-    backup: Count
+    backup: Annotated[Count, "number of an open backup, of this connection"]
 
 
-@message(0x5A, Sort.CLUSTER, role=Role.ADMIN, reply=Done)
+@message(0x5A, Sort.CLUSTER, role=Role.ADMIN, reply=Done, scope=By.DENY)
 class EndBackup(NamedTuple):
-    """Lets go of the state, read to its end or not."""
+    """Closes a backup, whether or not it was read to its end."""
 
-    backup: Count
+    backup: Annotated[Count, "number of an open backup, of this connection"]
 
 
-@message(0x5C, Sort.CLUSTER, role=Role.ADMIN, reply=Upgraded)
+@route("POST /v1/cluster/upgrade", "Raise the feature level")
+@message(0x5C, Sort.CLUSTER, role=Role.ADMIN, reply=Upgraded, scope=By.DENY)
 class UpgradeCluster(NamedTuple):
-    """Raises the cluster's feature level to `level` (0: the highest that all members can run). From
-    then on members of older versions stop, and there is no way back. Refused while a member cannot
-    run it or was not heard from; the same again is fine."""
+    """Raises the cluster's feature level. This cannot be undone, and members of older versions
+    stop. It is refused while a member cannot run the level or is unreachable. A repeat succeeds."""
 
-    level: Annotated[int, Int(0, LEVEL_LIMIT)] = 0
+    level: Annotated[int, Int(0, LEVEL_LIMIT), "the new level; 0: the highest possible"] = 0
 
 
-@message(0x43, Sort.READ, role=Role.PRODUCER, reply=FailurePage)
+@route("GET /v1/failures", "List failures by their cause")
+@message(0x43, Sort.READ, role=Role.PRODUCER, reply=FailurePage, scope=By.QUEUE, listing=True)
 class ListFailures(NamedTuple):
-    """What failed, in groups of tasks that failed alike: those that will be tried again first, then
-    dead ones, those that died last first. Of one queue (nil: all), since a time (0: all that are
-    kept)."""
+    """Failed tasks, grouped by their error: first those that will be retried, then dead ones, the
+    most recent first."""
 
     queue: MaybeQueue = None
-    since_wall_ms: WallMs = 0
+    since_wall_ms: Annotated[WallMs, "only what failed since then; 0: all"] = 0
     after: Cursor = None
-    stale: Flag = False
+    stale: Stale = False
 
 
 # --- log entries that no client sends ------------------------------------------------------------
@@ -540,7 +610,7 @@ class RaiseLevel(NamedTuple):
 
 @message(0x70, Sort.PUSH)
 class CancelRequested(NamedTuple):
-    """To the worker's connection: the cancellation of a task that it holds is wanted."""
+    """Sent to a worker's connection: a task that it holds is asked to stop."""
 
     task_id: TaskId
     token: Token

@@ -24,7 +24,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Annotated, NamedTuple
 
-from taskq.fields import Bool, Int, Text
+from taskq.fields import Bool, Duration, Text
 from taskq.limits import DURATION_MS_MAX, ERROR_SIZE_MAX
 
 
@@ -56,13 +56,13 @@ class ErrorCode(StrEnum):
 
 # What each code says, for the protocol page.
 MEANINGS = {
-    ErrorCode.INVALID_REQUEST: "A field is wrong; the message names it and what is allowed.",
+    ErrorCode.INVALID_REQUEST: "A field is invalid; the message says what it must be.",
     ErrorCode.UNSUPPORTED_VERSION: (
         "No protocol version in common, or a payload of a format that the node does not read."
     ),
     ErrorCode.UNKNOWN_MESSAGE: "The node knows no request of this type.",
-    ErrorCode.UNAUTHENTICATED: "The node wants a key, and Hello carried none or a wrong one.",
-    ErrorCode.PERMISSION_DENIED: "The key does not carry the role, or not for this queue.",
+    ErrorCode.UNAUTHENTICATED: "The node requires a key, and Hello had none or a wrong one.",
+    ErrorCode.PERMISSION_DENIED: "The key lacks the role, or does not cover this queue.",
     ErrorCode.NOT_FOUND: "No such task, queue or worker, or its record is gone.",
     ErrorCode.ALREADY_EXISTS: "It exists with other settings.",
     ErrorCode.WRONG_STATE: "The task, queue or cluster is not in a state that allows this.",
@@ -74,18 +74,18 @@ MEANINGS = {
     ErrorCode.RESULT_TOO_LARGE: (
         "The result exceeds `result_size_max` of the HelloReply, or a reply does not fit a frame."
     ),
-    ErrorCode.QUEUE_FULL: "The broker holds as many waiting tasks, or bytes of them, as it may.",
-    ErrorCode.DISK_FULL: "The disk is nearly full: what would grow is refused, what drains is not.",
-    ErrorCode.TOO_MANY_QUEUES: "The cluster has as many queues as it may.",
-    ErrorCode.TOO_MANY_WORKERS: "The cluster has as many workers as it may.",
+    ErrorCode.QUEUE_FULL: "The limit on the number or size of waiting tasks is reached.",
+    ErrorCode.DISK_FULL: "The disk is nearly full, so requests that add data are refused.",
+    ErrorCode.TOO_MANY_QUEUES: "The cluster's limit of queues is reached.",
+    ErrorCode.TOO_MANY_WORKERS: "The cluster's limit of workers is reached.",
     ErrorCode.TOO_MANY_CLAIMS: (
         "The worker has too many claims whose answers it has not confirmed (raise "
         "`lowest_unanswered`), or holds as many tasks as a heartbeat can name."
     ),
-    ErrorCode.TOO_MANY_REQUESTS: "As many requests wait on the node as it can hold.",
-    ErrorCode.TOO_MANY_CONNECTIONS: "The node has as many connections as it may; try another one.",
+    ErrorCode.TOO_MANY_REQUESTS: "Too many requests are waiting on the node.",
+    ErrorCode.TOO_MANY_CONNECTIONS: "The node has too many connections; try another node.",
     ErrorCode.NO_LEADER: "No leader was known before the deadline.",
-    ErrorCode.UNAVAILABLE: "The node cannot serve just now, for instance because it is stopping.",
+    ErrorCode.UNAVAILABLE: "The node is temporarily unavailable, for example while it stops.",
     ErrorCode.DEADLINE_EXCEEDED: "The deadline of the request passed before it was carried out.",
 }
 
@@ -103,16 +103,12 @@ RETRYABLE = frozenset(
 
 
 class Refusal(NamedTuple):
-    """A request's "no", as a value: code, a sentence for people, and when to try again.
+    """Why a request was refused, and when to retry."""
 
-    `retry_after_ms` is 0 where trying again without a change is pointless, or where the node has
-    no hint. `unknown` true means that the request may have been carried out all the same.
-    """
-
-    code: Annotated[str, Text(40, 1)]
-    message: Annotated[str, Text(ERROR_SIZE_MAX)]
-    retry_after_ms: Annotated[int, Int(0, DURATION_MS_MAX)] = 0
-    unknown: Annotated[bool, Bool()] = False
+    code: Annotated[str, Text(40, 1), "an error code; a later version may add codes"]
+    message: Annotated[str, Text(ERROR_SIZE_MAX), "a sentence for people; its wording may change"]
+    retry_after_ms: Annotated[int, Duration(0, DURATION_MS_MAX), "when to retry; 0: no hint"] = 0
+    unknown: Annotated[bool, Bool(), "true: the request may have taken effect anyway"] = False
 
 
 def refuse(code: ErrorCode, message: str, retry_after_ms: int = 0) -> Refusal:
@@ -142,7 +138,7 @@ class RequestRefused(TaskqError):
 
 
 class InvalidRequest(RequestRefused):
-    """A field of the request is wrong; the message names it."""
+    """A field of the request is invalid; the message names it."""
 
 
 class NotFound(RequestRefused):
@@ -154,15 +150,15 @@ class StaleToken(RequestRefused):
 
 
 class QueueFull(RequestRefused):
-    """The broker holds as many waiting tasks or bytes as it may; try after `retry_after`."""
+    """The limit on waiting tasks or bytes is reached; retry after `retry_after`."""
 
 
 class PermissionDenied(RequestRefused):
-    """No credential, a wrong one, or one without this right."""
+    """The API key is missing or invalid, or lacks this permission."""
 
 
 class Unavailable(RequestRefused):
-    """The cluster cannot serve the request just now."""
+    """The cluster is temporarily unavailable."""
 
 
 class ConnectionFailed(TaskqError):

@@ -19,9 +19,10 @@ def explain(shape: type, values: Any, path: str = "") -> str:
     `path`: the place of `values` in the message.
     """
     if type(values) is not list:
-        return f"{path or shape.__name__}: expected an array, got {shown(values)}"
+        return f"{path or shape.__name__}: must be an array, got {shown(values)}"
     least, most = counts_of(shape)
     if not least <= len(values) <= most:
+        # Released clients recognise an older node by these words (`client/calls/belief.py`).
         return f"{path or shape.__name__}: expected {least}..{most} fields, got {len(values)}"
     for (name, kind), value in zip(kinds_of(shape).items(), values, strict=False):
         wrong = _explain_kind(kind, value, f"{path}.{name}" if path else name)
@@ -42,7 +43,7 @@ def _explain_kind(kind: Kind, value: Any, where: str) -> str:
         wrong = _explain_members(kind.inner, value, where)
     elif isinstance(kind, MapOf) and type(value) is dict and len(value) <= kind.count_max:
         wrong = _explain_pairs(kind, value, where)
-    return wrong or f"{where}: got {shown(value)}, allowed: {kind.allowed()}"
+    return wrong or f"{where}: must be {kind.allowed()}, got {shown(value)}"
 
 
 def _explain_members(inner: Kind, values: list[Any], where: str) -> str:

@@ -1,18 +1,18 @@
 """Kinds of field values. All fields of a message are checked in one compiled expression.
 
-A kind knows three things: a Python expression that is true for a legal value, words that say what
-is allowed, and how the value looks on the wire. Messages are `NamedTuple`s whose annotations are
-`Annotated[type, kind]`; `compile_check` joins the expressions of all fields into one function, as
-`dataclasses` does for `__init__`, because it runs for every task of every frame.
+Messages are `NamedTuple`s whose annotations are `Annotated[type, kind, "meaning"]`. The kind checks
+a value, and decides how it looks in JSON and in gRPC. The meaning goes into the protocol page, the
+OpenAPI document and `taskq.proto`. `compile_check` joins the checks of all fields into one
+function, as `dataclasses` does for `__init__`, because it runs for every task of every frame.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache
-from typing import Any, get_type_hints
+from typing import Any, NamedTuple, get_type_hints
 
 Names = dict[str, Any]
 
@@ -49,7 +49,23 @@ class Int(Kind):
         return f"type({value}) is int and {self.low} <= {value} <= {self.high}"
 
     def allowed(self) -> str:
-        return f"int {self.low}..{self.high}"
+        return f"an integer from {self.low} to {self.high}"
+
+
+class Duration(Int):
+    """A length of time in milliseconds."""
+
+
+class Time(Int):
+    """Unix time in milliseconds. 0 means that there is no such moment."""
+
+
+class StateNumber(Int):
+    """The number of a `TaskState`."""
+
+
+class PriorityNumber(Int):
+    """The priority of a task. REST also accepts the name of a tier."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +76,7 @@ class Bool(Kind):
         return f"type({value}) is bool"
 
     def allowed(self) -> str:
-        return "bool"
+        return "true or false"
 
 
 class _Matches(dict[str, bool]):
@@ -95,8 +111,8 @@ class Text(Kind):
 
     def allowed(self) -> str:
         if self.pattern is not None:
-            return f"str matching `{self.pattern}`"
-        return f"str of {self.size_min}..{self.size_max} characters"
+            return f"a string matching `{self.pattern}`"
+        return f"a string of {self.size_min} to {self.size_max} characters"
 
 
 @dataclass(frozen=True)
@@ -110,9 +126,30 @@ class Bytes(Kind):
         return f"type({value}) is bytes and {self.size_min} <= len({value}) <= {self.size_max}"
 
     def allowed(self) -> str:
-        if self.size_min == self.size_max:
-            return f"bin of {self.size_max} bytes"
-        return f"bin of {self.size_min}..{self.size_max} bytes"
+        least = "" if self.size_min == self.size_max else f"{self.size_min} to "
+        return f"binary data of {least}{self.size_max} bytes"
+
+
+class Content(Bytes):
+    """Data of the application: a payload, a result, a value of a map."""
+
+
+class Payload(Content):
+    """The content of a new task, which has `headers` beside it."""
+
+
+class Position(Bytes):
+    """A cursor: the place at which a listing continues."""
+
+
+@dataclass(frozen=True)
+class Id(Bytes):
+    """16 bytes, which people write as a UUID. With `repeatable`, a command that is sent again with
+    the same id is carried out only once, and the gateway fills in an id that is missing."""
+
+    size_max: int = 16
+    size_min: int = 16
+    repeatable: bool = False
 
 
 @dataclass(frozen=True)
@@ -144,7 +181,13 @@ class ListOf(Kind):
         )
 
     def allowed(self) -> str:
-        return f"array of {self.count_min}..{self.count_max}: {self.inner.allowed()}"
+        return (
+            f"an array of {self.count_min} to {self.count_max} items, each {self.inner.allowed()}"
+        )
+
+
+class NodeAddress(ListOf):
+    """Two strings: a node's id and its "host:port"."""
 
 
 @dataclass(frozen=True)
@@ -164,7 +207,12 @@ class MapOf(Kind):
         )
 
     def allowed(self) -> str:
-        return f"map of at most {self.count_max}: {self.key.allowed()} -> {self.value.allowed()}"
+        key, value = self.key.allowed(), self.value.allowed()
+        return f"a map of at most {self.count_max} pairs, from {key} to {value}"
+
+
+class TermTexts(MapOf):
+    """The terms of a task (`terms.py`), each written as a string."""
 
 
 @dataclass(frozen=True)
@@ -178,7 +226,7 @@ class Answer(Kind):
         )
 
     def allowed(self) -> str:
-        return "array `[true, reply]` or `[false, refusal]`"
+        return "an array `[true, reply]` or `[false, refusal]`"
 
 
 @dataclass(frozen=True)
@@ -186,12 +234,6 @@ class Record(Kind):
     """An array of the fields of a `NamedTuple`, in order; trailing defaults may be left out."""
 
     shape: type
-    count_min: int = field(init=False)
-
-    def __post_init__(self) -> None:
-        fields = self.shape._fields  # type: ignore[attr-defined]
-        defaults = self.shape._field_defaults  # type: ignore[attr-defined]
-        object.__setattr__(self, "count_min", len(fields) - len(defaults))
 
     def expression(self, value: str, names: Names) -> str:
         return f"{_bind(names, compile_check(self.shape))}({value})"
@@ -200,17 +242,49 @@ class Record(Kind):
         return f"`{self.shape.__name__}` as an array"
 
 
+class JsonName(NamedTuple):
+    """In an annotation: the field's name in REST, if it differs by more than the unit."""
+
+    name: str
+
+
+def file_of(shape: type) -> str:
+    """The file that declares a message, for errors that tell a contributor what to edit."""
+    return f"{shape.__module__.replace('.', '/')}.py"
+
+
+@cache
+def notes_of(shape: type, sort: type) -> dict[str, Any]:
+    """Field name -> the last instance of `sort` in its annotation, if it has one."""
+    hints = get_type_hints(shape, include_extras=True)
+    found = ((name, getattr(hint, "__metadata__", ())) for name, hint in hints.items())
+    return {name: note for name, notes in found for note in notes if isinstance(note, sort)}
+
+
 @cache
 def kinds_of(shape: type) -> dict[str, Kind]:
-    """Field name -> kind of a `NamedTuple` whose annotations are `Annotated[type, kind]`."""
-    hints = get_type_hints(shape, include_extras=True)
-    kinds = {}
+    """Field name -> kind, in the order of the fields."""
+    kinds = notes_of(shape, Kind)
     for name in shape._fields:  # type: ignore[attr-defined]
-        metadata = getattr(hints[name], "__metadata__", ())
-        kind = next((k for k in metadata if isinstance(k, Kind)), None)
-        assert kind is not None, f"{shape.__name__}.{name} has no kind"
-        kinds[name] = kind
+        assert name in kinds, f"{shape.__name__}.{name} has no kind: give one in {file_of(shape)}"
     return kinds
+
+
+def meaning_of(shape: type, name: str) -> str:
+    """What a field holds, as a phrase. It is empty if the annotation does not say."""
+    return str(notes_of(shape, str).get(name, ""))
+
+
+def core_of(kind: Kind) -> Kind:
+    """The kind of the value if it is not nil, or of the items if it is a list."""
+    kind = kind.inner if isinstance(kind, Maybe) else kind
+    return kind.inner if type(kind) is ListOf else kind
+
+
+def record_in(kind: Kind) -> type | None:
+    """The shape of the records that a field holds; None if it holds none."""
+    core = core_of(kind)
+    return core.shape if isinstance(core, Record) else None
 
 
 @cache
@@ -230,7 +304,8 @@ def compile_each(kind: Kind) -> Callable[[Iterable[Any]], bool]:
     if isinstance(kind, Record):
         kinds = list(kinds_of(kind.shape).values())
         lines.append("    count = len(v) if type(v) is list else -1")
-        for count in sorted({len(kinds), min(max(kind.count_min, SHORT_COUNT), len(kinds))} - {0}):
+        least, most = counts_of(kind.shape)
+        for count in sorted({most, min(max(least, SHORT_COUNT), most)} - {0}):
             legal = " and ".join(f"({kinds[n].expression(f'f{n}', names)})" for n in range(count))
             lines.append(f"    if count == {count}:")
             lines.append(f"      {''.join(f'f{n}, ' for n in range(count))}= v")

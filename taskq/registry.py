@@ -1,17 +1,17 @@
 """The one registry of messages: codec, dispatch, roles, metric names and pages derive from it.
 
-Adding a message takes three places: its class in `commands.py`, its handler, its script.
+A message's class declares everything but its handler. CONTRIBUTING.md has the recipe.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from taskq.explain import explain
-from taskq.fields import Kind, compile_check, compile_make, counts_of, kinds_of
+from taskq.fields import Kind, compile_check, compile_make, counts_of, file_of, kinds_of
 from taskq.levels import LEVEL_FIRST
 
 Shape = TypeVar("Shape", bound=type)
@@ -38,6 +38,53 @@ class Role(Enum):
     ADMIN = "admin"
 
 
+class By(Enum):
+    """The scope rule: what decides whether a key that is limited to some queues may send a message.
+
+    `cluster/server/access/scope.py` applies it. In a batch, QUEUE and TASK judge each member.
+    """
+
+    QUEUE = "queue"  # the key must cover the field `queue`; nil means all queues that it covers
+    QUEUES = "queues"  # it must cover every name in the field `queues`
+    TASK = "task_id"  # it must cover the queue of the task `task_id`
+    WORKER = "worker_id"  # allowed, because the node replaces `worker_id` by an id of the scope
+    ANSWER = "answer"  # allowed, because the handler leaves other queues out of the answer
+    FEATURE = "feature"  # a function in `scope_rules` of the message's `Feature`
+    DENY = "deny"  # only a key for all queues may send it
+
+
+class Way(Enum):
+    """How REST makes a command and answers it, if not from its fields alone."""
+
+    PLAIN = "plain"
+    SUBMIT = "submit"  # one task, or many at once
+    CLAIM = "claim"  # for a worker that has not registered
+    LEASE = "lease"  # `claim` in the path is task id and token
+    ONE_OF_MANY = "one of many"  # a batch of the one task in the path
+    ONE_KEY = "one key"  # of a map; 404 if it is missing
+
+
+class Route(NamedTuple):
+    """A request of REST, and the command that it stands for; see `route`."""
+
+    method: str
+    pattern: str
+    command: type
+    summary: str
+    way: Way
+    given: Mapping[str, Any]
+
+    @property
+    def path(self) -> str:
+        """The path as clients see it."""
+        return self.pattern.replace(":any}", "}")
+
+    @property
+    def in_query(self) -> bool:
+        """Whether the fields come from the query, and not from the body."""
+        return self.method in ("GET", "DELETE")
+
+
 class _FirstUse(Generic[Value]):
     """An attribute that is made when first asked for. Two threads may make it at once: both get
     equal ones. `functools.cached_property` has a lock up to Python 3.11: a process that was forked
@@ -61,7 +108,8 @@ class Message:
 
     `code` is the message type on the wire and in the log, never reused. `reply` is the shape of
     the answer (None for INTERNAL and PUSH), whose type on the wire is `code | 0x80`. `member` is
-    the shape of each good answer in a `BatchReply`.
+    the shape of each good answer in a `BatchReply`. `listing`: the question reads many records, so
+    a node answers only one such question in a round of its loop.
     """
 
     code: int
@@ -70,6 +118,8 @@ class Message:
     role: Role
     reply: type | None
     member: type | None = None
+    scope: By | None = None
+    listing: bool = False
 
     # Made when first asked for: compiling those of all messages is a tenth of the start of a short
     # command.
@@ -116,6 +166,7 @@ class Message:
 
 MESSAGES: dict[int, Message] = {}
 MESSAGE_OF: dict[type, Message] = {}
+ROUTES: list[Route] = []
 # Commands that came later than the first feature level, and with which: not proposed before it.
 LATER: dict[type, int] = {}
 
@@ -131,6 +182,8 @@ def message(
     role: Role = Role.ANYONE,
     reply: type | None = None,
     member: type | None = None,
+    scope: By | None = None,
+    listing: bool = False,
     since: int = LEVEL_FIRST,
     field_count: int | None = None,
 ) -> Callable[[Shape], Shape]:
@@ -139,15 +192,35 @@ def message(
     many fields it had at its release, if it has got more."""
 
     def enter(shape: Shape) -> Shape:
-        assert 0 < code < 0x7F, code
-        assert code not in MESSAGES, f"code {code} is taken by {MESSAGES[code].name}"
-        row = Message(code, shape, sort, role, reply, member)
+        assert 0 < code < 0x7F, f"{shape.__name__} in {file_of(shape)} needs a code from 1 to 126"
+        assert code not in MESSAGES, (
+            f"{MESSAGES[code].name} in {file_of(MESSAGES[code].shape)} and {shape.__name__} in"
+            f" {file_of(shape)} have the same code. docs/protocol.md lists the codes of requests"
+        )
+        row = Message(code, shape, sort, role, reply, member, scope, listing)
         MESSAGES[code] = row
         MESSAGE_OF[shape] = row
         if since > LEVEL_FIRST:
             LATER[shape] = since
         if field_count is not None:
             GROWN[shape] = field_count
+        return shape
+
+    return enter
+
+
+def route(
+    request: str, summary: str, way: Way = Way.PLAIN, /, **given: Any
+) -> Callable[[Shape], Shape]:
+    """Class decorator: serves a message in REST, as in "POST /v1/queues/{queue}/pause".
+
+    Parameters of the path are fields, by their names in JSON; `{key:any}` may contain slashes.
+    `given` are fields with fixed values. The other fields come from the query or the body.
+    """
+
+    def enter(shape: Shape) -> Shape:
+        method, _, pattern = request.partition(" ")
+        ROUTES.append(Route(method, pattern, shape, summary, way, given))
         return shape
 
     return enter

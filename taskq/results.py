@@ -8,7 +8,27 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 from typing import Annotated, Any, NamedTuple
 
-from taskq.fields import Answer, Bool, Bytes, Int, ListOf, MapOf, Maybe, Record, Text
+from taskq.fields import (
+    Answer,
+    Bool,
+    Bytes,
+    Content,
+    Duration,
+    Id,
+    Int,
+    JsonName,
+    ListOf,
+    MapOf,
+    Maybe,
+    NodeAddress,
+    Position,
+    PriorityNumber,
+    Record,
+    StateNumber,
+    TermTexts,
+    Text,
+    Time,
+)
 from taskq.limits import (
     BATCH_COUNT_MAX,
     DURATION_MS_MAX,
@@ -20,7 +40,9 @@ from taskq.limits import (
     HEARTBEAT_TOKEN_COUNT_MAX,
     HISTORY_COUNT_MAX,
     HISTORY_QUEUE_COUNT_MAX,
+    PRIORITY_MAX,
     QUEUE_NAME_PATTERN,
+    TASK_NAME_SIZE_MAX,
     TERM_COUNT_MAX,
     TERM_SIZE_MAX,
     WALL_MS_MAX,
@@ -33,21 +55,45 @@ U63 = (1 << 63) - 1
 
 Count = Annotated[int, Int(0, U63)]
 MaybeCount = Annotated[int | None, Maybe(Int(0, U63))]
-Token = Annotated[int, Int(0, U63)]
-TaskId = Annotated[bytes, Bytes(16, 16)]
-QueueName = Annotated[str, Text(200, 1, QUEUE_NAME_PATTERN)]
-WallMs = Annotated[int, Int(0, WALL_MS_MAX)]
-Difference = Annotated[int, Int(-WALL_MS_MAX, WALL_MS_MAX)]  # between two wall times
-DurationMs = Annotated[int, Int(0, DURATION_MS_MAX)]
-Headers = Annotated[
-    dict[str, str], MapOf(Text(HEADER_SIZE_MAX, 1), Text(HEADER_SIZE_MAX), HEADER_COUNT_MAX)
-]
-TermMap = Annotated[dict[str, str], MapOf(Text(40, 1), Text(TERM_SIZE_MAX), TERM_COUNT_MAX)]
-Words = Annotated[str, Text(ERROR_SIZE_MAX)]
 Flag = Annotated[bool, Bool()]
-Data = Annotated[bytes, Bytes(FRAME_SIZE_MAX)]
-Cursor = Annotated[bytes | None, Maybe(Bytes(1024))]
+Word = Annotated[str, Text(40)]
+Short = Annotated[str, Text(200)]
+Words = Annotated[str, Text(ERROR_SIZE_MAX)]
+Data = Annotated[bytes, Content(FRAME_SIZE_MAX)]
+MaybeData = Annotated[bytes | None, Maybe(Content(FRAME_SIZE_MAX))]
+WallMs = Annotated[int, Time(0, WALL_MS_MAX)]
+DurationMs = Annotated[int, Duration(0, DURATION_MS_MAX)]
+MaybeDuration = Annotated[int | None, Maybe(Duration(1, DURATION_MS_MAX))]
+Total = Annotated[int, Duration(0, U63)]  # may grow beyond any duration that is given
+Difference = Annotated[int, Duration(-WALL_MS_MAX, WALL_MS_MAX)]  # between two wall times
 Minutes = Annotated[list[int], ListOf(Int(0, U63), HISTORY_COUNT_MAX)]
+Tokens = Annotated[list[int], ListOf(Int(0, U63), HEARTBEAT_TOKEN_COUNT_MAX)]
+Members = Annotated[list[list[str]], ListOf(NodeAddress(Text(300), 2, 2), 100)]
+Counts = Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
+
+# These have a meaning, which a field may replace with its own.
+NAME = Text(200, 1, QUEUE_NAME_PATTERN)
+HEADERS = MapOf(Text(HEADER_SIZE_MAX, 1), Text(HEADER_SIZE_MAX), HEADER_COUNT_MAX)
+TaskId = Annotated[bytes, Id(), "id of the task"]
+WorkerId = Annotated[bytes, Id(), "random id, new with each start of the worker's process"]
+Token = Annotated[int, Int(0, U63), "the token that the claim returned"]
+QueueName = Annotated[str, NAME, "name of the queue"]
+TaskName = Annotated[str, Text(TASK_NAME_SIZE_MAX), "name of the task; it selects the function"]
+Priority = Annotated[int, PriorityNumber(0, PRIORITY_MAX), "higher goes first"]
+Headers = Annotated[dict[str, str], HEADERS, "strings for the worker, such as `traceparent`"]
+Timeout = Annotated[MaybeDuration, "longest time of one run (cluster time); nil: no limit"]
+TermMap = Annotated[
+    dict[str, str],
+    TermTexts(Text(40, 1), Text(TERM_SIZE_MAX), TERM_COUNT_MAX),
+    "unique key, lane, limits and more: see `Enqueue`",
+]
+NEXT_PAGE = "cursor: nil for the first page, else `after` of the page before; nil after the last"
+Cursor = Annotated[bytes | None, Maybe(Position(1024)), NEXT_PAGE]
+NodeId = Annotated[Short, "id of the node that answers"]
+Leader = Annotated[Short, "node id of the leader; empty: none is known"]
+RaftTerm = Annotated[Count, "Raft term of the leader; grows with each election"]
+ClusterId = Annotated[str, Text(64), "the same for all nodes of a cluster"]
+Applied = Annotated[Count, "index of the last log entry that the answering node has applied"]
 
 
 class TaskState(IntEnum):
@@ -67,40 +113,39 @@ FINAL_STATES = frozenset(
     {TaskState.COMPLETED, TaskState.DEAD, TaskState.CANCELLED, TaskState.EXPIRED}
 )
 
-State = Annotated[int, Int(1, 8)]
+STATE = StateNumber(1, len(TaskState))
+State = Annotated[int, STATE, "state of the task"]
 
 
 class Done(NamedTuple):
-    """Carried out; nothing more to say."""
+    """The command was carried out."""
 
 
 class HelloReply(NamedTuple):
-    """The session is open. Members are `[node id, "host:port"]`, the addresses being those for
-    clients; `leader` is a node id, or empty while nobody leads."""
+    """The session is open."""
 
-    protocol_version: Annotated[int, Int(1, 255)]
-    cluster_id: Annotated[str, Text(64)]
-    node_id: Annotated[str, Text(200)]
-    leader: Annotated[str, Text(200)]
-    term: Count
-    members: Annotated[list[list[str]], ListOf(ListOf(Text(300), 2, 2), 100)]
-    server_version: Annotated[str, Text(100)]
-    idle_timeout_ms: DurationMs
-    frame_size_max: Count
-    payload_size_max: Count
-    result_size_max: Count
-    max_batch_claim: Count
-    requests_in_flight_max: Count
+    protocol_version: Annotated[int, Int(1, 255), "the version spoken on this connection"]
+    cluster_id: ClusterId
+    node_id: NodeId
+    leader: Leader
+    term: RaftTerm
+    members: Annotated[Members, '`[node id, "host:port"]` of each node\'s port for clients']
+    server_version: Annotated[str, Text(100), "version of the node's software"]
+    idle_timeout_ms: Annotated[DurationMs, "the node closes a connection that is silent this long"]
+    frame_size_max: Annotated[Count, "largest payload of a frame, in bytes"]
+    payload_size_max: Annotated[Count, "largest payload of a task, in bytes"]
+    result_size_max: Annotated[Count, "largest result, in bytes"]
+    max_batch_claim: Annotated[Count, "most tasks of one claim; more asked for is clamped"]
+    requests_in_flight_max: Annotated[Count, "most unanswered requests on a connection"]
 
 
 class PingReply(NamedTuple):
-    """The node is there; `leader` is the node id it takes for leader, or empty. `role` and `queues`
-    (a pattern of names) say what the key of Hello may do; empty if the node asks for none."""
+    """The node is reachable. `role` and `queues` say what the key of Hello may do."""
 
-    leader: Annotated[str, Text(200)]
-    term: Count
-    role: Annotated[str, Text(40)] = ""
-    queues: Annotated[str, Text(200)] = ""
+    leader: Leader
+    term: RaftTerm
+    role: Annotated[Word, "the key's role: producer, worker or admin; empty: no key"] = ""
+    queues: Annotated[Short, "pattern of the queues that the key covers; empty: no key"] = ""
 
 
 class Submitted(NamedTuple):
@@ -112,34 +157,34 @@ class Submitted(NamedTuple):
 class BatchReply(NamedTuple):
     """One answer for each member of the batch, in order: `[true, reply]` or `[false, refusal]`."""
 
-    answers: Annotated[list[list[Any]], ListOf(Answer(), BATCH_COUNT_MAX)]
+    answers: Annotated[list[list[Any]], ListOf(Answer(), BATCH_COUNT_MAX), "in request order"]
 
 
 class ClaimedTask(NamedTuple):
-    """A task under lease. All later acts name (task_id, token)."""
+    """A task under lease. Later commands about the run give its `task_id` and `token`."""
 
     task_id: TaskId
     token: Token
     queue: QueueName
-    name: Annotated[str, Text(200)]
-    payload: Data
+    name: TaskName
+    payload: Annotated[Data, "what the task is about; the broker does not look into it"]
     headers: Headers
-    priority: Annotated[int, Int(0, 255)]
-    attempt: Count
-    lease_ms: DurationMs
-    timeout_ms: Annotated[int | None, Maybe(Int(1, DURATION_MS_MAX))]
-    submitted_wall_ms: WallMs
+    priority: Priority
+    attempt: Annotated[Count, "number of runs begun, this one included"]
+    lease_ms: Annotated[DurationMs, "length of the lease"]
+    timeout_ms: Timeout
+    submitted_wall_ms: Annotated[WallMs, "when the task was submitted"]
 
 
 class Claimed(NamedTuple):
-    """Tasks claimed, at most `max_tasks` (the asked number, clamped to the broker's limit)."""
+    """The tasks that were claimed."""
 
     tasks: Annotated[list[ClaimedTask], ListOf(Record(ClaimedTask), 1000)]
-    max_tasks: Count
+    max_tasks: Annotated[Count, "the number asked for, clamped to the broker's limit"]
 
 
 class OutcomeReply(NamedTuple):
-    """The outcome was accepted; `state` is the state of the task that followed from it."""
+    """The outcome was accepted; `state` is the task's state afterwards."""
 
     state: State
 
@@ -147,78 +192,77 @@ class OutcomeReply(NamedTuple):
 class Extended(NamedTuple):
     """The lease now ends `lease_ms` from the moment the command was carried out."""
 
-    lease_ms: DurationMs
-    cancel_requested: Flag
+    lease_ms: Annotated[DurationMs, "length of the lease"]
+    cancel_requested: Annotated[Flag, "true: the running task was asked to stop"]
 
 
 class HeartbeatReply(NamedTuple):
-    """`invalid`: tokens that are no longer valid. `cancel`: tokens whose cancellation is wanted."""
+    """The tokens of tasks that the worker should stop."""
 
-    invalid: Annotated[list[int], ListOf(Int(0, U63), HEARTBEAT_TOKEN_COUNT_MAX)]
-    cancel: Annotated[list[int], ListOf(Int(0, U63), HEARTBEAT_TOKEN_COUNT_MAX)]
+    invalid: Annotated[Tokens, "tokens that are no longer valid: stop working on these tasks"]
+    cancel: Annotated[Tokens, "tokens of tasks that were asked to stop"]
 
 
 class Registered(NamedTuple):
-    """The worker is known. It is dead after `dead_after_ms` without contact."""
+    """The worker is registered."""
 
-    lease_ms: DurationMs
-    heartbeat_interval_ms: DurationMs
-    dead_after_ms: DurationMs
+    lease_ms: Annotated[DurationMs, "length of a lease if neither claim nor queue sets it"]
+    heartbeat_interval_ms: Annotated[DurationMs, "time between two heartbeats of the worker"]
+    dead_after_ms: Annotated[DurationMs, "the worker is dead after this long without contact"]
 
 
 class Deregistered(NamedTuple):
-    """The worker is forgotten; `released` tasks went back to their places."""
+    """The worker was removed."""
 
-    released: Count
+    released: Annotated[Count, "how many tasks went back to their places"]
 
 
 class CancelReply(NamedTuple):
-    """State after the command; `requested` is true while a running task has yet to stop."""
+    """The task's state after the command."""
 
     state: State
-    requested: Flag
+    requested: Annotated[Flag, "true: it is still running, and was asked to stop"]
 
 
 class Attempt(NamedTuple):
-    """One run of a task. `outcome`: completed, failed, timeout, lease_expired, worker_dead, ..."""
+    """One run of a task."""
 
-    number: Count
-    worker: Annotated[str, Text(200)]
-    started_wall_ms: WallMs
-    ended_wall_ms: WallMs
-    outcome: Annotated[str, Text(40)]
-    error: Words
+    number: Annotated[Count, "number of the run, from 1"]
+    worker: Annotated[Short, "id of the worker as 32 hex digits; empty for none"]
+    started_wall_ms: Annotated[WallMs, "when the run started"]
+    ended_wall_ms: Annotated[WallMs, "when it ended; 0: it has not"]
+    outcome: Annotated[
+        Word,
+        "running, completed, failed, timeout, lease_expired, worker_dead, unknown_task, cancelled",
+    ]
+    error: Annotated[Words, "error text for people; at most 64 KiB are kept"]
 
 
 class TaskView(NamedTuple):
-    """All that is known of a task. Wall times are 0 where the moment has not come.
-
-    `worker` is the id of the current or last worker as hex. `reason` says why a task is dead or
-    cancelled. `result` is filled only where asked for. `size` is that of the payload.
-    """
+    """All that is known of a task. A time is 0 if the moment has not come."""
 
     task_id: TaskId
     state: State
     queue: QueueName
-    name: Annotated[str, Text(200)]
-    priority: Annotated[int, Int(0, 255)]
+    name: TaskName
+    priority: Priority
     headers: Headers
-    size: Count
-    submitted_wall_ms: WallMs
-    due_wall_ms: WallMs
-    started_wall_ms: WallMs
-    ended_wall_ms: WallMs
-    attempt: Count
-    retries: Count
-    max_retries: Count
-    lease_expiries: Count
-    worker: Annotated[str, Text(200)]
+    size: Annotated[Count, "bytes of the payload"]
+    submitted_wall_ms: Annotated[WallMs, "when the task was submitted"]
+    due_wall_ms: Annotated[WallMs, "when a scheduled or retrying task becomes ready"]
+    started_wall_ms: Annotated[WallMs, "when the run started"]
+    ended_wall_ms: Annotated[WallMs, "when it ended; 0: it has not"]
+    attempt: Annotated[Count, "number of runs begun, this one included"]
+    retries: Annotated[Count, "failed runs so far"]
+    max_retries: Annotated[Count, "retries after the first run; past them the task is dead"]
+    lease_expiries: Annotated[Count, "leases that expired and workers that died with this task"]
+    worker: Annotated[Short, "id of the current or last worker, in hex; empty: none"]
     token: Token
-    cancel_requested: Flag
-    reason: Words
-    has_result: Flag
-    result: Annotated[bytes | None, Maybe(Bytes(FRAME_SIZE_MAX))]
-    attempts: Annotated[list[Attempt], ListOf(Record(Attempt), 100)]
+    cancel_requested: Annotated[Flag, "true: the running task was asked to stop"]
+    reason: Annotated[Words, "why a task is dead, cancelled or expired; else empty"]
+    has_result: Annotated[Flag, "true: a result is kept"]
+    result: Annotated[MaybeData, "result of the task; nil: it has none, or it was not requested"]
+    attempts: Annotated[list[Attempt], ListOf(Record(Attempt), 100), "the last runs, oldest first"]
 
 
 class WaitCode(StrEnum):
@@ -248,109 +292,99 @@ class WaitCode(StrEnum):
 
 
 class Cause(NamedTuple):
-    """Why a task waits, or the next task of a queue. `code` is one of `WaitCode`; the fields that
-    do not belong to it hold their defaults.
+    """Why a task waits, or the next task of a queue. Fields that do not apply to the `code` hold
+    their defaults."""
 
-    `ready`, `workers` and `busy` are about the queue: its ready tasks, the workers that serve it,
-    and how many of them have no room (nil: too many to look at). `ahead`: ready tasks that are
-    claimed before this one, at least so many if `more_ahead`. `unheard`: there are workers that
-    have not said yet which queues they serve, as after a change of the leader.
-    """
-
-    code: Annotated[str, Text(40)]
-    queue: Annotated[str, Text(200)] = ""
-    since_wall_ms: WallMs = 0
-    until_wall_ms: WallMs = 0
-    ready: Count = 0
-    ahead: MaybeCount = None
-    more_ahead: Flag = False
-    workers: Count = 0
-    busy: MaybeCount = None
-    unheard: Flag = False
-    worker: Annotated[str, Text(200)] = ""
-    worker_name: Annotated[str, Text(200)] = ""
-    unknown_releases: Count = 0
-    error: Words = ""
-    held_by: Words = ""
-    used: Count = 0
-    allowed: Count = 0
-    period_ms: DurationMs = 0
-    note: Words = ""
-    deadlock: Flag = False
+    code: Annotated[Word, "one of `WaitCode`"]
+    queue: Annotated[Short, "the queue that the cause is about"] = ""
+    since_wall_ms: Annotated[WallMs, "start of the run; for a queue, submit of its next task"] = 0
+    until_wall_ms: Annotated[WallMs, "when the task becomes ready"] = 0
+    ready: Annotated[Count, "ready tasks of the queue"] = 0
+    ahead: Annotated[MaybeCount, "ready tasks that are claimed before it; nil: unknown"] = None
+    more_ahead: Annotated[Flag, "true: there are more than `ahead` before it"] = False
+    workers: Annotated[Count, "how many workers serve the queue"] = 0
+    busy: Annotated[MaybeCount, "how many of those workers have no free slot; nil: unknown"] = None
+    unheard: Annotated[Flag, "true: the queues of some workers are not known yet"] = False
+    worker: Annotated[Short, "id of the worker as 32 hex digits; empty for none"] = ""
+    worker_name: Annotated[Short, "name of that worker, for people"] = ""
+    unknown_releases: Annotated[Count, "releases by workers that do not know its name"] = 0
+    error: Annotated[Words, "last line of the error that caused the retry"] = ""
+    held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
+    used: Annotated[Count, "tasks of that lane or limit that run, or starts in its period"] = 0
+    allowed: Annotated[Count, "how many are allowed"] = 0
+    period_ms: Annotated[DurationMs, "the period of that limit's rate"] = 0
+    note: Annotated[Words, "the reason for the block or the closed limit"] = ""
+    deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
 
 
 class Explained(NamedTuple):
-    """Why tasks or queues wait, in the order of the question. `wall_ms` is now, for the cluster."""
+    """Why tasks or queues wait, in the order of the request."""
 
     causes: Annotated[list[Cause], ListOf(Record(Cause), 100)]
-    wall_ms: WallMs
+    wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
 
 
 class TaskDetails(NamedTuple):
-    """A task, and why it waits: one record each. `payload` is the beginning of its payload, nil if
-    none was asked for, if the task has ended (dead ones keep theirs), or if `payload_hidden`: the
-    task has the header `taskq-hide-args`."""
+    """A task, and why it waits: one record each. `payload` is nil if none was requested, if it is
+    hidden, or if the task has ended and is not dead."""
 
-    tasks: Annotated[list[TaskView], ListOf(Record(TaskView), 1, 1)]
-    causes: Annotated[list[Cause], ListOf(Record(Cause), 1, 1)]
-    wall_ms: WallMs
-    payload: Annotated[bytes | None, Maybe(Bytes(FRAME_SIZE_MAX))] = None
-    payload_hidden: Flag = False
-    terms: TermMap = {}  # noqa: RUF012  # never changed
+    tasks: Annotated[list[TaskView], ListOf(Record(TaskView), 1, 1), "the task"]
+    causes: Annotated[list[Cause], ListOf(Record(Cause), 1, 1), "why it waits"]
+    wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
+    payload: Annotated[MaybeData, "the beginning of the payload"] = None
+    payload_hidden: Annotated[Flag, "true: it has the header `taskq-hide-args`"] = False
+    terms: TermMap = {}
 
 
 class FoundTasks(NamedTuple):
-    """Ids as they were asked for, in order; `more`: there may be others."""
+    """The ids that were found."""
 
-    task_ids: Annotated[list[bytes], ListOf(Bytes(16, 16), 10)]
-    more: Flag
+    task_ids: Annotated[list[bytes], ListOf(Id(), 10), "the ids, in order"]
+    more: Annotated[Flag, "true: there may be others"]
 
 
 class TaskPage(NamedTuple):
-    """A page of a listing; `after` starts the next one, nil at the end."""
+    """A page of tasks."""
 
     tasks: Annotated[list[TaskView], ListOf(Record(TaskView), 1000)]
     after: Cursor
 
 
 class FailureGroup(NamedTuple):
-    """Tasks of one name that failed alike: with the same `error` (type of the exception) and the
-    same `message` (of its last line; numbers, ids and addresses are `#`). `dead` of them failed for
-    good, `retrying` are tried again. `task_id` is the one that failed last."""
+    """Tasks of one name that failed with the same `error` and `message`."""
 
-    name: Annotated[str, Text(200)]
-    error: Words
-    message: Words
-    dead: Count
-    retrying: Count
-    first_wall_ms: WallMs
-    last_wall_ms: WallMs
-    task_id: TaskId
+    name: TaskName
+    error: Annotated[Words, "type of the exception; empty if the error names none"]
+    message: Annotated[Words, "last line, with `#` for numbers, ids and addresses"]
+    dead: Annotated[Count, "how many are dead"]
+    retrying: Annotated[Count, "how many will be retried"]
+    first_wall_ms: Annotated[WallMs, "when the first of them failed"]
+    last_wall_ms: Annotated[WallMs, "when the last of them failed"]
+    task_id: Annotated[TaskId, "the one that failed last"]
 
 
 class FailurePage(NamedTuple):
-    """The groups of some failures; `after` goes on with others, nil at the end. The same group may
-    be on several pages: add them up. `seen`: tasks that were looked at for this page."""
+    """A page of failures. The same group may be on several pages: add them up."""
 
     groups: Annotated[list[FailureGroup], ListOf(Record(FailureGroup), FAILURE_SCAN_MAX)]
     after: Cursor
-    seen: Count
+    seen: Annotated[Count, "number of tasks examined for this page"]
 
 
 class QueueView(NamedTuple):
     """A queue, its settings and its counts of waiting and running tasks."""
 
     name: QueueName
-    paused: Flag
-    ageing_ms: DurationMs
-    lease_ms: DurationMs
-    ready_high: Count
-    ready_normal: Count
-    ready_low: Count
-    scheduled: Count
-    retrying: Count
-    leased: Count
-    dead: Count
+    paused: Annotated[Flag, "true: claims skip the queue"]
+    ageing_ms: Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"]
+    lease_ms: Annotated[DurationMs, "length of the queue's leases"]
+    ready_high: Annotated[Count, "ready tasks of priority 200..255"]
+    ready_normal: Annotated[Count, "ready tasks of priority 100..199"]
+    ready_low: Annotated[Count, "ready tasks of priority 0..99"]
+    scheduled: Annotated[Count, "tasks that wait for their time"]
+    retrying: Annotated[Count, "tasks that wait for the delay before a retry"]
+    leased: Annotated[Count, "tasks that are running"]
+    dead: Annotated[Count, "dead tasks of the queue that are still kept"]
 
 
 class QueuePage(NamedTuple):
@@ -364,27 +398,26 @@ class WorkerTask(NamedTuple):
     """A task that a worker holds."""
 
     task_id: TaskId
-    name: Annotated[str, Text(200)]
+    name: TaskName
     queue: QueueName
-    started_wall_ms: WallMs
+    started_wall_ms: Annotated[WallMs, "when the run started"]
 
 
 class WorkerView(NamedTuple):
-    """A worker; `seen_ms` is how long ago (cluster time) it was last in contact. `queues` are the
-    first of the `queue_count` that it serves, none until the leader has heard it claim; `tasks` the
-    first of the `leased` ones."""
+    """A worker. `queues` is empty until the leader has seen it claim. `tasks` are the first 3 that
+    it holds."""
 
-    worker_id: TaskId
-    name: Annotated[str, Text(200)]
-    concurrency: Count
-    seen_ms: DurationMs
-    leased: Count
-    cpu_permille: Count
-    memory_size: Count
-    registered_wall_ms: WallMs
-    queues: Annotated[list[str], ListOf(Text(200), WORKER_QUEUES_SHOWN)] = []  # noqa: RUF012
-    queue_count: Count = 0
-    tasks: Annotated[list[WorkerTask], ListOf(Record(WorkerTask), WORKER_TASKS_SHOWN)] = []  # noqa: RUF012
+    worker_id: WorkerId
+    name: Annotated[Short, "name of the worker, for people"]
+    concurrency: Annotated[Count, "how many tasks the worker runs at once"]
+    seen_ms: Annotated[DurationMs, "how long ago the worker was last in contact (cluster time)"]
+    leased: Annotated[Count, "tasks that the worker holds"]
+    cpu_permille: Annotated[Count, "CPU in use by the worker, 1000 for one core"]
+    memory_size: Annotated[Count, "memory in use by the worker, in bytes"]
+    registered_wall_ms: Annotated[WallMs, "when the worker registered"]
+    queues: Annotated[list[str], ListOf(Text(200), WORKER_QUEUES_SHOWN), "the first 10"] = []
+    queue_count: Annotated[Count, "how many queues the worker serves"] = 0
+    tasks: Annotated[list[WorkerTask], ListOf(Record(WorkerTask), WORKER_TASKS_SHOWN)] = []
 
 
 class WorkerPage(NamedTuple):
@@ -395,10 +428,10 @@ class WorkerPage(NamedTuple):
 
 
 class Purged(NamedTuple):
-    """So many tasks were `cancelled`; `more` says that the limit stopped it: send again."""
+    """What a purge cancelled."""
 
-    cancelled: Count
-    more: Flag
+    cancelled: Annotated[Count, "how many tasks were cancelled"]
+    more: Annotated[Flag, "true: the limit was reached; send the request again"]
 
 
 class MemberRole(StrEnum):
@@ -416,25 +449,23 @@ class MemberRole(StrEnum):
 
 class MemberView(NamedTuple):
     """A member of the cluster. What the answering node does not know is nil: a follower knows
-    little of the others. `role` is one of `MemberRole`; `state` says more, for people, and
-    `condition` the same for programs: empty, or one of `Condition`. `level_min` and `level_max` are
-    the feature levels that its `version` runs. `build` is "compiled" or "pure"."""
+    little of the others."""
 
-    node_id: Annotated[str, Text(200)]
-    address: Annotated[str, Text(300)]
-    role: Annotated[str, Text(40)]
-    match_index: MaybeCount
-    applied_index: MaybeCount
-    lag: MaybeCount
-    heard_ms_ago: MaybeCount
-    free_bytes: MaybeCount
-    log_bytes: MaybeCount
-    state: Words
-    version: Annotated[str, Text(100)] = ""
-    level_min: MaybeCount = None
-    level_max: MaybeCount = None
-    condition: Annotated[str, Text(40)] = ""
-    build: Annotated[str, Text(40)] = ""
+    node_id: Annotated[Short, "id of the member"]
+    address: Annotated[str, Text(300), '"host:port" for clients; empty: unknown']
+    role: Annotated[Word, "leader, follower, candidate, non-voting or another `MemberRole`"]
+    match_index: Annotated[MaybeCount, "last log entry known to match the leader's"]
+    applied_index: Annotated[MaybeCount, "last log entry that the member has applied"]
+    lag: Annotated[MaybeCount, "log entries that the member has yet to receive"]
+    heard_ms_ago: Annotated[int | None, Maybe(Duration(0, U63)), "time since the last contact"]
+    free_bytes: Annotated[MaybeCount, "free space for the member's data folder"]
+    log_bytes: Annotated[MaybeCount, "bytes of the member's log"]
+    state: Annotated[Words, "details for people; empty: nothing to report"]
+    version: Annotated[str, Text(100), "version of taskq on the member; empty: unknown"] = ""
+    level_min: Annotated[MaybeCount, "lowest feature level that it can run"] = None
+    level_max: Annotated[MaybeCount, "highest feature level that it can run"] = None
+    condition: Annotated[Word, "its problem as a code, one of `Condition`; empty: none"] = ""
+    build: Annotated[Word, "compiled or pure; empty: unknown, as for version 0.2.0"] = ""
 
 
 class ClockState(StrEnum):
@@ -447,56 +478,51 @@ class ClockState(StrEnum):
 
 
 class ClusterStatus(NamedTuple):
-    """The cluster as `node_id` knows it. `leader` is empty where it knows of none; `cluster_id` is
-    empty while the cluster is being founded. `level` is its feature level, `level_possible` the
-    highest that all members can run, 0 where the answering node has not heard from one of them.
-    `clock` is empty or one of `ClockState`, known to the leader alone. The last two say when the
-    cluster's wall time was last set by more than an outage of a minute, and by how much."""
+    """The cluster as `node_id` knows it, with the members in the order of their ids."""
 
-    node_id: Annotated[str, Text(200)]
-    leader: Annotated[str, Text(200)]
-    term: Count
-    commit_index: Count
-    applied_index: Count
-    cluster_id: Annotated[str, Text(64)]
-    elapsed_ms: Count
+    node_id: NodeId
+    leader: Leader
+    term: RaftTerm
+    commit_index: Annotated[Count, "last log entry that the answering node knows to be committed"]
+    applied_index: Applied
+    cluster_id: Annotated[ClusterId, "the same for all nodes; empty while the cluster is founded"]
+    elapsed_ms: Annotated[Total, "cluster time: advances while there is a leader; not Unix time"]
     members: Annotated[list[MemberView], ListOf(Record(MemberView), 100)]
-    level: Count = 0
-    level_possible: Count = 0
-    clock: Annotated[str, Text(40)] = ""
-    clock_ahead_ms: Difference = 0
-    wall_set_wall_ms: WallMs = 0
-    wall_set_by_ms: Difference = 0
+    level: Annotated[Count, "the cluster's feature level"] = 0
+    level_possible: Annotated[Count, "highest level that all members can run; 0: unknown"] = 0
+    clock: Annotated[Word, "empty, or one of `ClockState`; only the leader knows it"] = ""
+    clock_ahead_ms: Annotated[Difference, "how far the members' clocks are ahead of wall time"] = 0
+    wall_set_wall_ms: Annotated[WallMs, "when wall time last jumped by over a minute; 0: never"] = 0
+    wall_set_by_ms: Annotated[Difference, "size of that jump; negative: backwards"] = 0
 
 
 class HistorySeries(NamedTuple):
-    """A queue in each of the minutes of a `History` (empty: all queues together). `waiting`,
-    `running` and `oldest_secs` (how long the oldest ready task had waited) at its end; `submitted`,
-    `completed` and `failed` (runs) during it."""
+    """A queue in each step of a `History`. `waiting`, `running` and `oldest_secs` are measured at
+    the end of a step."""
 
-    queue: Annotated[str, Text(200)]
-    waiting: Minutes
-    running: Minutes
-    oldest_secs: Minutes
-    submitted: Minutes
-    completed: Minutes
-    failed: Minutes
+    queue: Annotated[Short, "the queue; empty: all together"]
+    waiting: Annotated[Minutes, "tasks that waited for a worker or for their time"]
+    running: Annotated[Minutes, "tasks that ran"]
+    oldest_secs: Annotated[Minutes, JsonName("oldest"), "the oldest ready task's wait in seconds"]
+    submitted: Annotated[Minutes, "tasks submitted during the step"]
+    completed: Annotated[Minutes, "tasks completed during the step"]
+    failed: Annotated[Minutes, "runs that failed during the step"]
 
 
 class History(NamedTuple):
-    """What went on, as the answering node recorded it: numbers for each `step_ms` that ended at one
-    of `times`. Times may be missing: the node was down, or caught up with others."""
+    """The activity that the answering node recorded, with one series for each queue of the request.
+    Steps may be missing if the node was down or catching up."""
 
-    step_ms: DurationMs
-    times: Annotated[list[int], ListOf(Int(0, WALL_MS_MAX), HISTORY_COUNT_MAX)]
+    step_ms: Annotated[DurationMs, "length of a step: a minute"]
+    times: Annotated[list[int], ListOf(Time(0, WALL_MS_MAX), HISTORY_COUNT_MAX), "end of each step"]
     series: Annotated[list[HistorySeries], ListOf(Record(HistorySeries), HISTORY_QUEUE_COUNT_MAX)]
 
 
 class Upgraded(NamedTuple):
-    """The cluster's feature level is `level`; it was `before`, maybe the same."""
+    """The cluster's feature level after the request."""
 
-    before: Count
-    level: Count
+    before: Annotated[Count, "the previous feature level, which may be the same"]
+    level: Annotated[Count, "the cluster's feature level"]
 
 
 class ChangeStage(StrEnum):
@@ -509,48 +535,43 @@ class ChangeStage(StrEnum):
 
 
 class MemberChange(NamedTuple):
-    """How far the adding or removing of `node_id` is: `stage` is one of `ChangeStage`. `lag`: the
-    entries that a node which catches up still lacks. `members`: those that are in force, as
-    `[node id, "host:port" of the Raft port]`."""
+    """The progress of adding or removing a member."""
 
-    node_id: Annotated[str, Text(200)]
-    stage: Annotated[str, Text(40)]
-    lag: MaybeCount
-    members: Annotated[list[list[str]], ListOf(ListOf(Text(300), 2, 2), 100)]
+    node_id: Annotated[Short, "the node that is added or removed"]
+    stage: Annotated[Word, "`connecting`, `catching up`, `changing` or `done`"]
+    lag: Annotated[MaybeCount, "log entries that a new node has yet to receive"]
+    members: Annotated[Members, '`[node id, "host:port"]` of each current member\'s Raft port']
 
 
 class Transferred(NamedTuple):
-    """Another node leads: `leader`, in `term`."""
+    """Another node leads."""
 
-    leader: Annotated[str, Text(200)]
-    term: Count
+    leader: Leader
+    term: RaftTerm
 
 
 class BackupBegun(NamedTuple):
-    """A state is open to be read under the number `backup`: that after entry `at_index` of cluster
-    `cluster_id`, whose terms (and the one before it) are `terms`. `digest` is that of all that the
-    entries wrote; `record_format` the version of the records; `size` about how many bytes follow.
-    """
+    """A backup is open to be read: the state after the log entry `at_index`."""
 
-    backup: Count
-    cluster_id: Annotated[str, Text(64)]
-    node_id: Annotated[str, Text(200)]
-    server_version: Annotated[str, Text(100)]
-    at_index: Count
-    terms: Annotated[list[int], ListOf(Int(0, U63), 2, 2)]
-    digest: Annotated[int, Int(0, U32)]
-    record_format: Count
-    member_count: Count
-    size: Count
+    backup: Annotated[Count, "number of an open backup, of this connection"]
+    cluster_id: ClusterId
+    node_id: NodeId
+    server_version: Annotated[str, Text(100), "version of the node's software"]
+    at_index: Annotated[Count, "index of the last log entry in the backup"]
+    terms: Annotated[list[int], ListOf(Int(0, U63), 2, 2), "Raft terms of the last two log entries"]
+    digest: Annotated[int, Int(0, U32), "checksum of all writes; equal for equal states"]
+    record_format: Annotated[Count, "version of the records in the state"]
+    member_count: Annotated[Count, "how many members the cluster has"]
+    size: Annotated[Count, "approximate number of bytes that follow"]
 
 
 class BackupChunk(NamedTuple):
-    """A piece of the state: pairs of keys and values. Pieces make a chunk, up to the first whose
-    `more` is false; `crc` is the CRC-32 of that chunk. An empty chunk is the end."""
+    """A piece of the state. Pieces make a chunk, up to the first whose `more` is false. An empty
+    chunk is the end."""
 
-    data: Data
-    more: Flag
-    crc: Annotated[int, Int(0, U32)]
+    data: Annotated[bytes, Bytes(FRAME_SIZE_MAX), "packed pairs of keys and values"]
+    more: Annotated[Flag, "true: the chunk goes on in the next piece"]
+    crc: Annotated[int, Int(0, U32), "CRC-32 of the whole chunk"]
 
 
 class Stats(NamedTuple):
@@ -561,18 +582,18 @@ class Stats(NamedTuple):
     `durations` are the counts of run times by bucket (`limits.DURATION_BUCKETS_MS`, then the rest).
     """
 
-    states: Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
-    totals: Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
-    durations: Annotated[list[int], ListOf(Int(0, U63), 100)]
-    duration_sum_ms: Count
-    waiting_size: Count
-    finished_size: Count
-    dead_size: Count
-    queues: Count
-    workers: Count
-    elapsed_ms: Count
-    wall_ms: WallMs
-    node_id: Annotated[str, Text(200)]
-    leader: Annotated[str, Text(200)]
-    term: Count
-    applied_index: Count
+    states: Annotated[Counts, "name of each state in lower case -> number of tasks in it"]
+    totals: Annotated[Counts, "name of a cumulative count -> its value since the cluster was made"]
+    durations: Annotated[list[int], ListOf(Int(0, U63), 100), "counts of run times by bucket"]
+    duration_sum_ms: Annotated[Total, "sum of all run times"]
+    waiting_size: Annotated[Count, "bytes of waiting tasks"]
+    finished_size: Annotated[Count, "bytes of completed, cancelled and expired tasks kept"]
+    dead_size: Annotated[Count, "bytes of dead tasks kept"]
+    queues: Annotated[Count, "number of queues"]
+    workers: Annotated[Count, "number of workers"]
+    elapsed_ms: Annotated[Total, "cluster time: advances while there is a leader; not Unix time"]
+    wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
+    node_id: NodeId
+    leader: Leader
+    term: RaftTerm
+    applied_index: Applied

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from taskq import limits
-from taskq.fields import Int, ListOf, Text
+from taskq.fields import Duration, Int, ListOf, Text
 from taskq.levels import LEVEL_MAX
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
@@ -45,7 +45,7 @@ class Terms(NamedTuple):
 class TermRule(NamedTuple):
     """When a term is valid."""
 
-    # Its values: a Text, an Int (also a duration or a time), or a ListOf names.
+    # Its values: a Text, an Int, a Duration, a Time, or a ListOf names.
     kind: Any
     # The feature level that introduced it.
     since: int
@@ -55,7 +55,7 @@ class TermRule(NamedTuple):
     choices: tuple[str, ...] = ()
 
 
-_DURATION = Int(1, limits.DURATION_MS_MAX)
+_DURATION = Duration(1, limits.DURATION_MS_MAX)
 _NAME = Text(200, 1, limits.QUEUE_NAME_PATTERN)
 _CONFLICT = Text(10, 1, f"({JOIN}|{REFUSE}|{REPLACE})")
 RULES = {

@@ -7,19 +7,27 @@ from functools import cache
 from typing import Any
 
 from taskq.client.identifier import new_task_id
+from taskq.fields import Id, core_of, kinds_of, record_in
 
 
 @cache
 def id_field_of(shape: Any) -> str | None:
-    """The field by which the cluster knows a repeat of such a command, if it has one."""
-    return next((name for name in ("id", "change_id") if name in shape._fields), None)
+    """The field by which the cluster recognises a repeat of such a command, if it has one."""
+    kinds = ((name, core_of(kind)) for name, kind in kinds_of(shape).items())
+    return next((name for name, kind in kinds if isinstance(kind, Id) and kind.repeatable), None)
 
 
 def with_ids(command: Any) -> Any:
     """The command with an id; a batch of tasks with one for each."""
-    if "tasks" in command._fields:
-        return command._replace(tasks=[with_ids(task) for task in command.tasks])
+    if (batch := _batch_field_of(command.__class__)) is not None:
+        return command._replace(**{batch: [with_ids(one) for one in getattr(command, batch)]})
     name = id_field_of(command.__class__)
     if name is None or getattr(command, name) is not None:
         return command
     return command._replace(**{name: new_task_id()})
+
+
+@cache
+def _batch_field_of(shape: Any) -> str | None:
+    records = ((name, record_in(kind)) for name, kind in kinds_of(shape).items())
+    return next((name for name, record in records if record and id_field_of(record)), None)

@@ -20,7 +20,7 @@ from taskq.client.handle import BaseHandle
 from taskq.client.keywords import LIST_HEADING, options_of
 from taskq.client.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
-from taskq.protocol.page_fields import meaning_of
+from taskq.fields import meaning_of
 
 BEGINNING = """\
 # Public names

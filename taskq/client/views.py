@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from uuid import UUID
 
-from taskq.client.calls.moment import datetime_of
+from taskq.client.forms import PYTHON, converted
 from taskq.client.waiting import WaitReason, wait_reason
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
 from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
@@ -155,45 +155,13 @@ def state_of(state: TaskState | str) -> TaskState:
         return TaskState[state.upper()] if isinstance(state, str) else TaskState(state)
     except (KeyError, ValueError):
         names = ", ".join(known.name.lower() for known in TaskState)
-        raise ValueError(f"state: one of {names}, not {state!r}") from None
+        raise ValueError(f"state: must be one of {names}, not {state!r}") from None
 
 
 def task_status(view: TaskView) -> TaskStatus:
     """The public view of a task."""
-    return TaskStatus(
-        id=UUID(bytes=view.task_id),
-        state=TaskState(view.state),
-        queue=view.queue,
-        name=view.name,
-        priority=view.priority,
-        headers=view.headers,
-        size=view.size,
-        submitted_at=datetime_of(view.submitted_wall_ms),
-        due_at=datetime_of(view.due_wall_ms),
-        started_at=datetime_of(view.started_wall_ms),
-        ended_at=datetime_of(view.ended_wall_ms),
-        attempt=view.attempt,
-        retries=view.retries,
-        max_retries=view.max_retries,
-        lease_expiries=view.lease_expiries,
-        worker=view.worker,
-        token=view.token,
-        cancel_requested=view.cancel_requested,
-        reason=view.reason,
-        has_result=view.has_result,
-        result=view.result,
-        attempts=tuple(
-            TaskAttempt(
-                number=attempt.number,
-                worker=attempt.worker,
-                started_at=datetime_of(attempt.started_wall_ms),
-                ended_at=datetime_of(attempt.ended_wall_ms),
-                outcome=attempt.outcome,
-                error=attempt.error,
-            )
-            for attempt in view.attempts
-        ),
-    )
+    attempts = tuple(TaskAttempt(**converted(one, PYTHON)) for one in view.attempts)
+    return TaskStatus(**converted(view, PYTHON) | {"attempts": attempts})
 
 
 def task_details(details: TaskDetails) -> TaskStatus:
@@ -210,44 +178,16 @@ def task_details(details: TaskDetails) -> TaskStatus:
 
 def queue_status(view: QueueView) -> QueueStatus:
     """The public view of a queue."""
-    return QueueStatus(
-        name=view.name,
-        paused=view.paused,
-        ageing=view.ageing_ms / 1000,
-        lease=view.lease_ms / 1000,
-        ready_high=view.ready_high,
-        ready_normal=view.ready_normal,
-        ready_low=view.ready_low,
-        scheduled=view.scheduled,
-        retrying=view.retrying,
-        leased=view.leased,
-        dead=view.dead,
-    )
+    return QueueStatus(**converted(view, PYTHON))
 
 
 def worker_status(view: WorkerView) -> WorkerStatus:
     """The public view of a worker."""
-    return WorkerStatus(
-        id=view.worker_id.hex(),
-        name=view.name,
-        concurrency=view.concurrency,
-        seen=view.seen_ms / 1000,
-        leased=view.leased,
-        cpu=view.cpu_permille / 10,
-        memory_size=view.memory_size,
-        registered_at=datetime_of(view.registered_wall_ms),
-        queues=tuple(view.queues),
-        queue_count=view.queue_count,
-        tasks=tuple(
-            RunningTask(
-                id=UUID(bytes=task.task_id),
-                name=task.name,
-                queue=task.queue,
-                started_at=datetime_of(task.started_wall_ms),
-            )
-            for task in view.tasks
-        ),
-    )
+    found = converted(view, PYTHON)
+    found["id"] = found.pop("worker_id").hex
+    found["cpu"] = found.pop("cpu_permille") / 10
+    found["tasks"] = tuple(RunningTask(**converted(one, PYTHON)) for one in view.tasks)
+    return WorkerStatus(**found | {"queues": tuple(view.queues)})
 
 
 def outcome_of(view: TaskView) -> bytes | None:

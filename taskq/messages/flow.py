@@ -6,10 +6,36 @@ from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple
 
 from taskq import limits
-from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue, SubmitTask
-from taskq.fields import Bytes, Int, ListOf, Maybe, Record, Text
-from taskq.registry import Role, Sort, message
+from taskq.commands import (
+    Backoff,
+    BackoffMax,
+    Delay,
+    Error,
+    KeepResult,
+    ListLimit,
+    MaybeQueue,
+    NewId,
+    NewPayload,
+    Retries,
+    RunAt,
+    Stale,
+    SubmitTask,
+    Target,
+    Ttl,
+)
+from taskq.fields import (
+    Duration,
+    Int,
+    ListOf,
+    Maybe,
+    Position,
+    Record,
+    Text,
+)
+from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
+    NAME,
+    NEXT_PAGE,
     U63,
     BatchReply,
     Count,
@@ -18,19 +44,26 @@ from taskq.results import (
     Flag,
     Headers,
     OutcomeReply,
-    QueueName,
+    Priority,
+    Short,
     TaskId,
+    TaskName,
     TermMap,
+    Timeout,
     Token,
     WallMs,
+    Word,
 )
 
-LimitName = QueueName
-TaskName = Annotated[str, Text(limits.TASK_NAME_SIZE_MAX)]
-LaneName = Annotated[str, Text(limits.LANE_SIZE_MAX)]
-Note = Annotated[str, Text(limits.NOTE_SIZE_MAX)]
+LimitName = Annotated[str, NAME, "name of the limit"]
+LaneName = Annotated[str, Text(limits.LANE_SIZE_MAX), "name of the lane"]
+Note = Annotated[str, Text(limits.NOTE_SIZE_MAX), "the reason, for people"]
+Holding = Annotated[Word, "the `code` of a Cause if its tasks cannot start now; else empty"]
+Pause = Annotated[DurationMs, "how long the limit stays closed"]
+BlockedName = Annotated[TaskName, "name of the tasks; empty: any"]
+BlockedLane = Annotated[LaneName, "their lane; empty: any, or none"]
 # It holds two names, of up to four bytes a character.
-LongCursor = Annotated[bytes | None, Maybe(Bytes(2 * limits.KIB))]
+LongCursor = Annotated[bytes | None, Maybe(Position(2 * limits.KIB)), NEXT_PAGE]
 
 
 # --- tasks ---------------------------------------------------------------------------------------
@@ -39,21 +72,21 @@ LongCursor = Annotated[bytes | None, Maybe(Bytes(2 * limits.KIB))]
 class NewTask(NamedTuple):
     """A task of Enqueue: the fields of SubmitTask, and its terms."""
 
-    id: Annotated[bytes | None, Maybe(Bytes(16, 16))]
-    queue: QueueName
+    id: NewId
+    queue: Target
     name: TaskName = ""
-    payload: Annotated[bytes, Bytes(limits.FRAME_SIZE_MAX)] = b""
-    priority: Annotated[int, Int(0, limits.PRIORITY_MAX)] = limits.PRIORITY_DEFAULT
+    payload: NewPayload = b""
+    priority: Priority = limits.PRIORITY_DEFAULT
     delay_ms: Delay = 0
-    run_at_wall_ms: Annotated[int | None, Maybe(Int(0, limits.WALL_MS_MAX))] = None
-    ttl_ms: MaybeDuration = None
-    timeout_ms: MaybeDuration = None
-    max_retries: Annotated[int, Int(0, limits.RETRIES_MAX)] = limits.MAX_RETRIES_DEFAULT
-    backoff_ms: Delay = limits.BACKOFF_MS_DEFAULT
-    backoff_max_ms: Delay = limits.BACKOFF_MAX_MS_DEFAULT
-    headers: Headers = {}  # noqa: RUF012  # never changed
-    keep_result: Flag = True
-    terms: TermMap = {}  # noqa: RUF012  # never changed
+    run_at_wall_ms: RunAt = None
+    ttl_ms: Ttl = None
+    timeout_ms: Timeout = None
+    max_retries: Retries = limits.MAX_RETRIES_DEFAULT
+    backoff_ms: Backoff = limits.BACKOFF_MS_DEFAULT
+    backoff_max_ms: BackoffMax = limits.BACKOFF_MAX_MS_DEFAULT
+    headers: Headers = {}
+    keep_result: KeepResult = True
+    terms: TermMap = {}
 
 
 def terms_in(task: Sequence[Any]) -> dict[str, str]:
@@ -67,13 +100,21 @@ Submit = SubmitTask | NewTask
 
 
 class Enqueued(NamedTuple):
-    """The task exists. With `joined` it is an earlier one that has the same unique key."""
+    """The task exists."""
 
     task_id: TaskId
-    joined: Flag = False
+    joined: Annotated[Flag, "true: this is an earlier task with the same unique key"] = False
 
 
-@message(0x1C, Sort.COMMAND, role=Role.PRODUCER, reply=BatchReply, member=Enqueued, since=2)
+@message(
+    0x1C,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=BatchReply,
+    member=Enqueued,
+    since=2,
+    scope=By.QUEUE,
+)
 class Enqueue(NamedTuple):
     """Submits tasks with terms, answered one by one in order. The same id again is answered alike.
 
@@ -87,10 +128,11 @@ class Enqueue(NamedTuple):
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]
-    atomic: Flag = False
+    atomic: Annotated[Flag, "true: all tasks are accepted, or none"] = False
 
 
-@message(0x1D, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2)
+@route("POST /v1/claims/{claim}/pause", "Release a task and close a limit", Way.LEASE)
+@message(0x1D, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.FEATURE)
 class PauseRun(NamedTuple):
     """Closes a limit for `pause_ms`, and gives a task back as Nack does. The task waits as long,
     also if it does not count against that limit."""
@@ -98,28 +140,29 @@ class PauseRun(NamedTuple):
     task_id: TaskId
     token: Token
     limit: LimitName
-    pause_ms: Delay
+    pause_ms: Pause
 
 
-@message(0x1E, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2)
+@route("POST /v1/claims/{claim}/retry", "Fail a run and set the retry delay", Way.LEASE)
+@message(0x1E, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.TASK)
 class RetryAfter(NamedTuple):
     """Ends a run as failed. If the task has a retry left, that comes after `delay_ms`."""
 
     task_id: TaskId
     token: Token
-    error: Annotated[str, Text(limits.FRAME_SIZE_MAX)]
-    delay_ms: Delay
+    error: Error
+    delay_ms: Annotated[DurationMs, "the delay before the retry, in place of the backoff"]
 
 
-@message(0x1F, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=3)
+@message(0x1F, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=3, scope=By.FEATURE)
 class NoteWait(NamedTuple):
     """The runs with these tokens wait for the end of a task, or do so no longer. Meanwhile the task
     passes reservations, and its Cause says whether it is in a deadlock. The note ends by itself
     with the run or the task."""
 
     task_id: TaskId
-    tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1)]
-    waits: Flag = True
+    tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1), "the waiting runs"]
+    waits: Annotated[Flag, "false: they have given up waiting"] = True
 
 
 # --- limits --------------------------------------------------------------------------------------
@@ -129,14 +172,14 @@ class LimitView(NamedTuple):
     """A limit, and how much of it is used."""
 
     name: LimitName
-    rate: Count
-    period_ms: DurationMs
-    concurrency: Count
-    running: Count
-    started: Count
-    waiting: Count
-    holding: Annotated[str, Text(40)]
-    until_wall_ms: WallMs
+    rate: Annotated[Count, "runs that may start in any period; 0: any number"]
+    period_ms: Annotated[DurationMs, "length of that period"]
+    concurrency: Annotated[Count, "tasks that may run at once; 0: any number"]
+    running: Annotated[Count, "its running tasks"]
+    started: Annotated[Count, "runs that started in the last period"]
+    waiting: Annotated[Count, "its tasks that are ready"]
+    holding: Holding
+    until_wall_ms: Annotated[WallMs, "when it opens, or its rate allows the next start; else 0"]
     note: Note
 
 
@@ -147,40 +190,45 @@ class LimitPage(NamedTuple):
     after: LongCursor
 
 
-@message(0x36, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("PUT /v1/limits/{name}", "Create or change a limit")
+@message(0x36, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
 class PutLimit(NamedTuple):
     """Makes or changes a limit: at most `rate` runs start in any `period_ms`, and at most
     `concurrency` run at once. Runs under way go on, and count."""
 
     name: LimitName
-    rate: Annotated[int, Int(0, limits.RATE_MAX)] = 0
-    period_ms: Annotated[int, Int(1, limits.DURATION_MS_MAX)] = 1_000
-    concurrency: Annotated[int, Int(0, limits.CONCURRENCY_MAX)] = 0
+    rate: Annotated[int, Int(0, limits.RATE_MAX), "starts per period; 0: no limit"] = 0
+    period_ms: Annotated[int, Duration(1, limits.DURATION_MS_MAX), "length of that period"] = 1_000
+    concurrency: Annotated[int, Int(0, limits.CONCURRENCY_MAX), "tasks at once; 0: no limit"] = 0
 
 
-@message(0x37, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("DELETE /v1/limits/{name}", "Delete a limit")
+@message(0x37, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
 class DeleteLimit(NamedTuple):
     """Deletes a limit. Tasks that name it are no longer held back; new ones are refused."""
 
     name: LimitName
 
 
-@message(0x38, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("POST /v1/limits/{name}/close", "Close a limit for a time")
+@route("POST /v1/limits/{name}/open", "Open a limit", pause_ms=0, note="")
+@message(0x38, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
 class CloseLimit(NamedTuple):
     """No task of this limit starts for `pause_ms` from now. 0 opens it."""
 
     name: LimitName
-    pause_ms: Delay
+    pause_ms: Pause
     note: Note = ""
 
 
-@message(0x39, Sort.READ, role=Role.PRODUCER, reply=LimitPage)
+@route("GET /v1/limits", "List limits and how much of them is used")
+@message(0x39, Sort.READ, role=Role.PRODUCER, reply=LimitPage, scope=By.FEATURE)
 class ListLimits(NamedTuple):
     """Limits in the order of their names."""
 
     after: LongCursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
 # --- lanes ---------------------------------------------------------------------------------------
@@ -190,12 +238,12 @@ class LaneView(NamedTuple):
     """A lane of a queue that has tasks, or a lane that only has a weight."""
 
     lane: LaneName
-    queue: Annotated[str, Text(200)]
-    weight: Count
-    concurrency: Count
-    running: Count
-    waiting: Count
-    holding: Annotated[str, Text(40)]
+    queue: Annotated[Short, "the queue; empty: the lane has no tasks"]
+    weight: Annotated[Count, "its share of the workers' time; the default is 1"]
+    concurrency: Annotated[Count, "the lowest `lane_concurrency` of its tasks; 0: none"]
+    running: Annotated[Count, "its running tasks"]
+    waiting: Annotated[Count, "its tasks that are ready"]
+    holding: Holding
 
 
 class LanePage(NamedTuple):
@@ -205,22 +253,24 @@ class LanePage(NamedTuple):
     after: LongCursor
 
 
-@message(0x3A, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("PUT /v1/lanes/{lane:any}", "Set the weight of a lane")
+@message(0x3A, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
 class WeighLane(NamedTuple):
     """Gives the lanes of this name, in all queues, `weight` times the usual share of time."""
 
-    lane: Annotated[str, Text(limits.LANE_SIZE_MAX, 1)]
-    weight: Annotated[int, Int(1, limits.WEIGHT_MAX)] = 1
+    lane: Annotated[str, Text(limits.LANE_SIZE_MAX, 1), "name of the lane"]
+    weight: Annotated[int, Int(1, limits.WEIGHT_MAX), "its share of the workers' time"] = 1
 
 
-@message(0x3B, Sort.READ, role=Role.PRODUCER, reply=LanePage)
+@route("GET /v1/lanes", "List lanes")
+@message(0x3B, Sort.READ, role=Role.PRODUCER, reply=LanePage, scope=By.FEATURE)
 class ListLanes(NamedTuple):
     """Lanes that have tasks, of one queue (nil: of all, and lanes that only have a weight)."""
 
     queue: MaybeQueue = None
     after: LongCursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
 # --- blocks --------------------------------------------------------------------------------------
@@ -229,12 +279,12 @@ class ListLanes(NamedTuple):
 class BlockView(NamedTuple):
     """A kind of task that does not start."""
 
-    name: TaskName
-    lane: LaneName
-    since_wall_ms: WallMs
-    until_wall_ms: WallMs
+    name: BlockedName
+    lane: BlockedLane
+    since_wall_ms: Annotated[WallMs, "when it was set"]
+    until_wall_ms: Annotated[WallMs, "when it ends by itself; 0: never"]
     note: Note
-    waiting: Count
+    waiting: Annotated[Count, "ready tasks held; older ones without terms count after a claim"]
 
 
 class BlockPage(NamedTuple):
@@ -244,85 +294,31 @@ class BlockPage(NamedTuple):
     after: LongCursor
 
 
-@message(0x3C, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("POST /v1/blocks", "Block tasks of a name, of a lane, or of both")
+@message(0x3C, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
 class BlockTasks(NamedTuple):
     """Tasks of a name, of a lane, or of both wait in all queues. Runs under way go on."""
 
-    name: TaskName = ""
-    lane: LaneName = ""
-    until_wall_ms: WallMs = 0
+    name: BlockedName = ""
+    lane: BlockedLane = ""
+    until_wall_ms: Annotated[WallMs, "when it ends by itself; 0: never"] = 0
     note: Note = ""
 
 
-@message(0x3D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2)
+@route("DELETE /v1/blocks", "Lift a block")
+@message(0x3D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
 class UnblockTasks(NamedTuple):
     """Lifts the block of exactly this name and lane. The tasks go on from their places."""
 
-    name: TaskName = ""
-    lane: LaneName = ""
+    name: BlockedName = ""
+    lane: BlockedLane = ""
 
 
-@message(0x3E, Sort.READ, role=Role.PRODUCER, reply=BlockPage)
+@route("GET /v1/blocks", "List blocks")
+@message(0x3E, Sort.READ, role=Role.PRODUCER, reply=BlockPage, scope=By.FEATURE)
 class ListBlocks(NamedTuple):
     """Blocks in the order of their names and lanes."""
 
     after: LongCursor = None
     limit: ListLimit = 100
-    stale: Flag = False
-
-
-def _of(shapes: str, **meanings: str) -> dict[str, str]:
-    return {f"{one}.{name}": text for one in shapes.split() for name, text in meanings.items()}
-
-
-MEANINGS = {
-    "terms": "unique key, lane, limits and more: see Enqueue",
-    "joined": "true: no task was made, an earlier one has the key",
-    "pause_ms": "how long the limit stays closed",
-    "note": "a few words for those who wonder why",
-    "lane": "name of the lane",
-    "weight": "its share of time, against 1 of other lanes",
-    "holding": "the `code` of a Cause if its tasks cannot start now; else empty",
-    "RetryAfter.delay_ms": "the delay before the retry, in place of the backoff",
-    "NoteWait.tokens": "tokens of the runs that wait; several in a batch",
-    "NoteWait.waits": "false: they have given up waiting",
-    "PauseRun.limit": "name of the limit",
-    "LimitPage.limits": "the limits of this page",
-    "LanePage.lanes": "the lanes of this page",
-    "BlockPage.blocks": "the blocks of this page",
-    **_of("Enqueue", tasks="up to 1,000 tasks", atomic="true: all are taken, or it is refused"),
-    **_of(
-        "LimitView PutLimit DeleteLimit CloseLimit",
-        name="name of the limit",
-        rate="runs that may start in any period; 0: any number",
-        period_ms="length of that period",
-        concurrency="tasks that may run at once; 0: any number",
-        running="its tasks that run",
-        started="runs that started in the last period",
-        waiting="its tasks that are ready",
-        until_wall_ms="when it opens, or its rate allows the next start; else 0",
-    ),
-    **_of(
-        "LaneView",
-        queue="the queue; empty: the lane has no tasks",
-        concurrency="the lowest `lane_concurrency` of its tasks; 0: none",
-        running="its tasks that run",
-        waiting="its tasks that are ready",
-    ),
-    **_of(
-        "BlockView BlockTasks UnblockTasks",
-        name="name of the tasks; empty: any",
-        lane="their lane; empty: any, or none",
-        since_wall_ms="when it was set",
-        until_wall_ms="when it ends by itself; 0: never",
-        waiting="ready tasks that it holds; older ones without terms count once a claim met them",
-    ),
-    **_of(
-        "Cause",
-        held_by="the lane, limit, block or task that holds it back",
-        used="tasks of that lane or limit that run, or starts in its period",
-        allowed="how many may",
-        deadlock="true: a run waits for this task, which cannot end while the runs wait",
-        period_ms="the period of that limit's rate",
-    ),
-}
+    stale: Stale = False

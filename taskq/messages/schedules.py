@@ -2,24 +2,58 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, NamedTuple
 
 from taskq import limits
-from taskq.commands import Delay, ListLimit, MaybeDuration, MaybeQueue, WorkerId
-from taskq.fields import Bytes, Int, ListOf, MapOf, Maybe, Record, Text
+from taskq.commands import (
+    Backoff,
+    BackoffMax,
+    KeepResult,
+    ListLimit,
+    MaybeQueue,
+    NewId,
+    Retries,
+    Stale,
+    Target,
+    Ttl,
+)
+from taskq.fields import (
+    Bytes,
+    Duration,
+    Int,
+    ListOf,
+    Maybe,
+    Payload,
+    Record,
+    Text,
+    Time,
+)
 from taskq.levels import LEVEL_MAX
-from taskq.registry import Role, Sort, message
+from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
+    HEADERS,
+    NAME,
+    STATE,
     BatchReply,
     Count,
     Cursor,
     Done,
+    DurationMs,
     Flag,
+    Headers,
+    MaybeDuration,
+    Priority,
     QueueName,
+    Short,
     TaskId,
+    TaskName,
     TermMap,
+    Timeout,
+    Total,
     WallMs,
     Words,
+    WorkerId,
 )
 from taskq.terms import read_terms
 
@@ -53,114 +87,119 @@ DUE_HEADER = "taskq-due"
 OVERLAPS = ("all", "skip", "queue", "cancel")
 CATCH_UPS = ("last", "all", "none")
 
-_NAME = Text(200, 1, limits.QUEUE_NAME_PATTERN)
-_WALL = Int(1, limits.WALL_MS_MAX)
-ScheduleName = Annotated[str, _NAME]
-ScheduleNames = Annotated[list[str], ListOf(_NAME, limits.BATCH_COUNT_MAX)]
+_WALL = Time(1, limits.WALL_MS_MAX)
+_HEADERS = replace(HEADERS, count_max=HEADERS.count_max - 2)  # the cluster adds two
 MaybeWall = Annotated[int | None, Maybe(_WALL)]
-Short = Annotated[str, Text(200)]
+Every = Annotated[int | None, Maybe(Duration(EVERY_MS_MIN, limits.DURATION_MS_MAX))]
+Grace = Annotated[int, Duration(GRACE_MS_MIN, limits.DURATION_MS_MAX)]
+ScheduleNames = Annotated[list[str], ListOf(NAME, limits.BATCH_COUNT_MAX)]
 Warnings = Annotated[list[str], ListOf(Text(limits.ERROR_SIZE_MAX), WARNING_COUNT_MAX)]
 Modules = Annotated[list[str], ListOf(Text(MODULE_NAME_SIZE_MAX), MODULE_COUNT_MAX)]
+ScheduleName = Annotated[str, NAME, "name of the schedule"]
+Cron = Annotated[Short, "minute, hour, day, month, weekday, perhaps with seconds first; or empty"]
+Start = Annotated[MaybeWall, "no due time before this; nil: from now on"]
+End = Annotated[MaybeWall, "no due time after this; nil: no end"]
+Jitter = Annotated[DurationMs, "each run is submitted up to this long after its due time"]
+Overlap = Annotated[Short, "if the last run goes on: all (submit), skip, queue or cancel (it)"]
+CatchUp = Annotated[Short, "which due times run if over `grace_ms` late: last, all or none"]
+AppName = Annotated[str, Text(200, 1), "name of the app"]
+AppVersion = Annotated[Short, "version of the app; empty: it has none"]
+AppQueues = Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX), "its tasks' queues"]
+Written = Annotated[WallMs, "when the app's source files were last changed"]
+Force = Annotated[Flag, "true: the declaration counts, whatever the cluster has"]
 
 
 class ScheduleRun(NamedTuple):
-    """A task that a schedule made. `state` is nil if the task is no longer kept."""
+    """A task that a schedule created."""
 
     task_id: TaskId
-    due_wall_ms: WallMs
-    state: Annotated[int | None, Maybe(Int(1, 8))]
+    due_wall_ms: Annotated[WallMs, "its due time, or when it was triggered"]
+    state: Annotated[int | None, Maybe(STATE), "state of the task; nil: it is no longer kept"]
 
 
 class ScheduleView(NamedTuple):
-    """A schedule, without the payload of its task."""
+    """A schedule, without the payload of its task. It has no due times while paused or ended."""
 
     name: ScheduleName
-    queue: QueueName
-    task: Short
-    cron: Short
-    every_ms: MaybeDuration
-    timezone: Short
-    start_wall_ms: MaybeWall
-    end_wall_ms: MaybeWall
-    jitter_ms: Delay
-    overlap: Short
-    catch_up: Short
-    grace_ms: Delay
-    app: Short
-    paused: Flag
-    note: Words
-    next_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX)]
-    late_ms: Count
-    waits: Words
-    runs: Count
-    skipped: Count
-    missed: Count
-    recent: Annotated[list[ScheduleRun], ListOf(Record(ScheduleRun), RECENT_COUNT)]
-    warnings: Warnings = []  # noqa: RUF012  # never changed
+    queue: Annotated[QueueName, "the queue of its tasks"]
+    task: Annotated[Short, "name of the task that is submitted"]
+    cron: Cron
+    every_ms: Annotated[MaybeDuration, "time between due times; nil with `cron`"]
+    timezone: Annotated[Short, "the IANA time zone in which `cron` is read"]
+    start_wall_ms: Start
+    end_wall_ms: End
+    jitter_ms: Jitter
+    overlap: Overlap
+    catch_up: CatchUp
+    grace_ms: Annotated[DurationMs, "a due time at most this late always runs"]
+    app: Annotated[Short, "the app that declares it; empty: it was created at run time"]
+    paused: Annotated[Flag, "true: claims skip the queue"]
+    note: Annotated[Words, "the reason for the pause, for people"]
+    next_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX), "the next due times"]
+    late_ms: Annotated[Total, "how long the next run was overdue at the last log entry"]
+    waits: Annotated[Words, "why the last due time has no task, for people; empty: it has one"]
+    runs: Annotated[Count, "tasks that it has made"]
+    skipped: Annotated[Count, "due times that `overlap`, a unique key or a refusal left out"]
+    missed: Annotated[Count, "due times that `catch_up` left out"]
+    recent: Annotated[list[ScheduleRun], ListOf(Record(ScheduleRun), RECENT_COUNT), "newest first"]
+    warnings: Annotated[Warnings, "for people: timings that are easily misread"] = []
 
 
 class SchedulePage(NamedTuple):
-    """Schedules, and the cursor of the next page; nil after the last."""
+    """A page of schedules."""
 
     schedules: Annotated[list[ScheduleView], ListOf(Record(ScheduleView), limits.LIST_LIMIT_MAX)]
     after: Cursor
 
 
 class Triggered(NamedTuple):
-    """The task of a run. `made` is false if it was there already."""
+    """The task of a run."""
 
     task_id: TaskId
-    made: Flag
+    made: Annotated[Flag, "false: the task was there already"]
 
 
 class Declared(NamedTuple):
-    """What a declaration did. `outdated`: nothing, because the cluster has other schedules, of
-    newer code. `taken`: names that belong to another app or module, or were made at run time."""
+    """What a declaration changed."""
 
-    outdated: Flag
-    version: Short
-    changed: ScheduleNames
-    dropped: ScheduleNames
-    taken: ScheduleNames
-    kept: ScheduleNames = []  # noqa: RUF012  # never changed
-    warnings: Warnings = []  # noqa: RUF012  # never changed
-    repeat: Flag = False
+    outdated: Annotated[Flag, "true: the cluster has other schedules, of newer code"]
+    version: Annotated[Short, "the version of the app whose schedules the cluster has now"]
+    changed: Annotated[ScheduleNames, "schedules that were created or changed"]
+    dropped: Annotated[ScheduleNames, "schedules that were deleted"]
+    taken: Annotated[ScheduleNames, "schedules that were left out, because the name is in use"]
+    kept: Annotated[ScheduleNames, "undeclared schedules of the app that were kept"] = []
+    warnings: Annotated[Warnings, "for people: kept schedules, and unclear timings"] = []
+    repeat: Annotated[Flag, "true: send it again; it may count after newer workers end"] = False
 
 
-@message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)
+@route("PUT /v1/schedules/{name}", "Create or change a schedule")
+@message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
 class PutSchedule(NamedTuple):
-    """Makes or changes a schedule, which submits the task named `task` at each due time. The same
-    again changes nothing. A pause stays. Give either `cron` or `every_ms`."""
+    """Creates or changes a schedule, which submits a task at each due time. A repeat changes
+    nothing, and a pause stays. Give either `cron` or `every_ms`."""
 
     name: ScheduleName
-    queue: QueueName
-    task: Annotated[str, Text(limits.TASK_NAME_SIZE_MAX)] = ""
-    cron: Short = ""
-    every_ms: Annotated[int | None, Maybe(Int(EVERY_MS_MIN, limits.DURATION_MS_MAX))] = None
-    timezone: Annotated[str, Text(64, 1)] = "UTC"
-    start_wall_ms: MaybeWall = None
-    end_wall_ms: MaybeWall = None
-    jitter_ms: Delay = 0
-    overlap: Short = "all"
-    catch_up: Short = "last"
-    grace_ms: Annotated[int, Int(GRACE_MS_MIN, limits.DURATION_MS_MAX)] = GRACE_MS_DEFAULT
-    payload: Annotated[bytes, Bytes(SCHEDULE_PAYLOAD_SIZE_MAX)] = b""
-    priority: Annotated[int, Int(0, limits.PRIORITY_MAX)] = limits.PRIORITY_DEFAULT
-    ttl_ms: MaybeDuration = None
-    timeout_ms: MaybeDuration = None
-    max_retries: Annotated[int, Int(0, limits.RETRIES_MAX)] = limits.MAX_RETRIES_DEFAULT
-    backoff_ms: Delay = limits.BACKOFF_MS_DEFAULT
-    backoff_max_ms: Delay = limits.BACKOFF_MAX_MS_DEFAULT
-    headers: Annotated[
-        dict[str, str],
-        MapOf(
-            Text(limits.HEADER_SIZE_MAX, 1),
-            Text(limits.HEADER_SIZE_MAX),
-            limits.HEADER_COUNT_MAX - 2,
-        ),
-    ] = {}  # noqa: RUF012  # never changed
-    keep_result: Flag = True
-    terms: TermMap = {}  # noqa: RUF012  # never changed
+    queue: Target
+    task: TaskName = ""
+    cron: Cron = ""
+    every_ms: Annotated[Every, "time between due times, from `start_wall_ms` or from now"] = None
+    timezone: Annotated[str, Text(64, 1), "the IANA time zone in which `cron` is read"] = "UTC"
+    start_wall_ms: Start = None
+    end_wall_ms: End = None
+    jitter_ms: Jitter = 0
+    overlap: Overlap = "all"
+    catch_up: CatchUp = "last"
+    grace_ms: Annotated[Grace, "a due time at most this late always runs"] = GRACE_MS_DEFAULT
+    payload: Annotated[bytes, Payload(SCHEDULE_PAYLOAD_SIZE_MAX), "data for the worker"] = b""
+    priority: Priority = limits.PRIORITY_DEFAULT
+    ttl_ms: Ttl = None
+    timeout_ms: Timeout = None
+    max_retries: Retries = limits.MAX_RETRIES_DEFAULT
+    backoff_ms: Backoff = limits.BACKOFF_MS_DEFAULT
+    backoff_max_ms: BackoffMax = limits.BACKOFF_MAX_MS_DEFAULT
+    headers: Annotated[Headers, _HEADERS] = {}
+    keep_result: KeepResult = True
+    terms: TermMap = {}
 
 
 def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
@@ -179,47 +218,61 @@ def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
     read_terms(command.terms, level)
 
 
-@message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)
+@route("DELETE /v1/schedules/{name}", "Delete a schedule")
+@message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
 class DeleteSchedule(NamedTuple):
     """Deletes a schedule. Tasks that it made stay."""
 
     name: ScheduleName
 
 
-@message(0x46, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)
+@route("POST /v1/schedules/{name}/pause", "Pause a schedule")
+@message(0x46, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
 class PauseSchedule(NamedTuple):
-    """A schedule has no due times until it is resumed. `note` says why."""
+    """A schedule has no due times until it is resumed."""
 
     name: ScheduleName
-    note: Annotated[str, Text(500)] = ""
+    note: Annotated[str, Text(500), "the reason for the pause, for people"] = ""
 
 
-@message(0x47, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2)
+@route("POST /v1/schedules/{name}/resume", "Resume a schedule")
+@message(0x47, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
 class ResumeSchedule(NamedTuple):
     """A paused schedule goes on with its first due time after now."""
 
     name: ScheduleName
 
 
-@message(0x48, Sort.COMMAND, role=Role.PRODUCER, reply=Triggered, since=2)
+@route("POST /v1/schedules/{name}/trigger", "Submit its task now")
+@message(0x48, Sort.COMMAND, role=Role.PRODUCER, reply=Triggered, since=2, scope=By.FEATURE)
 class TriggerSchedule(NamedTuple):
     """Submits a schedule's task now, also during a pause and whatever `overlap` says. `id`: as in
     `SubmitTask`."""
 
     name: ScheduleName
-    id: Annotated[bytes | None, Maybe(Bytes(16, 16))] = None
+    id: NewId = None
 
 
-@message(0x49, Sort.COMMAND, role=Role.PRODUCER, reply=BatchReply, member=Triggered, since=2)
+@route("POST /v1/schedules/{name}/backfill", "Run past due times")
+@message(
+    0x49,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=BatchReply,
+    member=Triggered,
+    since=2,
+    scope=By.FEATURE,
+)
 class BackfillSchedule(NamedTuple):
     """Submits a schedule's task for due times that have passed; `GetSchedule` lists them. A due
     time whose task is still kept gets no second one. One in the future is `WRONG_STATE`."""
 
-    due_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX, 1)]
+    due_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX, 1), "up to 100 due times"]
     name: ScheduleName
 
 
-@message(0x4A, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=2)
+@route("PUT /v1/apps/{app:any}/schedules", "Set an app's schedules")
+@message(0x4A, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=2, scope=By.FEATURE)
 class DeclareSchedules(NamedTuple):
     """All schedules in the code of an app. Those that it had before and lacks now are deleted.
 
@@ -230,15 +283,16 @@ class DeclareSchedules(NamedTuple):
     as in `DeclareRelease`, which workers send instead.
     """
 
-    app: Annotated[str, Text(200, 1)]
+    app: AppName
     schedules: Annotated[list[PutSchedule], ListOf(Record(PutSchedule), limits.BATCH_COUNT_MAX)]
-    version: Short = ""
-    written_wall_ms: WallMs = 0
-    queues: Annotated[list[str], ListOf(_NAME, limits.CLAIM_QUEUE_COUNT_MAX)] = []  # noqa: RUF012
-    force: Flag = False
+    version: AppVersion = ""
+    written_wall_ms: Written = 0
+    queues: AppQueues = []
+    force: Force = False
 
 
-@message(0x4D, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=3)
+@route("PUT /v1/apps/{app:any}/release", "Declare a release's schedules")
+@message(0x4D, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=3, scope=By.FEATURE)
 class DeclareRelease(NamedTuple):
     """The schedules that one process found in one release of an app's code.
 
@@ -248,20 +302,22 @@ class DeclareRelease(NamedTuple):
     exactly these schedules, and those of other apps are taken over.
     """
 
-    app: Annotated[str, Text(200, 1)]
+    app: AppName
     schedules: Annotated[list[PutSchedule], ListOf(Record(PutSchedule), limits.BATCH_COUNT_MAX)]
-    version: Short = ""
-    written_wall_ms: WallMs = 0
-    queues: Annotated[list[str], ListOf(_NAME, limits.CLAIM_QUEUE_COUNT_MAX)] = []  # noqa: RUF012
-    force: Flag = False
-    fingerprint: Annotated[bytes, Bytes(64)] = b""
-    tasks: Annotated[list[str], ListOf(Text(1_000), limits.BATCH_COUNT_MAX)] = []  # noqa: RUF012
-    modules: Modules = []  # noqa: RUF012  # never changed
-    imported: Modules = []  # noqa: RUF012  # never changed
-    unloaded: Modules = []  # noqa: RUF012  # never changed
-    worker_id: WorkerId = bytes(16)
-    age_ms: Delay = 0
-    probe: Flag = False
+    version: AppVersion = ""
+    written_wall_ms: Written = 0
+    queues: AppQueues = []
+    force: Force = False
+    fingerprint: Annotated[bytes, Bytes(64), "hash of the code, equal within a release"] = b""
+    tasks: Annotated[
+        list[str], ListOf(Text(1_000), limits.BATCH_COUNT_MAX), '"queue name" of each'
+    ] = []
+    modules: Annotated[Modules, "for each schedule, the module that declares it"] = []
+    imported: Annotated[Modules, "imported modules with the app, its tasks or schedules"] = []
+    unloaded: Annotated[Modules, "modules that exist but are not imported; *: any may"] = []
+    worker_id: Annotated[WorkerId, "the worker that runs this code; zeros: none"] = bytes(16)
+    age_ms: Annotated[DurationMs, "if the declaration is late: the worker's uptime"] = 0
+    probe: Annotated[Flag, "true: only ask whether the cluster knows the command"] = False
 
 
 def probe_of(command: DeclareRelease) -> DeclareRelease:
@@ -275,26 +331,26 @@ def older_form(command: DeclareRelease) -> DeclareSchedules:
     return DeclareSchedules._make(command[: len(DeclareSchedules._fields)])
 
 
-@message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage)
+@route("GET /v1/schedules", "List schedules by name")
+@message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage, scope=By.FEATURE)
 class ListSchedules(NamedTuple):
-    """Schedules in the order of their names, each with its next three due times. Filtered by queue
-    (nil: all). A page has at most 100."""
+    """Schedules in the order of their names, at most 100, each with its next three due times."""
 
     queue: MaybeQueue = None
     after: Cursor = None
     limit: ListLimit = 100
-    stale: Flag = False
+    stale: Stale = False
 
 
-@message(0x4C, Sort.READ, role=Role.PRODUCER, reply=ScheduleView)
+@route("GET /v1/schedules/{name}", "Show a schedule and its due times")
+@message(0x4C, Sort.READ, role=Role.PRODUCER, reply=ScheduleView, scope=By.FEATURE)
 class GetSchedule(NamedTuple):
-    """A schedule with its next `time_count` due times. With `since_wall_ms` it has those from then
-    on instead, for a backfill."""
+    """A schedule with its next due times, or with earlier ones for a backfill."""
 
     name: ScheduleName
-    time_count: Annotated[int, Int(0, TIME_COUNT_MAX)] = 3
-    since_wall_ms: MaybeWall = None
-    stale: Flag = False
+    time_count: Annotated[int, Int(0, TIME_COUNT_MAX), "how many due times to return"] = 3
+    since_wall_ms: Annotated[MaybeWall, "due times from this time on; nil: the next ones"] = None
+    stale: Stale = False
 
 
 class Firing(NamedTuple):
@@ -308,9 +364,9 @@ class Firing(NamedTuple):
     due_wall_ms: WallMs
     run_wall_ms: WallMs = 0
     since_wall_ms: WallMs = 0
-    offset_ms: Annotated[int, Int(-86_400_000, 86_400_000)] = 0
+    offset_ms: Annotated[int, Duration(-86_400_000, 86_400_000)] = 0
     following_wall_ms: WallMs = 0
-    jitter_ms: Delay = 0
+    jitter_ms: Jitter = 0
     missed: Count = 0
     problem: Words = ""
 
@@ -320,72 +376,3 @@ class Fire(NamedTuple):
     """Moves schedules on, as the leader computed it. The same again changes nothing."""
 
     firings: Annotated[list[Firing], ListOf(Record(Firing), limits.BATCH_COUNT_MAX, 1)]
-
-
-MEANINGS = {
-    **{
-        f"{shape.__name__}.name": "name of the schedule"
-        for shape in (
-            *(ScheduleView, PutSchedule, DeleteSchedule, PauseSchedule, ResumeSchedule),
-            *(TriggerSchedule, BackfillSchedule, GetSchedule),
-        )
-    },
-    "app": "the app in whose code the schedule stands; empty: it was made at run time",
-    "catch_up": "which due times run if they passed more than `grace_ms` ago: last, all or none",
-    "cron": "minute, hour, day, month, weekday, perhaps with seconds in front; or empty",
-    "end_wall_ms": "no due time after this; nil: no end",
-    "every_ms": "time between due times, from `start_wall_ms` or else from the put; or nil",
-    "grace_ms": "a due time that is at most this late always runs",
-    "jitter_ms": "each run is submitted up to this long after its due time",
-    "late_ms": "how long the next run was overdue at the last log entry",
-    "missed": "due times that `catch_up` left out",
-    "next_wall_ms": "the next due times; none during a pause and after the end",
-    "overlap": "if the run before has not ended: all (submit), skip, queue (wait) or cancel (it)",
-    "recent": "the last 10 runs, the newest first",
-    "schedules": "the schedules",
-    "start_wall_ms": "no due time before this; nil: from now on",
-    "time_count": "how many due times are wanted",
-    "timezone": "the IANA time zone in which `cron` is read",
-    "written_wall_ms": "when the app's source files were last changed",
-    "BackfillSchedule.due_wall_ms": "up to 100 due times",
-    **{
-        f"{shape.__name__}.{field}": meaning
-        for shape in (DeclareSchedules, DeclareRelease)
-        for field, meaning in (
-            ("app", "name of the app"),
-            ("force", "true: it counts, whatever the cluster has"),
-            ("queues", "the queues of the app's tasks"),
-            ("version", "version of the app; empty: it has none"),
-        )
-    },
-    "DeclareRelease.age_ms": "0, or for a declaration that is late: how long the worker has run",
-    "DeclareRelease.fingerprint": "a hash of the code, the same in all processes of the release",
-    "DeclareRelease.imported": "the imported modules that define the app, its tasks or schedules",
-    "DeclareRelease.modules": "for each schedule, the module that declares it",
-    "DeclareRelease.probe": "true: changes nothing. Asks whether the cluster knows the command",
-    "DeclareRelease.tasks": "for each task of the app, its queue, a space and its name",
-    "DeclareRelease.unloaded": "modules and packages that exist but are not imported; *: any may",
-    "DeclareRelease.worker_id": "the worker that runs this code; zeros: the sender is no worker",
-    "Declared.changed": "schedules that were made or changed",
-    "Declared.dropped": "schedules that were deleted",
-    "Declared.kept": "schedules of the app's name that the declaration lacks, and that stay",
-    "Declared.repeat": "true: it may count later, when the workers of the newer code have ended",
-    "Declared.warnings": "for people: why schedules were kept, and timings that may be misread",
-    "Declared.outdated": "true: the cluster has other schedules, of newer code",
-    "Declared.taken": "schedules that were left out, because the name is in use",
-    "Declared.version": "the version of the app whose schedules the cluster has now",
-    "GetSchedule.since_wall_ms": "due times from this time on; nil: the next ones",
-    "ListSchedules.queue": "only schedules of this queue; nil: of all",
-    "PauseSchedule.note": "why, for people",
-    "PutSchedule.task": "name of the task that is submitted",
-    "PutSchedule.terms": "the task's unique key, lane and limits, as in `Enqueue`",
-    "ScheduleRun.due_wall_ms": "its due time, or when it was triggered",
-    "ScheduleView.note": "why it is paused",
-    "ScheduleView.paused": "true: it has no due times until it is resumed",
-    "ScheduleView.runs": "tasks that it has made",
-    "ScheduleView.skipped": "due times that `overlap`, a unique key or a refusal left out",
-    "ScheduleView.task": "name of the task that is submitted",
-    "ScheduleView.waits": "why the last due time has no task, for people; empty: it has one",
-    "ScheduleView.warnings": "for people: what its timing means, if that is easily misread",
-    "Triggered.made": "false: the task was there already",
-}

@@ -1,7 +1,7 @@
 """Writes `docs/protocol.md` from the registry: `python -m taskq.protocol.page > docs/protocol.md`.
 
-Tables are generated, prose comes from `page_text.py`, meanings of fields from `page_fields.py`,
-the examples from the codec (`page_examples.py`). A test compares the file with what is rendered.
+Tables come from the messages, prose from `page_text.py`, the examples from the codec
+(`page_examples.py`). A test compares the file with what is rendered.
 """
 
 from __future__ import annotations
@@ -11,12 +11,11 @@ from collections.abc import Iterator
 from taskq import limits
 from taskq.commands import PROTOCOL_VERSION
 from taskq.errors import MEANINGS, RETRYABLE, Refusal
-from taskq.fields import Kind, ListOf, Maybe, Record, kinds_of
+from taskq.fields import kinds_of, meaning_of, record_in
 from taskq.protocol import page_text, unpack
 from taskq.protocol.codec import FORMAT, NO_REQUEST, REFUSAL_TYPE, REPLY_BIT
 from taskq.protocol.connection import HELLO_SIZE_MAX
 from taskq.protocol.page_examples import render_examples, shown_value
-from taskq.protocol.page_fields import meaning_of
 from taskq.registry import MESSAGES, Message, Role, Sort
 from taskq.results import FINAL_STATES, TaskState, WaitCode
 
@@ -74,13 +73,6 @@ _WAIT_MEANINGS = {
     WaitCode.RESERVED: "the last room in `held_by` is kept for another task, until `until_wall_ms`",
 }
 
-_ROLES = {
-    Role.ANYONE: "none",
-    Role.PRODUCER: "producer",
-    Role.WORKER: "worker",
-    Role.ADMIN: "admin",
-}
-
 
 def render() -> str:
     """The whole page, as Markdown."""
@@ -135,7 +127,7 @@ def _overview() -> str:
         if row.sort is Sort.INTERNAL:
             continue
         reply = f"{_link(row.reply)} | 0x{row.code | REPLY_BIT:02X}" if row.reply else "(a push) |"
-        rows.append(f"| 0x{row.code:02X} | {_link(row.shape)} | {_ROLES[row.role]} | {reply} |")
+        rows.append(f"| 0x{row.code:02X} | {_link(row.shape)} | {_role(row)} | {reply} |")
     note = (
         "Role: what the key given in Hello must carry where the cluster asks for keys; `admin` may"
         " send everything.\n\n"
@@ -144,13 +136,17 @@ def _overview() -> str:
 
 
 def _message(row: Message) -> str:
-    who = f"role {_ROLES[row.role]}" if row.reply else "pushed by the node"
+    who = f"role {_role(row)}" if row.reply else "pushed by the node"
     text = f"### {row.name}\n\nType 0x{row.code:02X}, {who}. {_prose(row.shape)}\n\n"
     text += _fields(row.shape)
     if row.reply:
         text += f"\nReply: type 0x{row.code | REPLY_BIT:02X}, {_link(row.reply)}"
         text += f", each good answer being {_link(row.member)}.\n" if row.member else ".\n"
     return text
+
+
+def _role(row: Message) -> str:
+    return "none" if row.role is Role.ANYONE else row.role.value
 
 
 def _link(shape: type) -> str:
@@ -188,13 +184,7 @@ def _records() -> Iterator[str]:
 
 
 def _inside(shape: type) -> list[type | None]:
-    return [_record_in(kind) for kind in kinds_of(shape).values()]
-
-
-def _record_in(kind: Kind) -> type | None:
-    while isinstance(kind, (ListOf, Maybe)):
-        kind = kind.inner
-    return kind.shape if isinstance(kind, Record) else None
+    return [record_in(kind) for kind in kinds_of(shape).values()]
 
 
 def _limits() -> str:

@@ -89,13 +89,17 @@ def test_an_empty_shape_is_made_though_it_is_false() -> None:
 @pytest.mark.parametrize(
     ("values", "words"),
     [
-        (None, "Pair: expected an array, got None"),
+        (None, "Pair: must be an array, got None"),
         ([], "Pair: expected 1..2 fields, got 0"),
         ([1, [], 3], "Pair: expected 1..2 fields, got 3"),
-        ([0], "number: got 0, allowed: int 1..9"),
-        ([True], "number: got True, allowed: int 1..9"),
-        ([1, ["a", 5]], "words[1]: got 5, allowed: str of 0..3 characters"),
-        ([1, ["a"] * 3], "words: got list of 3, allowed: array of 0..2: str of 0..3 characters"),
+        ([0], "number: must be an integer from 1 to 9, got 0"),
+        ([True], "number: must be an integer from 1 to 9, got True"),
+        ([1, ["a", 5]], "words[1]: must be a string of 0 to 3 characters, got 5"),
+        (
+            [1, ["a"] * 3],
+            "words: must be an array of 0 to 2 items, each a string of 0 to 3 characters,"
+            " got list of 3",
+        ),
     ],
 )
 def test_the_first_wrong_field_is_named_with_what_is_allowed(values: Any, words: str) -> None:
@@ -107,9 +111,9 @@ def test_a_wrong_record_in_a_list_and_a_wrong_pair_in_a_map_are_named() -> None:
         pairs: Annotated[list[Any], ListOf(Record(Pair), 5)]
         headers: Annotated[dict[str, str], MapOf(Text(3, 1), Text(3), 2)]
 
-    assert explain(Holder, [[[1], [0]], {}]).startswith("pairs[1].number: got 0")
-    assert explain(Holder, [[], {"abcd": ""}]).startswith("headers: a key: got 'abcd'")
-    assert explain(Holder, [[], {"abc": 5}]).startswith("headers['abc']: got 5")
+    assert explain(Holder, [[[1], [0]], {}]).startswith("pairs[1].number: must be an integer")
+    assert explain(Holder, [[], {"abcd": ""}]).startswith("headers: a key: must be a string")
+    assert explain(Holder, [[], {"abc": 5}]).startswith("headers['abc']: must be a string")
 
 
 def test_what_is_shown_is_short_whatever_was_sent() -> None:
@@ -132,8 +136,8 @@ def test_explaining_compiles_nothing_for_members(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(fields, "eval", counting, raising=False)
     wrong = [[1] * 999 + [-1]]
     assert not compile_check(Many)(wrong)
-    assert explain(Many, wrong).startswith("numbers[999]: got -1")
+    assert explain(Many, wrong).startswith("numbers[999]: must be an integer")
     assert 0 < len(compiled) < 10
     del compiled[:]
-    assert explain(Many, wrong).startswith("numbers[999]: got -1")
+    assert explain(Many, wrong).startswith("numbers[999]: must be an integer")
     assert compiled == []

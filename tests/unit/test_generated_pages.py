@@ -5,10 +5,9 @@ from pathlib import Path
 import pytest
 
 import taskq
+from cluster.gateway.rest import page as routes
 from taskq.app import reference
 from taskq.protocol import page
-from taskq.protocol.page_fields import MEANINGS, meaning_of
-from taskq.registry import MESSAGE_OF
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -24,21 +23,9 @@ def test_the_protocol_page_does_not_depend_on_the_run() -> None:
     assert "{" not in "".join(line for line in page.render().splitlines() if "`" not in line)
 
 
-def test_a_field_without_a_meaning_stops_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(MEANINGS, "lowest_unanswered")
-    with pytest.raises(KeyError, match="lowest_unanswered"):
-        page.render()
-
-
-def test_no_meaning_is_left_over() -> None:
-    shapes = {shape for row in MESSAGE_OF.values() for shape in (row.shape, row.reply, row.member)}
-    names = {shape.__name__ for shape in shapes if shape is not None}
-    for entry in MEANINGS:
-        owner, _, field = entry.rpartition(".")
-        if owner and owner in names:
-            shape = next(each for each in shapes if each and each.__name__ == owner)
-            assert meaning_of(shape, field) == MEANINGS[entry]
-        assert f"`{field}`" in page.render(), f"{entry} is not on the page"
+def test_the_table_of_routes_is_up_to_date() -> None:
+    found = (DOCS / "rest-routes.md").read_text(encoding="utf-8")
+    assert found == routes.render(), "docs/rest-routes.md is out of date: make docs"
 
 
 def test_the_reference_is_up_to_date() -> None:

@@ -6,11 +6,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import taskq.commands  # noqa: F401  # fills the registry
+import taskq.messages  # noqa: F401  # fills the registry
 from taskq import registry
-from taskq.fields import Int, Kind, MapOf, kinds_of
+from taskq.errors import Refusal
+from taskq.fields import (
+    Duration,
+    Int,
+    Kind,
+    MapOf,
+    Time,
+    core_of,
+    file_of,
+    kinds_of,
+    meaning_of,
+    record_in,
+)
+from taskq.levels import LEVEL_MAX
 from taskq.protocol import unpack
-from taskq.registry import MESSAGE_OF, MESSAGES, Message, Role, Sort, message
+from taskq.registry import LATER, MESSAGE_OF, MESSAGES, Message, Role, Sort, message
 from taskq.results import BatchReply
 from tests.unit.protocol.wire_values import extremes, illegal, legal_fields, sample
 
@@ -31,12 +44,46 @@ def test_rows_are_found_by_code_and_by_class() -> None:
 
 def test_sort_role_and_reply_fit_together() -> None:
     for row in ROWS:
-        assert (row.reply is None) == (row.sort in (Sort.INTERNAL, Sort.PUSH)), row
-        assert (row.member is not None) == (row.reply is BatchReply), row
-        without_key = (Sort.SESSION, Sort.INTERNAL, Sort.PUSH)
-        assert (row.role is Role.ANYONE) == (row.sort in without_key), row
-        for shape in (row.shape, row.reply, row.member):
-            assert shape is None or (shape.__doc__ or "").strip(), shape
+        where = f"{row.name} in {file_of(row.shape)}"
+        is_request = row.sort not in (Sort.INTERNAL, Sort.PUSH)
+        assert (row.reply is not None) == is_request, f"{where}: a request needs `reply`"
+        is_batch = row.reply is BatchReply
+        assert (row.member is not None) == is_batch, f"{where}: a BatchReply needs `member`"
+        needs_key = is_request and row.sort is not Sort.SESSION
+        assert (row.role is not Role.ANYONE) == needs_key, f"{where}: a request needs `role`"
+        if row.sort is Sort.READ:
+            assert "stale" in row.kinds, f"{where}: a question needs `stale: Stale = False`"
+
+
+def _shapes_of_users() -> list[type]:
+    """All messages, replies and records that clients see."""
+    rows = [row for row in ROWS if row.sort is not Sort.INTERNAL]
+    found = [Refusal, *(one for row in rows for one in (row.shape, row.reply, row.member) if one)]
+    for shape in found:
+        found += filter(None, map(record_in, kinds_of(shape).values()))
+    return found
+
+
+def test_every_message_and_field_is_described() -> None:
+    for shape in _shapes_of_users():
+        where = f"{shape.__name__} in {file_of(shape)}"
+        # A NamedTuple without a docstring gets its signature as one.
+        assert not (shape.__doc__ or "").startswith(f"{shape.__name__}("), f"{where}: no docstring"
+        for name, kind in kinds_of(shape).items():
+            assert record_in(kind) or meaning_of(shape, name), (
+                f'{where}: `{name}` needs a meaning, as in Annotated[Count, "what it holds"]'
+            )
+
+
+def test_a_name_with_a_unit_has_the_kind_for_it() -> None:
+    """Nothing is inferred from a name, so REST would give such a field in milliseconds."""
+    for shape in _shapes_of_users():
+        for name, kind in kinds_of(shape).items():
+            if name.endswith("_ms"):
+                wanted = Time if name.endswith("wall_ms") else Duration
+                assert isinstance(core_of(kind), wanted), (
+                    f"{shape.__name__} in {file_of(shape)}: `{name}` must be a {wanted.__name__}"
+                )
 
 
 # A code is never reused and never changes: entries in logs and clients elsewhere depend on it.
@@ -95,6 +142,16 @@ def test_codes_do_not_change() -> None:
     assert {code: MESSAGES[code].name for code in CODES} == CODES
 
 
+def test_a_new_command_names_its_feature_level() -> None:
+    """Otherwise it could enter the log while a member cannot read it."""
+    for row in ROWS:
+        if row.sort in (Sort.COMMAND, Sort.INTERNAL) and row.code not in CODES:
+            assert row.shape in LATER, (
+                f"{row.name} in {file_of(row.shape)} needs `since={LEVEL_MAX}`, or the next level"
+                " in taskq/levels.py if that one is released"
+            )
+
+
 @pytest.mark.parametrize("row", ROWS, ids=_name)
 def test_each_field_takes_its_limits_and_names_itself_beyond_them(row: Message) -> None:
     for position, (field, kind) in enumerate(row.kinds.items()):
@@ -135,7 +192,7 @@ def test_the_number_of_fields_is_checked() -> None:
 def _wrong_numbers_are_refused(row: Message) -> None:
     fields = [sample(kind) for kind in row.kinds.values()]
     for wrong in ([*fields, None], None, {}, "text", b"bytes", 7, tuple(fields)):
-        with pytest.raises(ValueError, match=f"{row.name}: expected"):
+        with pytest.raises(ValueError, match=f"{row.name}: (expected|must be an array)"):
             row.parse(wrong)
     required = len(fields) - len(row.shape._field_defaults)  # type: ignore[attr-defined]
     if required:

@@ -159,7 +159,8 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     # A state is a value of the table; `tried` holds members of the enum, which are equal to it.
     assert every - legal - {(origin, int(to)) for origin, to in seen.tried} == set()
     # Features have tests of their own, in the folders of their names.
-    assert seen.commands == {one for one in HANDLERS if one.__module__ == commands.__name__}
+    core = {one for one in HANDLERS if one.__module__ == commands.__name__}
+    assert seen.commands == core, "every command needs a script in tests/unit/scripts/"
 
 
 def _rewrite(names: list[str]) -> None:

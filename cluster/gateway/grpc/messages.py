@@ -24,13 +24,12 @@ from cluster.gateway.grpc.schema import (
     Field,
     Shape,
     calls,
-    is_id,
     name_of,
     shapes,
     states,
 )
 from taskq.errors import Refusal
-from taskq.fields import Kind, ListOf, MapOf, Maybe, Record, kinds_of
+from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, kinds_of
 from taskq.protocol.revive import revive
 from taskq.registry import Message
 
@@ -45,7 +44,7 @@ _SCALARS = {
 
 
 class BadField(Exception):
-    """A field holds what no command can; the text names it."""
+    """A field has an invalid value; the text names it."""
 
 
 def describe() -> FileDescriptorProto:
@@ -163,7 +162,7 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
             return lambda message: command_of(kind.shape, message)
         case MapOf():
             return dict
-    if is_id(kind):
+    if isinstance(kind, Id):
         return lambda text: _id_of(name, text)
     return lambda value: value
 
@@ -172,7 +171,7 @@ def _id_of(name: str, text: str) -> bytes:
     try:
         return UUID(text).bytes
     except ValueError:
-        raise BadField(f"{name}: {text[:60]!r} is not a UUID") from None
+        raise BadField(f"{name}: must be a UUID, got {text[:60]!r}") from None
 
 
 # --- to clients ----------------------------------------------------------------------------------
@@ -221,8 +220,8 @@ def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:
 def _item_of(kind: Kind) -> Callable[[Any], Any]:
     if isinstance(kind, Record):
         return message_of
-    if isinstance(kind, ListOf):
+    if isinstance(kind, NodeAddress):
         return lambda pair: class_of(PAIR.name)(node_id=pair[0], address=pair[1])
-    if is_id(kind):
+    if isinstance(kind, Id):
         return lambda data: str(UUID(bytes=data))
     return lambda value: value

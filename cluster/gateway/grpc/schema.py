@@ -9,23 +9,13 @@ so numbers never change their meaning. `text.py` writes this down as `taskq.prot
 from __future__ import annotations
 
 import inspect
+import re
 from functools import cache
 from typing import Any, NamedTuple
 
+from taskq import fields as kinds
 from taskq.errors import Refusal
-from taskq.fields import (
-    Answer,
-    Bool,
-    Bytes,
-    Int,
-    Kind,
-    ListOf,
-    MapOf,
-    Maybe,
-    Record,
-    Text,
-    kinds_of,
-)
+from taskq.fields import Kind, core_of, kinds_of, meaning_of, record_in
 from taskq.registry import MESSAGE_OF, MESSAGES, Message, Sort
 from taskq.results import ClaimedTask, TaskState
 
@@ -201,60 +191,45 @@ def _add(found: dict[str, Shape], shape: Any, *, is_request: bool) -> None:
     defaults = shape._field_defaults
     fields = []
     for number, (field, kind) in enumerate(kinds_of(shape).items(), start=1):
-        for inner in _records_in(kind):
+        if inner := record_in(kind):
             _add(found, inner, is_request=is_request)
         type_, rule = _type_of(kind)
         # Without presence nobody could tell "not said" from zero, which is another value here.
         if is_request and field in defaults and not rule and defaults[field]:
             rule = "optional"
-        fields.append(Field(field, number, type_, rule, text=_note_on(kind)))
+        fields.append(Field(field, number, type_, rule, text=_note_on(shape, field)))
     found[name] = Shape(name, _text_of(shape), tuple(fields))
-
-
-def _records_in(kind: Kind) -> list[type]:
-    if isinstance(kind, Record):
-        return [kind.shape]
-    if isinstance(kind, (Maybe, ListOf)):
-        return _records_in(kind.inner)
-    return []
-
-
-def is_id(kind: Kind) -> bool:
-    """Whether a value is an id of 16 bytes, which people write as a UUID."""
-    return isinstance(kind, Bytes) and kind.size_min == kind.size_max == 16
 
 
 def _type_of(kind: Kind) -> tuple[str, str]:
     """Type and rule of a field."""
     match kind:
-        case Maybe(inner):
+        case kinds.Maybe(inner):
             return _type_of(inner)[0], "optional"
-        case ListOf(ListOf()):
-            return PAIR.name, "repeated"
-        case ListOf(inner):
+        case kinds.NodeAddress():
+            return PAIR.name, ""
+        case kinds.ListOf(inner) if not _type_of(inner)[1]:
             return _type_of(inner)[0], "repeated"
-        case MapOf():
+        case kinds.MapOf():
             return _type_of(kind.value)[0], "map"
-        case Record():
+        case kinds.Record():
             return name_of(kind.shape), ""
-        case Int(1, 8):
+        case kinds.StateNumber():
             return STATE, ""
-        case Int():
+        case kinds.Int():
             return ("int32" if kind.low >= -INT32_MAX and kind.high <= INT32_MAX else "int64"), ""
-        case Bool():
+        case kinds.Bool():
             return "bool", ""
-        case Text():
+        case kinds.Text() | kinds.Id():
             return "string", ""
-        case Bytes():
-            return ("string" if is_id(kind) else "bytes"), ""
-        case Answer():
-            raise AssertionError("a batch has a message of its own")
-    raise AssertionError(f"no type for {kind}")
+        case kinds.Bytes():
+            return "bytes", ""
+    raise AssertionError(f"gRPC has no type for {kind}: add one in cluster/gateway/grpc/schema.py")
 
 
-def _note_on(kind: Kind) -> str:
-    inner = kind.inner if isinstance(kind, (Maybe, ListOf)) else kind
-    return "UUID" if is_id(inner) else ""
+def _note_on(shape: type, field: str) -> str:
+    meaning = re.sub(r"\bnil\b", "unset", meaning_of(shape, field))
+    return f"UUID: {meaning}" if isinstance(core_of(kinds_of(shape)[field]), kinds.Id) else meaning
 
 
 def _text_of(shape: type) -> str:

@@ -16,6 +16,7 @@ from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of
 from cluster.gateway.page.flow import limits, schedules
 from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
 from cluster.gateway.rest.terms import shown_terms
+from taskq.client.forms import PAGE, converted
 from taskq.client.waiting import Failure, added_up
 from taskq.commands import (
     DescribeTask,
@@ -53,6 +54,8 @@ BLAMED_COUNT = 250
 # How much of a payload and of a result is shown. Bytes.
 SHOWN_SIZE_MAX = 65_536
 ERROR_LENGTH_MAX = 20_000
+# The fields of a task in a row of a table.
+ROW = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
 
 View = Callable[[Asker, Survey, Asked], Awaitable[dict[str, Any]]]
 
@@ -189,38 +192,22 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     if details.payload is not None:
         arguments = shown_arguments(details.payload, view.size, view.headers)
     found = {
+        **converted(view, PAGE),
         **_brief(view),
-        "priority": view.priority,
-        "headers": view.headers,
         "terms": shown_terms(details.terms),
-        "size": view.size,
-        "due": view.due_wall_ms,
-        "retries": view.retries,
-        "max_retries": view.max_retries,
-        "cancel_requested": view.cancel_requested,
-        "reason": view.reason,
-        "worker": view.worker,
         "attempts": [_attempt(one) for one in view.attempts],
         "arguments": arguments,
         "arguments_hidden": details.payload_hidden,
         "why": waiting_text(cause, details.wall_ms),
         "why_level": level_of(cause),
         "worker_name": cause.worker_name,
-        "has_result": view.has_result,
         "result": await _result(asker, task_id) if view.has_result else None,
     }
     return {"task": found}
 
 
 def _attempt(one: Attempt) -> dict[str, Any]:
-    return {
-        "number": one.number,
-        "worker": one.worker,
-        "started": one.started_wall_ms,
-        "ended": one.ended_wall_ms,
-        "outcome": one.outcome,
-        "error": one.error[-ERROR_LENGTH_MAX:],
-    }
+    return converted(one, PAGE) | {"error": one.error[-ERROR_LENGTH_MAX:]}
 
 
 async def _result(asker: Asker, task_id: bytes) -> str:
@@ -341,17 +328,8 @@ def _brief(view: TaskView) -> dict[str, Any]:
     """A task as a row of a table."""
     last = view.attempts[-1] if view.attempts else None
     error = "" if last is None else last.error.rstrip().rpartition("\n")[2][:500]
-    return {
-        "id": str(UUID(bytes=view.task_id)),
-        "state": TaskState(view.state).name.lower(),
-        "queue": view.queue,
-        "name": view.name,
-        "attempt": view.attempt,
-        "submitted": view.submitted_wall_ms,
-        "started": view.started_wall_ms,
-        "ended": view.ended_wall_ms,
-        "error": error or view.reason,
-    }
+    found = converted(view, PAGE)
+    return {name: found[name] for name in ROW} | {"error": error or view.reason}
 
 
 def _number(text: str) -> int:

@@ -51,7 +51,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _no_number(text: str) -> Any:
-    raise ValueError(f"{text} is no number of JSON")
+    raise ValueError(f"{text} is not a valid JSON number")
 
 
 def _finite(text: str) -> float:
@@ -89,7 +89,7 @@ def read_content(name: str, given: dict[str, Any]) -> bytes | None:
     Raises ValueError that names the property."""
     encoded = f"{name}_base64"
     if name in given and encoded in given:
-        raise ValueError(f"{name}, {encoded}: give one of them")
+        raise ValueError(f"{name}, {encoded}: give only one of them")
     if name in given:
         return write_json(given.pop(name))
     if encoded not in given:
@@ -97,7 +97,7 @@ def read_content(name: str, given: dict[str, Any]) -> bytes | None:
     try:
         return base64.b64decode(given.pop(encoded), validate=True)
     except (binascii.Error, TypeError, ValueError):
-        raise ValueError(f"{encoded}: allowed is base64") from None
+        raise ValueError(f"{encoded}: must be base64") from None
 
 
 def write_json(value: Any) -> bytes:
@@ -110,11 +110,11 @@ def read_payload(given: dict[str, Any], headers: dict[str, str]) -> bytes:
     value, or bytes. Bytes without a type of their own get one in `headers`. Raises ValueError."""
     call = {name: given.pop(name) for name in ("args", "kwargs") if name in given}
     if call and ("payload" in given or "payload_base64" in given):
-        raise ValueError("args, kwargs: they are the payload; give no other")
+        raise ValueError("args, kwargs: cannot be combined with payload or payload_base64")
     if not isinstance(call.get("args", []), list):
-        raise ValueError("args: allowed is a list")
+        raise ValueError("args: must be an array")
     if not isinstance(call.get("kwargs", {}), dict):
-        raise ValueError("kwargs: allowed is an object")
+        raise ValueError("kwargs: must be an object")
     if call:
         return write_json(call)
     is_bytes = "payload_base64" in given

@@ -3,59 +3,69 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
 from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest.contents import read_content, read_payload, write_content
-from cluster.gateway.rest.fields import Field, Schema, fields_of, json_name
+from cluster.gateway.rest.fields import Field, Schema, fields_of
 from cluster.gateway.rest.terms import TERM_FIELDS, TERM_SCHEMAS, TERMS, shown_terms, take_terms
+from taskq.client.forms import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
-from taskq.fields import Bytes, Kind, ListOf, Maybe, Record, kinds_of
+from taskq.fields import (
+    Content,
+    Kind,
+    ListOf,
+    Maybe,
+    Payload,
+    Record,
+    TermTexts,
+    Time,
+    core_of,
+    kinds_of,
+    meaning_of,
+    record_in,
+)
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.flow import PutLimit
-from taskq.results import BatchReply, Cause, Done
+from taskq.results import BatchReply, Cause, Done, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
 
-CONTENTS = ("payload", "result", "value")
 _RATE: Schema = {"type": "string", "maxLength": 40, "description": "With its period: 500/m"}
 
 
-def is_content(name: str, kind: Kind) -> bool:
+def is_content(kind: Kind) -> bool:
     """Whether a field is the payload or the result of a task, or a value of a map."""
-    inner = kind.inner if isinstance(kind, Maybe) else kind
-    return name in CONTENTS and isinstance(inner, Bytes)
+    return isinstance(core_of(kind), Content)
 
 
 def _makes_task(shape: type) -> bool:
     """Whether a request has a payload, which may be given as `args` and `kwargs`."""
-    return "payload" in kinds_of(shape)
+    return any(isinstance(kind, Payload) for kind in kinds_of(shape).values())
 
 
-def record_in(kind: Kind) -> type | None:
-    """The shape of the records in a list; None for any other kind."""
-    inner = kind.inner if isinstance(kind, ListOf) else None
-    return inner.shape if isinstance(inner, Record) else None
-
-
-def about_of(shape: type) -> str:
-    """The docstring of a message, with the names and words of JSON."""
-    text = " ".join((shape.__doc__ or "").split())
-    text = re.sub(r"`(\w+_ms)`", lambda found: f"`{json_name(found[1])}`", text)
+def about_of(shape: type, field: str | None = None) -> str:
+    """The docstring of a message or the meaning of a field, with the names and words of JSON."""
+    text = " ".join((shape.__doc__ or "").split()) if field is None else meaning_of(shape, field)
+    if field is not None and isinstance(kinds_of(shape)[field], Time):
+        text = text.replace("; 0:", "; not set:")
+    for name in kinds_of(shape):
+        text = text.replace(f"`{name}`", f"`{name_in(REST, shape, name)}`")
     return re.sub(r"\bnil\b", "null", text)
+
+
+def described(schema: Schema, shape: type, field: str) -> Schema:
+    """A schema or parameter with the meaning of the field that it stands for."""
+    return {**schema, "description": about_of(shape, field)}
 
 
 @cache
 def fields_by_name(shape: type) -> dict[str, Field]:
     """The fields of a message or reply by their names in JSON, except contents, records and
     terms."""
-    wanted = {
-        name
-        for name, kind in kinds_of(shape).items()
-        if not is_content(name, kind) and record_in(kind) is None and name != TERMS
-    }
+    wanted = kinds_of(shape).keys() - dict(_special(shape))
     return {field.name: field for field in fields_of(shape, frozenset(wanted))}
 
 
@@ -64,31 +74,27 @@ def fields_by_name(shape: type) -> dict[str, Field]:
 
 def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
     """The object for a reply, or a record of one."""
-    shape: type = type(reply)
-    writers, contents, records = _writers(shape)
-    document = {name: write(getattr(reply, field)) for field, name, write in writers}
-    for name in contents:
-        headers = getattr(reply.tasks[0] if "tasks" in records else reply, "headers", {})
-        document |= write_content(name, getattr(reply, name), headers, as_bytes=as_bytes)
-    for name in records:
-        members = getattr(reply, name)
-        document[name] = [write_reply(one, as_bytes=as_bytes) for one in members]
-    if "causes" in records:
-        for written, cause in zip(document["causes"], reply.causes, strict=True):
-            written["text"] = waiting_text(cause, reply.wall_ms)
+    document = converted(reply, REST)
+    for name, kind in _special(reply.__class__):
+        value = document.pop(name)
+        if isinstance(kind, Content):
+            task = reply.tasks[0] if type(reply) is TaskDetails else reply
+            document |= write_content(name, value, getattr(task, "headers", {}), as_bytes=as_bytes)
+        elif isinstance(kind, Record):
+            document[name] = [write_reply(one, as_bytes=as_bytes) for one in value]
+            if kind.shape is Cause:
+                for written, cause in zip(document[name], value, strict=True):
+                    written["text"] = waiting_text(cause, reply.wall_ms)
+        else:
+            document[name] = shown_terms(value)
     return document
 
 
 @cache
-def _writers(
-    shape: type,
-) -> tuple[list[tuple[str, str, Callable[[Any], Any]]], list[str], list[str]]:
-    plain = [(one.field, one.name, one.form.write) for one in fields_by_name(shape).values()]
-    kinds = kinds_of(shape)
-    if TERMS in kinds:
-        plain.append((TERMS, TERMS, shown_terms))
-    contents = [name for name, kind in kinds.items() if is_content(name, kind)]
-    return plain, contents, [name for name, kind in kinds.items() if record_in(kind)]
+def _special(shape: type) -> list[tuple[str, Kind]]:
+    """The fields that are contents, records or terms."""
+    kinds = ((name, core_of(kind)) for name, kind in kinds_of(shape).items())
+    return [(name, kind) for name, kind in kinds if isinstance(kind, Content | Record | TermTexts)]
 
 
 def write_answers(reply: BatchReply, member: type) -> dict[str, Any]:
@@ -116,7 +122,7 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
         if name in values:
             continue
         inner = record_in(kind)
-        if is_content(name, kind):
+        if is_content(kind):
             if (content := read_content(name, given)) is not None:
                 values[name] = content
         elif inner is not None and name in given:
@@ -125,13 +131,13 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
         field = fields.get(name)
         if field is None or field.field in fixed:
             known = ", ".join(names_of(shape, fixed)) or "none"
-            raise ValueError(f"{name[:60]}: unknown; there are: {known}")
+            raise ValueError(f"{name[:60]}: unknown field; the fields are: {known}")
         values[field.field] = field.read(value)
     for name, kind in kinds_of(shape).items():
         if name in values or name in shape._field_defaults:  # type: ignore[attr-defined]
             continue
         if not isinstance(kind, Maybe):
-            raise ValueError(f"{json_name(name)}: is missing")
+            raise ValueError(f"{name_in(REST, shape, name)}: is required")
         values[name] = None
     return shape(**values)
 
@@ -150,9 +156,9 @@ def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
     if shape is not PutLimit or not isinstance(given.get("rate"), str):
         return {}
     if "period" in given:
-        raise ValueError("period: a rate such as 500/m has its own")
+        raise ValueError("period: cannot be combined with a rate such as 500/m")
     if len(given["rate"]) > _RATE["maxLength"]:
-        raise ValueError("rate: allowed is a number, or a text such as 500/m")
+        raise ValueError("rate: must be a number, or a string such as 500/m")
     rate, period_ms = parse_rate(given.pop("rate"))
     return {"rate": rate, "period_ms": period_ms}
 
@@ -160,11 +166,13 @@ def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
 def _records(name: str, shape: type, value: Any, kind: Kind) -> list[Any]:
     assert isinstance(kind, ListOf), "only lists hold records"
     if not isinstance(value, list) or not kind.count_min <= len(value) <= kind.count_max:
-        raise ValueError(f"{name}: allowed is a list of {kind.count_min} to {kind.count_max}")
+        raise ValueError(
+            f"{name}: must be an array of {kind.count_min} to {kind.count_max} objects"
+        )
     found = []
     for place, member in enumerate(value):
         if not isinstance(member, dict):
-            raise ValueError(f"{name}[{place}]: allowed is an object")
+            raise ValueError(f"{name}[{place}]: must be an object")
         try:
             found.append(read_command(shape, member, {}))
         except ValueError as error:
@@ -178,9 +186,9 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
     for name, kind in kinds_of(shape).items():
         if record_in(kind) is not None:
             names.append(name)
-        elif is_content(name, kind) and name not in fixed:
+        elif is_content(kind) and name not in fixed:
             names += [name, f"{name}_base64"]
-        elif name == TERMS:
+        elif isinstance(kind, TermTexts):
             names += TERM_FIELDS
     return names + (["args", "kwargs"] if _makes_task(shape) else [])
 
@@ -191,13 +199,13 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
 def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, Schema]) -> Schema:
     """The schema of an object that `read_command` takes. Those of records go into `schemas`."""
     fields = [one for one in fields_by_name(shape).values() if one.field not in fixed]
-    properties = {one.name: input_schema(one) for one in fields}
+    properties = {one.name: described(input_schema(one), shape, one.field) for one in fields}
     required = [one.name for one in fields if one.required]
     for name, kind in kinds_of(shape).items():
         if name in fixed:
             continue
-        if is_content(name, kind):
-            properties |= _content_schemas(name, "What a worker gets" if name == "payload" else "")
+        if is_content(kind):
+            properties |= _content_schemas(shape, name)
         elif inner := record_in(kind):
             assert isinstance(kind, ListOf), "only lists hold records"
             schemas[f"{inner.__name__}Request"] = schema_of_request(inner, {}, schemas)
@@ -209,7 +217,7 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
                 "maxItems": kind.count_max,
             }
             required.append(name)
-        elif name == TERMS:
+        elif isinstance(kind, TermTexts):
             properties |= TERM_SCHEMAS
     if _makes_task(shape):
         properties["args"] = {"type": "array", "description": "Arguments of the function"}
@@ -226,19 +234,18 @@ def input_schema(field: Field) -> Schema:
     if schema.get("format") == "date-time" and not isinstance(field.kind, Maybe):
         schema["type"] = "string"
     if not field.required and field.default is not None and field.default != {}:
-        schema["default"] = field.form.write(field.default)
+        schema["default"] = field.write(field.default)
     return schema
 
 
-def _content_schemas(name: str, about: str) -> dict[str, Schema]:
+def _content_schemas(shape: type, name: str) -> dict[str, Schema]:
     encoded: Schema = {
         "type": "string",
         "contentEncoding": "base64",
         "maxLength": -(-FRAME_SIZE_MAX // 3) * 4,
         "description": "The same as bytes",
     }
-    value: Schema = {"description": about or "Any JSON value"}
-    return {name: value, f"{name}_base64": encoded}
+    return {name: described({}, shape, name), f"{name}_base64": encoded}
 
 
 def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
@@ -248,22 +255,21 @@ def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
         return reference
     schemas[shape.__name__] = {}  # known from now on, also to itself
     fields = fields_by_name(shape).values()
-    properties = {one.name: one.form.schema for one in fields}
+    properties = {one.name: described(one.form.schema, shape, one.field) for one in fields}
     required = [one.name for one in fields]
     for name, kind in kinds_of(shape).items():
-        if is_content(name, kind):
-            properties |= _content_schemas(name, "")
+        if is_content(kind):
+            properties |= _content_schemas(shape, name)
         elif inner := record_in(kind):
             properties[name] = {"type": "array", "items": schema_of_reply(inner, schemas)}
             required.append(name)
-        elif name == TERMS:
+        elif isinstance(kind, TermTexts):
             properties[name] = {"type": "object", "properties": TERM_SCHEMAS}
     if shape is Cause:
         properties["text"] = {"type": "string", "description": "The same in one sentence"}
-    about = about_of(shape)
     schemas[shape.__name__] = {
         "type": "object",
-        "description": about,
+        "description": about_of(shape),
         "properties": properties,
         "required": required,
     }

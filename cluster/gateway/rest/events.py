@@ -77,7 +77,7 @@ class Events:
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
         if len(self._readers) >= READER_COUNT_MAX:
-            text = f"{READER_COUNT_MAX} clients read events already"
+            text = f"the limit of {READER_COUNT_MAX} event streams is reached"
             raise Problem(503, ErrorCode.TOO_MANY_CONNECTIONS, text)
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         stream = self._stream(caller, queue, place)
@@ -137,7 +137,7 @@ class Events:
                 async with self._changing:
                     await self._look()
             except TaskqError as error:
-                log.warning("events wait for the node", why=str(error))
+                log.warning("events are delayed because the node does not answer", why=str(error))
             await asyncio.sleep(LOOK_SECS)
         self._looking = None
         for reader in self._readers:
@@ -164,7 +164,7 @@ def _queue_of(request: Request) -> str:
     """The parameter `queue`. Raises Problem."""
     names = [name for name, _ in request.query_params.multi_items()]
     if names != ["queue"]:
-        text = "queue: name one queue, and nothing else"
+        text = "queue: is required, and must be the only parameter"
         raise Problem(400, ErrorCode.INVALID_REQUEST, text)
     try:
         queue: str = fields_by_name(ListTasks)["queue"].read(request.query_params["queue"])
@@ -183,7 +183,7 @@ def _place_of(request: Request) -> bytes | None:
     except ValueError:
         place = b""
     if len(place) != PLACE_SIZE:
-        text = "Last-Event-ID: allowed is the id of an event"
+        text = "Last-Event-ID: must be the id of an event"
         raise Problem(400, ErrorCode.INVALID_REQUEST, text)
     return place
 

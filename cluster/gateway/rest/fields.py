@@ -1,20 +1,9 @@
-"""Fields of messages as JSON: names, values and schemas, all from the registry's kinds.
-
-    on the wire                       in JSON
-    delay_ms       1500               delay         1.5, seconds
-    ended_wall_ms  1767225600000      ended_at      "2026-01-01T00:00:00Z"; 0 is null
-    task_id        16 bytes           task_id       "0197f0a1-b2c3-7d4e-8f90-a1b2c3d4e5f6"
-    state          2                  state         "ready"
-    after          bytes              after         base64url, to be sent back as it is
-
-Payloads and results are in `contents.py`.
-"""
+"""Reads the fields of a request from JSON, and describes them as schemas. The kind of a field
+decides. `taskq/client/forms.py` writes them, and `contents.py` has payloads and results."""
 
 from __future__ import annotations
 
 import base64
-import binascii
-import math
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,43 +12,29 @@ from functools import cache
 from typing import Any
 from uuid import UUID
 
+from taskq import fields as kinds
+from taskq.client.forms import REST, STATE_WORDS, converter, name_in
 from taskq.client.options import PRIORITIES
-from taskq.fields import (
-    Answer,
-    Bool,
-    Bytes,
-    Int,
-    Kind,
-    ListOf,
-    MapOf,
-    Maybe,
-    Record,
-    Text,
-    compile_kind,
-    kinds_of,
-)
-from taskq.results import TaskState
+from taskq.fields import Kind, Maybe, Text, compile_kind, kinds_of
 
 Schema = dict[str, Any]
-ID_SIZE = 16
-STATES = {state.name.lower(): int(state) for state in TaskState}
-_STATE_WORDS = {number: word for word, number in STATES.items()}
+STATES = {word: number for number, word in STATE_WORDS.items()}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 # RFC 3339, section 5.6. `datetime` takes more.
 _TIME = re.compile(
     r"[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt][0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]+)?([Zz]|[+-][0-9]{2}:[0-9]{2})"
 )
-_RENAMED = {"id": "task_id", "wall_ms": "time"}
 
 
 @dataclass(frozen=True)
-class Form:
-    """How a kind of value looks in JSON. `read` raises ValueError that says what is allowed."""
+class Reader:
+    """How JSON gives a kind of value. `read` raises ValueError for a value that it cannot convert.
+    `allowed` completes "must be"."""
 
     schema: Schema
-    read: Callable[[Any], Any]
-    write: Callable[[Any], Any]
+    allowed: str
+    read: Callable[[Any], Any] = lambda value: value
 
 
 @dataclass(frozen=True)
@@ -69,7 +44,7 @@ class Field:
     field: str
     name: str
     kind: Kind
-    form: Form
+    form: Reader
     required: bool
     default: Any
 
@@ -77,22 +52,16 @@ class Field:
         """The value for the message. Raises ValueError that names the field."""
         try:
             found = self.form.read(value)
-        except ValueError as error:
-            raise ValueError(f"{self.name}: {error}") from None
-        if not compile_kind(self.kind)(found):
-            raise ValueError(f"{self.name}: {allowed(self.form.schema)}")
-        return found
+            if compile_kind(self.kind)(found):
+                return found
+        except (ValueError, OverflowError):
+            pass
+        raise ValueError(f"{self.name}: must be {self.form.allowed}")
 
-
-def json_name(field: str) -> str:
-    """The name of a field in JSON: without the unit, as every unit is the same there."""
-    if field in _RENAMED:
-        return _RENAMED[field]
-    if field == "run_at_wall_ms":
-        return "run_at"
-    if field.endswith("_wall_ms"):
-        return f"{field.removesuffix('_wall_ms')}_at"
-    return re.sub(r"_(ms|secs)(?=_|$)", "", field)
+    def write(self, value: Any) -> Any:
+        """The value for JSON."""
+        convert = converter(self.kind, REST)
+        return value if convert is None else convert(value)
 
 
 @cache
@@ -102,9 +71,9 @@ def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
     return tuple(
         Field(
             field=name,
-            name=json_name(name),
+            name=name_in(REST, shape, name),
             kind=kind,
-            form=form_of(name, kind),
+            form=reader_of(kind),
             required=name not in defaults and not isinstance(kind, Maybe),
             default=defaults.get(name),
         )
@@ -113,36 +82,31 @@ def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
     )
 
 
-def form_of(name: str, kind: Kind) -> Form:
-    """How the field `name` looks in JSON."""
-    if isinstance(kind, Maybe):
-        return _nullable(form_of(name, kind.inner))
-    if isinstance(kind, Int):
-        return _number(name, kind)
-    if isinstance(kind, Bytes):
-        return _bytes(name, kind)
-    if isinstance(kind, ListOf):
-        return _list(name, kind)
-    if isinstance(kind, MapOf):
-        inner = form_of("", kind.value)
-        schema: Schema = {
-            "type": "object",
-            "additionalProperties": inner.schema,
-            "maxProperties": kind.count_max,
-        }
-        if isinstance(kind.key, Text) and kind.key.size_min:
-            schema["propertyNames"] = _text(kind.key)
-        return Form(schema, _same, _same)
-    if isinstance(kind, Record):
-        raise TypeError(f"{name}: records are written by `documents.py`")
-    if isinstance(kind, Bool):
-        return Form({"type": "boolean"}, _same, _same)
-    assert isinstance(kind, Text | Answer), f"{name}: a kind that has no form in JSON yet: {kind}"
-    return Form(_text(kind) if isinstance(kind, Text) else {}, _same, _same)
-
-
-def _same(value: Any) -> Any:
-    return value
+def reader_of(kind: Kind) -> Reader:
+    """How JSON gives the values of a kind."""
+    match kind:
+        case Maybe(inner):
+            return _nullable(reader_of(inner))
+        case kinds.ListOf():
+            return _list(kind)
+        case kinds.MapOf():
+            return _map(kind)
+        case kinds.Int():
+            return _number(kind)
+        case kinds.Bool():
+            return Reader({"type": "boolean"}, kind.allowed())
+        case Text():
+            return Reader(_text(kind), kind.allowed())
+        case kinds.Id():
+            return Reader({"type": "string", "format": "uuid"}, "a UUID", _read_id)
+        case kinds.Bytes():
+            schema = {"type": "string", "maxLength": -(-kind.size_max // 3) * 4}
+            is_cursor = isinstance(kind, kinds.Position)
+            words = "a valid cursor, from the previous page" if is_cursor else "base64url"
+            return Reader(schema, words, _read_base64)
+        case kinds.Answer():
+            return Reader({}, kind.allowed())
+    raise AssertionError(f"REST has no form for {kind}: add one in cluster/gateway/rest/fields.py")
 
 
 def _text(kind: Text) -> Schema:
@@ -152,35 +116,60 @@ def _text(kind: Text) -> Schema:
     return {**schema, "minLength": kind.size_min} if kind.size_min else schema
 
 
-def _nullable(form: Form) -> Form:
-    schema = dict(form.schema)
+def _nullable(inner: Reader) -> Reader:
+    schema = dict(inner.schema)
     if isinstance(schema.get("type"), str):
         schema["type"] = [schema["type"], "null"]
         if "enum" in schema:
             schema["enum"] = [*schema["enum"], None]
     elif schema:
-        schema = {"anyOf": [form.schema, {"type": "null"}]}
-    return Form(
-        schema,
-        lambda value: None if value is None else form.read(value),
-        lambda value: None if value is None else form.write(value),
-    )
+        schema = {"anyOf": [inner.schema, {"type": "null"}]}
+    return Reader(schema, inner.allowed, lambda value: None if value is None else inner.read(value))
 
 
-def _number(name: str, kind: Int) -> Form:
-    if name == "state":
-        return Form({"type": "string", "enum": list(STATES)}, _read_state, _STATE_WORDS.__getitem__)
-    if name == "priority":
-        words = {"type": "string", "enum": list(PRIORITIES)}
-        numbers = {"type": "integer", "minimum": kind.low, "maximum": kind.high}
-        return Form({"anyOf": [numbers, words]}, _read_priority, _same)
-    if name.endswith("wall_ms") or name == "times":
-        schema: Schema = {"type": ["string", "null"], "format": "date-time"}
-        return Form(schema, _read_time, write_time)
-    if re.search(r"_ms(_|$)", name):
-        schema = {"type": "number", "minimum": kind.low / 1000, "maximum": kind.high / 1000}
-        return Form(schema, _read_seconds, _write_seconds)
-    return Form({"type": "integer", "minimum": kind.low, "maximum": kind.high}, _read_int, _same)
+def _list(kind: kinds.ListOf) -> Reader:
+    inner = reader_of(kind.inner)
+    schema = {"type": "array", "items": inner.schema, "maxItems": kind.count_max}
+    if kind.count_min:
+        schema["minItems"] = kind.count_min
+
+    def read(value: Any) -> Any:
+        return [inner.read(one) for one in value] if isinstance(value, list) else value
+
+    words = f"an array of {kind.count_min} to {kind.count_max} items, each {inner.allowed}"
+    return Reader(schema, words, read)
+
+
+def _map(kind: kinds.MapOf) -> Reader:
+    key, value = reader_of(kind.key), reader_of(kind.value)
+    schema = {
+        "type": "object",
+        "additionalProperties": value.schema,
+        "maxProperties": kind.count_max,
+    }
+    if isinstance(kind.key, Text) and kind.key.size_min:
+        schema["propertyNames"] = key.schema
+    words = f"each name {key.allowed} and each value {value.allowed}"
+    return Reader(schema, f"an object of at most {kind.count_max} properties, {words}")
+
+
+def _number(kind: kinds.Int) -> Reader:
+    schema: Schema = {"type": "integer", "minimum": kind.low, "maximum": kind.high}
+    match kind:
+        case kinds.StateNumber():
+            schema = {"type": "string", "enum": list(STATES)}
+            return Reader(schema, f"one of {', '.join(STATES)}", _read_state)
+        case kinds.PriorityNumber():
+            schema = {"anyOf": [schema, {"type": "string", "enum": list(PRIORITIES)}]}
+            return Reader(schema, f"{', '.join(PRIORITIES)} or {kind.allowed()}", _read_priority)
+        case kinds.Time():
+            schema = {"type": ["string", "null"], "format": "date-time"}
+            return Reader(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
+        case kinds.Duration():
+            low, high = kind.low / 1000, kind.high / 1000
+            words = f"a number of seconds from {low:.10g} to {high:.10g}"
+            return Reader({"type": "number", "minimum": low, "maximum": high}, words, _read_seconds)
+    return Reader(schema, kind.allowed(), _read_int)
 
 
 def _read_int(value: Any) -> Any:
@@ -189,95 +178,34 @@ def _read_int(value: Any) -> Any:
 
 
 def _read_state(value: Any) -> int:
-    if isinstance(value, str) and value in STATES:
-        return STATES[value]
-    raise ValueError(f"allowed is {', '.join(STATES)}")
+    if not isinstance(value, str) or value not in STATES:
+        raise ValueError
+    return STATES[value]
 
 
 def _read_priority(value: Any) -> Any:
-    if isinstance(value, str):
-        if value not in PRIORITIES:
-            raise ValueError(f"allowed is {', '.join(PRIORITIES)} or a number from 0 to 255")
-        return PRIORITIES[value]
-    return _read_int(value)
+    return PRIORITIES.get(value, value) if isinstance(value, str) else _read_int(value)
 
 
 def _read_seconds(value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ValueError("allowed is a number of seconds")
-    ms = value * 1000
-    if isinstance(ms, float) and not math.isfinite(ms):
-        raise ValueError("allowed is a smaller number of seconds")
-    return round(ms)
-
-
-def _write_seconds(value: int) -> int | float:
-    return value // 1000 if value % 1000 == 0 else value / 1000
+        raise ValueError
+    return round(value * 1000)
 
 
 def _read_time(value: Any) -> int:
-    wanted = "allowed is a time such as 2027-01-31T08:00:00Z"
     if not isinstance(value, str) or not _TIME.fullmatch(value):
-        raise ValueError(wanted)
-    try:
-        return (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
-    except (ValueError, OverflowError):
-        raise ValueError(wanted) from None
-
-
-def write_time(value: int) -> str | None:
-    """Unix milliseconds in RFC 3339; None for 0."""
-    if not value:
-        return None
-    moment = _EPOCH + timedelta(milliseconds=value)
-    return moment.isoformat(timespec="milliseconds" if value % 1000 else "seconds")[:-6] + "Z"
-
-
-def _bytes(name: str, kind: Bytes) -> Form:
-    if kind.size_min == kind.size_max == ID_SIZE:
-        schema: Schema = {"type": "string", "format": "uuid"}
-        return Form(schema, _read_id, lambda value: str(UUID(bytes=value)))
-    # A cursor: of use for nothing but to go on.
-    schema = {"type": "string", "maxLength": -(-kind.size_max // 3) * 4}
-    return Form(schema, _read_cursor, lambda value: base64.urlsafe_b64encode(value).decode())
+        raise ValueError
+    return (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
 
 
 def _read_id(value: Any) -> bytes:
     if not isinstance(value, str) or not _UUID.fullmatch(value):
-        raise ValueError("allowed is a UUID")
+        raise ValueError
     return UUID(value).bytes
 
 
-def _read_cursor(value: Any) -> bytes:
-    try:
-        return base64.b64decode(value, altchars=b"-_", validate=True)
-    except (binascii.Error, TypeError, ValueError):
-        raise ValueError("allowed is what the page before gave") from None
-
-
-def _list(name: str, kind: ListOf) -> Form:
-    inner = form_of(name, kind.inner)
-    schema = {"type": "array", "items": inner.schema, "maxItems": kind.count_max}
-    if kind.count_min:
-        schema["minItems"] = kind.count_min
-
-    def read(value: Any) -> Any:
-        return [inner.read(one) for one in value] if isinstance(value, list) else value
-
-    return Form(schema, read, lambda value: [inner.write(one) for one in value])
-
-
-def allowed(schema: Schema) -> str:
-    """What a schema allows, in words."""
-    kinds = schema.get("type", "another value")
-    kind = kinds if isinstance(kinds, str) else " or ".join(kinds)
-    if "minimum" in schema:
-        return f"allowed is {kind} from {schema['minimum']:.10g} to {schema['maximum']:.20g}"
-    if "pattern" in schema:
-        return f"allowed is {kind} matching {schema['pattern']}"
-    if "maxLength" in schema:
-        least, most = schema.get("minLength", 0), schema["maxLength"]
-        return f"allowed is {kind} of {least} to {most} characters"
-    if "maxItems" in schema:
-        return f"allowed is {kind} of {schema.get('minItems', 0)} to {schema['maxItems']} values"
-    return f"allowed is {kind}"
+def _read_base64(value: Any) -> bytes:
+    if not isinstance(value, str):
+        raise ValueError
+    return base64.b64decode(value, altchars=b"-_", validate=True)

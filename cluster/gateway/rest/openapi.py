@@ -1,4 +1,4 @@
-"""The OpenAPI document (3.1), made from `acts.py` and the registry."""
+"""The OpenAPI document (3.1), made from the registry."""
 
 from __future__ import annotations
 
@@ -7,14 +7,12 @@ from typing import Any
 
 from cluster.gateway.http.problem import PROBLEM_TYPE
 from cluster.gateway.ids import id_field_of
-from cluster.gateway.rest.acts import ACTS, Act, Way
 from cluster.gateway.rest.dead_letters import PLACE_SIZE
 from cluster.gateway.rest.documents import (
     about_of,
     fields_by_name,
     input_schema,
     is_content,
-    record_in,
     schema_of_answers,
     schema_of_reply,
     schema_of_request,
@@ -24,40 +22,40 @@ from cluster.gateway.rest.fields import Schema
 from cluster.gateway.rest.requests import BYTES, JSON_TYPE
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode
-from taskq.fields import ListOf, kinds_of
+from taskq.fields import file_of, kinds_of, record_in
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import NewTask
 from taskq.messages.maps import Pair
-from taskq.registry import MESSAGE_OF
+from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Done
 
 # What any request may be answered with, and what it means.
 ERRORS = {
-    400: "A field is wrong or unknown; `detail` names it and what is allowed.",
+    400: "A field is invalid or unknown; `detail` names it and what it must be.",
     401: "A valid API key is needed.",
-    403: "The key does not carry the role or the queue, or another web site sent the request.",
+    403: "The key lacks the role or the queue, or another web site sent the request.",
     404: "There is no such task, queue, worker, schedule, limit or key.",
-    406: "The client takes no JSON.",
+    406: "The client does not accept JSON.",
     408: "The request did not arrive in time.",
     409: "The task, queue or cluster is not in a state that allows this.",
     413: "The body, the payload or the result is too large.",
     415: "The body is not JSON, or its type does not say so.",
-    429: "A limit of waiting work is reached; `Retry-After` says when to try again.",
+    429: "Too much work is waiting; `Retry-After` says when to try again.",
     431: "The header is too large.",
-    503: "The cluster cannot serve just now; `Retry-After` says when to try again. With `unknown`"
-    " the request may have been carried out: send it again.",
+    503: "The cluster is temporarily unavailable; `Retry-After` says when to try again."
+    " With `unknown` the request may have been carried out: send it again.",
 }
 _ABOUT = """\
-Durations are in seconds, times are RFC 3339. A field that is not known is refused by name. \
-An API key goes into the header `Authorization: Bearer KEY`, if the node wants one."""
+Durations are in seconds, times are RFC 3339. Unknown fields are refused. \
+An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
 
 
 def openapi(version: str) -> dict[str, Any]:
     """The document. `version`: that of the node."""
     schemas: dict[str, Schema] = {"Problem": _problem()}
     paths: dict[str, dict[str, Any]] = {}
-    for act in ACTS:
-        paths.setdefault(act.path, {})[act.method.lower()] = _operation(act, schemas)
+    for route in ROUTES:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
     paths["/v1/events"] = {"get": _events()}
     errors = {
         str(status): {
@@ -99,7 +97,7 @@ def _events() -> dict[str, Any]:
                 "name": "Last-Event-ID",
                 "in": "header",
                 "schema": place,
-                "description": "The last `id` that was read: the stream goes on behind it",
+                "description": "The last `id` that was read: the stream continues after it",
             },
         ],
         "responses": {
@@ -120,7 +118,7 @@ def _problem() -> Schema:
     codes = "; ".join(f"`{code}`: {MEANINGS[code]}" for code in ErrorCode)
     return {
         "type": "object",
-        "description": "An error as RFC 9457 has it.",
+        "description": "An error in the format of RFC 9457.",
         "properties": {
             "type": {"type": "string", "description": codes},
             "title": {"type": "string"},
@@ -128,34 +126,34 @@ def _problem() -> Schema:
             "detail": {"type": "string", "description": "A sentence for people"},
             "unknown": {
                 "type": "boolean",
-                "description": "true: the request may have been carried out all the same",
+                "description": "true: the request may have been carried out anyway",
             },
         },
         "required": ["type", "title", "status", "detail"],
     }
 
 
-def _operation(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
-    parameters = [_in_path(act, name) for name in re.findall(r"{(\w+)}", act.path)]
+def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+    parameters = [_in_path(route, name) for name in re.findall(r"{(\w+)}", route.path)]
     operation: dict[str, Any] = {
-        "operationId": _name_of(act),
-        "summary": act.summary,
-        "description": about_of(act.command),
-        "tags": [act.path.split("/")[2]],
+        "operationId": _name_of(route),
+        "summary": route.summary,
+        "description": about_of(route.command),
+        "tags": [route.path.split("/")[2]],
         "responses": {
-            **_good(act, schemas),
+            **_good(route, schemas),
             **_errors(),
         },
     }
-    if act.in_query and act.way is not Way.ONE_OF_MANY:
-        parameters += _in_query(act)
-    elif not act.in_query and act.way is not Way.ONE_OF_MANY:
-        operation["requestBody"] = _body(act, schemas)
-    if _has_contents(act):
+    if route.in_query and route.way is not Way.ONE_OF_MANY:
+        parameters += _in_query(route)
+    elif not route.in_query and route.way is not Way.ONE_OF_MANY:
+        operation["requestBody"] = _body(route, schemas)
+    if _has_contents(route):
         about = "`base64`: payloads and results as bytes, whatever they hold"
         schema: Schema = {"type": "string", "enum": ["base64"]}
         parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
-    if id_field_of(act.command):
+    if id_field_of(route.command):
         about = "The same key again is not carried out a second time"
         schema = {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}
         header = {"name": "Idempotency-Key", "in": "header", "schema": schema}
@@ -163,41 +161,44 @@ def _operation(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
     return {**operation, "parameters": parameters} if parameters else operation
 
 
-def _name_of(act: Act) -> str:
+def _name_of(route: Route) -> str:
     """Unique and stable: clients are generated with it."""
-    words = [word for word in re.split(r"[/{}]+", act.path) if word and word != "v1"]
-    return "_".join([act.method.lower(), *words])
+    words = [word for word in re.split(r"[/{}]+", route.path) if word and word != "v1"]
+    return "_".join([route.method.lower(), *words])
 
 
-def _in_path(act: Act, name: str) -> dict[str, Any]:
+def _in_path(route: Route, name: str) -> dict[str, Any]:
     if name == "claim":
         schema: Schema = {"type": "string", "description": "`claim` of a task that was claimed"}
-    elif name == "queue" and act.way in (Way.SUBMIT, Way.CLAIM):
+    elif name == "queue" and route.way in (Way.SUBMIT, Way.CLAIM):
         schema = fields_by_name(SubmitTask)["queue"].form.schema
-    elif act.way is Way.ONE_OF_MANY:
+    elif route.way is Way.ONE_OF_MANY:
         schema = {"type": "string", "format": "uuid"}
-    elif name == "key":
+    elif name == "key" and route.way is Way.ONE_KEY:
         schema = fields_by_name(Pair)[name].form.schema
     else:
-        schema = input_schema(fields_by_name(act.command)[name])
+        fields = fields_by_name(route.command)
+        assert name in fields, f"{route.path} in {file_of(route.command)}: {name} is not a field"
+        schema = _without_null(input_schema(fields[name]))
     return {"name": name, "in": "path", "required": True, "schema": schema}
 
 
-def _in_query(act: Act) -> list[dict[str, Any]]:
+def _in_query(route: Route) -> list[dict[str, Any]]:
     return [
         {
             "name": field.name,
             "in": "query",
             "required": field.required,
             "schema": _without_null(input_schema(field)),
+            "description": about_of(route.command, field.field),
         }
-        for field in fields_by_name(act.command).values()
-        if field.field not in fixed_fields(act)
+        for field in fields_by_name(route.command).values()
+        if field.field not in fixed_fields(route)
     ]
 
 
 def _without_null(schema: Schema) -> Schema:
-    """A query has no null: a parameter is left out."""
+    """A path or query has no null: a parameter is left out."""
     kinds = schema.get("type")
     if isinstance(kinds, list):
         (kind,) = (one for one in kinds if one != "null")
@@ -207,23 +208,23 @@ def _without_null(schema: Schema) -> Schema:
     return schema
 
 
-def fixed_fields(act: Act) -> set[str]:
+def fixed_fields(route: Route) -> set[str]:
     """Fields of the command that a client does not send in the body."""
-    in_path = set(re.findall(r"{(\w+)}", act.path))
-    fixed = {one.field for one in fields_by_name(act.command).values() if one.name in in_path}
-    if act.way is Way.LEASE:
+    in_path = set(re.findall(r"{(\w+)}", route.path))
+    fixed = {one.field for one in fields_by_name(route.command).values() if one.name in in_path}
+    if route.way is Way.LEASE:
         fixed |= {"task_id", "token"}
-    if act.way is Way.CLAIM:
+    if route.way is Way.CLAIM:
         fixed |= {"queues"}
-    if act.way is Way.ONE_KEY:
+    if route.way is Way.ONE_KEY:
         fixed |= {"keys"}
-    return fixed | set(act.given)
+    return fixed | set(route.given)
 
 
-def _body(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
-    shape = NewTask if act.way is Way.SUBMIT else act.command
-    schema = schema_of_request(shape, dict.fromkeys(fixed_fields(act)), schemas)
-    if act.way is Way.SUBMIT:
+def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+    shape = NewTask if route.way is Way.SUBMIT else route.command
+    schema = schema_of_request(shape, dict.fromkeys(fixed_fields(route)), schemas)
+    if route.way is Way.SUBMIT:
         schemas["Submit"] = schema
         one = {"$ref": "#/components/schemas/Submit"}
         tasks = {"type": "array", "items": one, "minItems": 1, "maxItems": BATCH_COUNT_MAX}
@@ -234,7 +235,7 @@ def _body(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
             "additionalProperties": False,
         }
         schema = {"anyOf": [one, many]}
-    if act.way is Way.CLAIM:
+    if route.way is Way.CLAIM:
         # Who has registered a worker gives all three; the gateway stands in for others.
         names = ["worker_id", "claim_number", "lowest_unanswered"]
         schema = {key: value for key, value in schema.items() if key != "required"}
@@ -245,25 +246,25 @@ def _body(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
     return {"required": required, "content": {JSON_TYPE: {"schema": schema}}}
 
 
-def _good(act: Act, schemas: dict[str, Schema]) -> dict[str, Any]:
-    row = MESSAGE_OF[act.command]
-    if row.reply is Done or act.way is Way.ONE_OF_MANY:
+def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+    row = MESSAGE_OF[route.command]
+    if row.reply is Done or route.way is Way.ONE_OF_MANY:
         return {"204": {"description": "Done"}}
     assert row.reply is not None, "a request has a reply"
     if row.reply is BatchReply:
         assert row.member is not None, "a batch has members"
         return {"200": _answer("One answer for each", schema_of_answers(row.member, schemas))}
-    schema = schema_of_reply(Pair if act.way is Way.ONE_KEY else row.reply, schemas)
-    if act.way is Way.SUBMIT:
+    schema = schema_of_reply(Pair if route.way is Way.ONE_KEY else row.reply, schemas)
+    if route.way is Way.SUBMIT:
         about = "With `unique`: true if this is an earlier task that has the key"
         schemas["Submitted"]["properties"]["joined"] = {"type": "boolean", "description": about}
         where = {"Location": {"schema": {"type": "string"}, "description": "Of the task"}}
         many = schema_of_answers(row.reply, schemas)
-        known = _answer("The task was known, or one answer for each of `tasks`", schema)
+        known = _answer("The task already existed, or one answer for each of `tasks`", schema)
         known["content"][JSON_TYPE]["schema"] = {"anyOf": [schema, many]}
-        return {"200": known, "201": {**_answer("The task was made", schema), "headers": where}}
+        return {"200": known, "201": {**_answer("The task was created", schema), "headers": where}}
     answer = _answer(about_of(row.reply), schema)
-    if act.method == "GET" and "after" in kinds_of(row.reply):
+    if route.method == "GET" and "after" in kinds_of(row.reply):
         about = 'The next page, as rel="next"'
         answer["headers"] = {"Link": {"schema": {"type": "string"}, "description": about}}
     return {"200": answer}
@@ -273,14 +274,14 @@ def _answer(about: str, schema: Schema) -> dict[str, Any]:
     return {"description": about, "content": {JSON_TYPE: {"schema": schema}}}
 
 
-def _has_contents(act: Act) -> bool:
+def _has_contents(route: Route) -> bool:
     """Whether payloads or results may be in the answer."""
-    waiting = [MESSAGE_OF[act.command].reply]
+    waiting = [MESSAGE_OF[route.command].reply]
     while waiting:
         shape = waiting.pop()
-        for name, kind in kinds_of(shape).items() if shape is not None else ():
-            if is_content(name, kind):
+        for kind in kinds_of(shape).values() if shape is not None else ():
+            if is_content(kind):
                 return True
-            if isinstance(kind, ListOf) and (inner := record_in(kind)):
+            if inner := record_in(kind):
                 waiting.append(inner)
     return False

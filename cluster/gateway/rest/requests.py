@@ -7,12 +7,12 @@ from typing import Any
 from starlette.requests import Request
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.rest.acts import Act
 from cluster.gateway.rest.contents import read_json
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.fields import Field
 from taskq.errors import ErrorCode
-from taskq.fields import Bool, Int, ListOf, Maybe
+from taskq.fields import Bool, Int, ListOf, StateNumber, Time, core_of
+from taskq.registry import Route
 
 # A parameter of every request whose answer has payloads or results.
 BYTES = "bytes"
@@ -24,10 +24,10 @@ def bytes_wanted(request: Request) -> bool:
     return request.query_params.get(BYTES) == "base64"
 
 
-def read_query(act: Act, request: Request) -> dict[str, Any]:
+def read_query(route: Route, request: Request) -> dict[str, Any]:
     """The parameters of a query as JSON would have them. Raises Problem."""
     check_accept(request)
-    fields = fields_by_name(act.command)
+    fields = fields_by_name(route.command)
     found: dict[str, Any] = {}
     for name, text in request.query_params.multi_items():
         if name == BYTES:
@@ -37,20 +37,20 @@ def read_query(act: Act, request: Request) -> dict[str, Any]:
         if field is None:
             found[name] = text  # refused by name, where all are
         elif isinstance(field.kind, ListOf):
-            found.setdefault(name, []).append(text)
+            found.setdefault(name, []).append(value_of(field, text))
         elif name in found:
-            raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name}: is there twice")
+            raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name}: must be given only once")
         else:
-            found[name] = _value_of(field, text)
+            found[name] = value_of(field, text)
     return found
 
 
-def _value_of(field: Field, text: str) -> Any:
-    kind = field.kind.inner if isinstance(field.kind, Maybe) else field.kind
+def value_of(field: Field, text: str) -> Any:
+    """A parameter of a path or query as JSON would have it."""
+    kind = core_of(field.kind)
     if isinstance(kind, Bool):
         return {"true": True, "false": False}.get(text, text)
-    types = field.form.schema.get("type", "")
-    if isinstance(kind, Int) and ("number" in types or "integer" in types):
+    if isinstance(kind, Int) and not isinstance(kind, StateNumber | Time):
         try:
             return read_json(text.encode("utf-8", "replace"))
         except ValueError:
@@ -60,7 +60,7 @@ def _value_of(field: Field, text: str) -> Any:
 
 def _check_bytes(text: str) -> None:
     if text != "base64":
-        raise Problem(400, ErrorCode.INVALID_REQUEST, f"{BYTES}: allowed is base64")
+        raise Problem(400, ErrorCode.INVALID_REQUEST, f"{BYTES}: must be base64")
 
 
 async def read_body(request: Request) -> dict[str, Any]:
@@ -68,7 +68,7 @@ async def read_body(request: Request) -> dict[str, Any]:
     check_accept(request)
     for name, text in request.query_params.multi_items():
         if name != BYTES:
-            text = f"{name[:60]}: belongs into the body"
+            text = f"{name[:60]}: must be in the body, not in the query"
             raise Problem(400, ErrorCode.INVALID_REQUEST, text)
         _check_bytes(text)
     data = await request.body()
@@ -102,4 +102,4 @@ def check_accept(request: Request, kind: str = JSON_TYPE) -> None:
                 return
             break
     if accepted.strip():
-        raise Problem(406, ErrorCode.INVALID_REQUEST, f"there is only {kind}")
+        raise Problem(406, ErrorCode.INVALID_REQUEST, f"the response is only available as {kind}")

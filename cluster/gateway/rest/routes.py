@@ -1,4 +1,4 @@
-"""REST: a resource for each path of `acts.py`, and what answers its requests."""
+"""REST: a resource for each path of the registry's routes, and what answers its requests."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import UUID
 
+from starlette import routing
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import BaseRoute, Route
 
 from cluster.gateway.broker import Caller
 from cluster.gateway.door import Context
@@ -21,7 +21,6 @@ from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.ids import id_field_of, with_ids
-from cluster.gateway.rest.acts import ACTS, Act, Way
 from cluster.gateway.rest.claims import Claims
 from cluster.gateway.rest.documents import (
     fields_by_name,
@@ -30,24 +29,23 @@ from cluster.gateway.rest.documents import (
     write_reply,
 )
 from cluster.gateway.rest.events import Events
-from cluster.gateway.rest.fields import json_name
 from cluster.gateway.rest.openapi import openapi
-from cluster.gateway.rest.requests import JSON_TYPE, bytes_wanted, read_body, read_query
+from cluster.gateway.rest.requests import JSON_TYPE, bytes_wanted, read_body, read_query, value_of
 from cluster.gateway.rest.submits import id_of_key, read_batch, read_task, without_terms
 from cluster.gateway.rest.try_page import TRY_HEADERS, TRY_PAGE
 from cluster.gateway.rest.warnings import warning_headers
+from taskq.client.forms import REST, name_in
 from taskq.commands import ClaimTask, QueryStatus
 from taskq.errors import ErrorCode, NotFound, Refusal, as_exception
 from taskq.messages.flow import Enqueue, Enqueued
 from taskq.messages.maps import Pair
-from taskq.registry import MESSAGE_OF
+from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
 from taskq.telemetry.trace_context import carrying, context_of
 
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
 IDEMPOTENCY_KEY_SIZE_MAX = 255
-# Parameters of paths that may hold any character, also a slash.
-_FREE = re.compile(r"{(key|lane|app)}")
+_KEY_AND_ID = "cannot be combined with the header Idempotency-Key"
 
 
 class _AnyText(PathConvertor):
@@ -57,12 +55,12 @@ class _AnyText(PathConvertor):
 register_url_convertor("any", _AnyText())
 
 
-def rest_routes(context: Context) -> list[BaseRoute]:
-    """The resources, in the order of `ACTS`."""
+def rest_routes(context: Context) -> list[routing.BaseRoute]:
+    """The resources, in the order of `ROUTES`."""
     answers = _Answers(context)
     methods: dict[str, dict[str, Handler]] = {}
-    for act in ACTS:
-        methods.setdefault(act.path, {})[act.method] = partial(answers.answer, act)
+    for route in ROUTES:
+        methods.setdefault(route.pattern, {})[route.method] = partial(answers.answer, route)
     document = JSONResponse(openapi(context.settings.version)).body
 
     async def described(_: Request) -> Response:
@@ -72,10 +70,10 @@ def rest_routes(context: Context) -> list[BaseRoute]:
         return Response(TRY_PAGE, media_type="text/html", headers=TRY_HEADERS)
 
     return [
-        Route("/openapi.json", Resource({"GET": described})),
-        Route("/try", Resource({"GET": tried})),
-        Route("/v1/events", Resource({"GET": Events(context).answer})),
-        *(Route(_FREE.sub(r"{\1:any}", path), Resource(found)) for path, found in methods.items()),
+        routing.Route("/openapi.json", Resource({"GET": described})),
+        routing.Route("/try", Resource({"GET": tried})),
+        routing.Route("/v1/events", Resource({"GET": Events(context).answer})),
+        *(routing.Route(path, Resource(found)) for path, found in methods.items()),
     ]
 
 
@@ -94,60 +92,60 @@ class _Answers:
             Way.ONE_KEY: self._one_key,
         }
 
-    async def answer(self, act: Act, request: Request) -> Response:
-        """Answers a request for an act."""
+    async def answer(self, route: Route, request: Request) -> Response:
+        """Answers a request for a route."""
         caller = caller_of(request)
-        given = read_query(act, request) if act.in_query else await read_body(request)
+        given = read_query(route, request) if route.in_query else await read_body(request)
         try:
-            return await self._ways[act.way](act, request, caller, given)
+            return await self._ways[route.way](route, request, caller, given)
         except ValueError as error:
             raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from error
 
     async def _plain(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         rate = given.get("rate")
-        command = read_command(act.command, given, _fixed(act, request.path_params))
+        command = read_command(route.command, given, _fixed(route, request.path_params))
         reply = await self._call(request, caller, _repeatable(request, command))
-        response = _response(request, act, reply)
+        response = _response(request, route, reply)
         response.headers.update(warning_headers(command, rate))
         return response
 
     async def _one_key(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         path = request.path_params
         key = fields_by_name(Pair)["key"].read(path["key"])
-        fixed = {**_fixed(act, {"map": path["map"]}), "keys": [key]}
-        reply = await self._call(request, caller, read_command(act.command, given, fixed))
+        fixed = {**_fixed(route, {"map": path["map"]}), "keys": [key]}
+        reply = await self._call(request, caller, read_command(route.command, given, fixed))
         if not reply.pairs:
             raise Problem(404, ErrorCode.NOT_FOUND, "there is no such key")
-        return _response(request, act, reply.pairs[0])
+        return _response(request, route, reply.pairs[0])
 
     async def _lease(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         found = _CLAIM.fullmatch(request.path_params["claim"])
         if found is None or int(found[2]) >> 63:
             raise Problem(404, ErrorCode.NOT_FOUND, "there is no such claim")
-        fixed = {**act.given, "task_id": UUID(found[1]).bytes, "token": int(found[2])}
-        command = read_command(act.command, given, fixed)
-        return _response(request, act, await self._broker.call(caller, command))
+        fixed = {**route.given, "task_id": UUID(found[1]).bytes, "token": int(found[2])}
+        command = read_command(route.command, given, fixed)
+        return _response(request, route, await self._broker.call(caller, command))
 
     async def _one_of_many(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         if given:
-            raise ValueError(f"{next(iter(given))[:60]}: unknown; there are no fields")
-        (field,) = fields_by_name(act.command).values()
-        command = act.command(field.read([request.path_params["task_id"]]))
+            raise ValueError(f"{next(iter(given))[:60]}: unknown field; this request has no fields")
+        (field,) = fields_by_name(route.command).values()
+        command = route.command(field.read([request.path_params["task_id"]]))
         _only_answer(await self._broker.call(caller, command))
         return Response(status_code=204)
 
     async def _submit(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        queue = _fixed(act, request.path_params)["queue"]
+        queue = _fixed(route, request.path_params)["queue"]
         key = _idempotency_key(request)
         traced = context_of(request.headers.items())
         if "tasks" in given:
@@ -155,7 +153,7 @@ class _Answers:
             reply = await self._broker.call(caller, carrying(batch, traced))
             return JSONResponse(write_answers(reply, _member_of(type(batch))))
         if key is not None and "task_id" in given:
-            raise ValueError("task_id: the header Idempotency-Key gives it already")
+            raise ValueError(f"task_id: {_KEY_AND_ID}")
         task = read_task(given, queue, key)
         known = task.id is not None and await self._is_known(caller, task.id)
         task = carrying(with_ids(task), traced)
@@ -177,7 +175,7 @@ class _Answers:
         return True
 
     async def _claim(
-        self, act: Act, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         queue = request.path_params["queue"]
         fixed: dict[str, Any] = {"queues": [queue]}
@@ -189,7 +187,7 @@ class _Answers:
             reply = await self._call(request, caller, command)
         else:
             reply = await _unless_gone(request, self._claims.claim(caller, command))
-        return _response(request, act, reply)
+        return _response(request, route, reply)
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         call = self._broker.call(caller, command)
@@ -218,20 +216,20 @@ async def _hung_up(request: Request) -> None:
         pass
 
 
-def _fixed(act: Act, path: Mapping[str, str]) -> dict[str, Any]:
+def _fixed(route: Route, path: Mapping[str, str]) -> dict[str, Any]:
     """The fields that the path gives. Raises ValueError."""
-    fixed = dict(act.given)
-    fields = fields_by_name(act.command)
+    fixed = dict(route.given)
+    fields = fields_by_name(route.command)
     for name, value in path.items():
         field = fields[name]
-        fixed[field.field] = field.read(value)
+        fixed[field.field] = field.read(value_of(field, value))
     return fixed
 
 
 def _idempotency_key(request: Request) -> str | None:
     key = request.headers.get("idempotency-key")
     if key is not None and not 1 <= len(key) <= IDEMPOTENCY_KEY_SIZE_MAX:
-        raise ValueError(f"Idempotency-Key: 1 to {IDEMPOTENCY_KEY_SIZE_MAX} characters")
+        raise ValueError(f"Idempotency-Key: must have 1 to {IDEMPOTENCY_KEY_SIZE_MAX} characters")
     return key
 
 
@@ -242,7 +240,7 @@ def _repeatable(request: Request, command: Any) -> Any:
     if name is None or key is None:
         return with_ids(command)
     if getattr(command, name) is not None:
-        raise ValueError(f"{json_name(name)}: the header Idempotency-Key gives it already")
+        raise ValueError(f"{name_in(REST, type(command), name)}: {_KEY_AND_ID}")
     return command._replace(**{name: id_of_key(f"{request.method} {request.scope['path']}", key)})
 
 
@@ -260,18 +258,18 @@ def _member_of(command: type) -> type:
     return member
 
 
-def _response(request: Request, act: Act, reply: Any) -> Response:
+def _response(request: Request, route: Route, reply: Any) -> Response:
     """A reply as the answer to a request."""
     if type(reply) is Done:
         return Response(status_code=204)
     if type(reply) is BatchReply:
-        return JSONResponse(write_answers(reply, _member_of(act.command)))
+        return JSONResponse(write_answers(reply, _member_of(route.command)))
     document = write_reply(reply, as_bytes=bytes_wanted(request))
     if type(reply) is Claimed:
         for task in document["tasks"]:
             task["claim"] = f"{task['task_id']}.{task['token']}"
     headers = {}
-    if act.method == "GET" and (after := document.get("after")) is not None:
+    if route.method == "GET" and (after := document.get("after")) is not None:
         query = [pair for pair in request.query_params.multi_items() if pair[0] != "after"]
         path = quote(request.scope["path"])
         headers["Link"] = f'<{path}?{urlencode([*query, ("after", after)])}>; rel="next"'

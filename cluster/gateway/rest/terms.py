@@ -41,4 +41,4 @@ def shown_terms(written: Mapping[str, str]) -> dict[str, Any]:
     values = read_terms(written)._asdict()
     values |= {term: limit_names(values[term]) for term in _LISTS}
     said = (one for one in TERM_FIELDS.values() if values[one.field])
-    return {one.name: one.form.write(values[one.field]) for one in said}
+    return {one.name: one.write(values[one.field]) for one in said}

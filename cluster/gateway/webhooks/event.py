@@ -10,7 +10,7 @@ from uuid import UUID
 from pydantic import BaseModel
 
 from cluster.gateway.rest.contents import write_content, write_json
-from cluster.gateway.rest.fields import write_time
+from taskq.client.forms import time_text
 from taskq.limits import KIB
 from taskq.results import TaskView
 
@@ -38,7 +38,7 @@ def body_of(ended: Ended, task: TaskView | None) -> bytes:
     same = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
     if task and same and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
         data |= write_content("result", task.result, task.headers, as_bytes=False)
-    moment = write_time(ended.ended_wall_ms)
+    moment = time_text(ended.ended_wall_ms)
     return write_json({"type": f"task.{ended.state}", "timestamp": moment, "data": data})
 
 

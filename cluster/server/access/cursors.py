@@ -43,7 +43,7 @@ class Cursors:
         if question.after is not None:
             place = self.open(question.after)
             if place is None:
-                text = "after: the cursor is invalid. Perhaps the API keys changed: start again"
+                text = "`after` is not a valid cursor. If the API keys changed, start again"
                 return refuse(ErrorCode.INVALID_REQUEST, text)
             question = question._replace(after=place)
         page = machine.ask(question, limit)

@@ -73,10 +73,10 @@ class ParkedById:
         self._waiters: dict[int, Waiter] = {}
 
     def add(self, waiter: Waiter) -> None:
-        self._waiters[waiter.tag[1].request_id] = waiter
+        self._waiters[waiter.tag.request.request_id] = waiter
 
     def discard(self, waiter: Waiter) -> None:
-        self._waiters.pop(waiter.tag[1].request_id, None)
+        self._waiters.pop(waiter.tag.request.request_id, None)
 
     def get(self, number: int) -> Waiter | None:
         return self._waiters.get(number)
@@ -175,25 +175,25 @@ class RemoteSession:
                 self.reject(request)
             else:
                 self.account.begin(request)
-                self.deliver((arrival, request), refusal)
+                self.deliver(Tag(arrival, request), refusal)
 
     def _drop(self, number: int) -> None:
         self._dropped.add(number)
         waiter = self.parked.get(number)
         if waiter is not None:
             self.sessions.drop_parked(waiter)
-        for one in [one for one in self.forwarded if one.tag[1].request_id == number]:
+        for one in [one for one in self.forwarded if one.tag.request.request_id == number]:
             self.sessions.forwarding.drop_one(one)
 
     def wants(self, tag: Tag) -> bool:
         """Whether the client is still there."""
-        return not self.closed and tag[1].request_id not in self._dropped
+        return not self.closed and tag.request.request_id not in self._dropped
 
     # --- answers ----------------------------------------------------------------------------------
 
     def deliver(self, tag: Tag, value: Any) -> None:
         """Answers a request, also with "this node does not lead": the other node handles that."""
-        request = tag[1]
+        request = tag.request
         frame = None
         if self.wants(tag):
             frame = self._packed(request.message.code, request.request_id, value)
@@ -203,7 +203,7 @@ class RemoteSession:
 
     def pass_on(self, tag: Tag, kind: int, body: bytes) -> None:
         """Never called: a request that another node passed on is not passed on again."""
-        self._end_request(tag[1], join_reply(kind, tag[1].request_id, body))
+        self._end_request(tag.request, join_reply(kind, tag.request.request_id, body))
 
     def reject(self, rejected: Rejected) -> None:
         """Answers a message that this version of the node does not know."""

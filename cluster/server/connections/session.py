@@ -257,7 +257,7 @@ class ClientSession(asyncio.Protocol):
     def accept(self, tag: Tag, reply: Any, grant: Grant, handlers: dict[int, Handler]) -> None:
         """Opens the session with `handlers` for the messages that the credential allows. If the key
         is limited to some queues, each request carries its scope."""
-        request = tag[1]
+        request = tag.request
         self.account.end(request)
         self.open = True
         self.grant = grant

@@ -137,7 +137,7 @@ class Sessions:
     def greet(self, session: Requester, tag: Tag) -> None:
         """Answers Hello: opens the session, or refuses it with the reason and closes."""
         assert isinstance(session, ClientSession), "other nodes say no Hello here"
-        hello = tag[1].command
+        hello = tag.request.command
         if PROTOCOL_VERSION not in hello.versions:
             text = f"this node speaks version {PROTOCOL_VERSION}, not {hello.versions}"
             session.turn_away(tag, refuse(ErrorCode.UNSUPPORTED_VERSION, text))

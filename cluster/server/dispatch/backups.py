@@ -155,7 +155,7 @@ class Backups:
     def _find(self, session: Requester, tag: Tag) -> _Backup | None:
         """The backup that a request names. If it is not one of this connection, refuses the
         request."""
-        backup = self._open.get(tag[1].command.backup)
+        backup = self._open.get(tag.request.command.backup)
         if backup is not None and backup.session is session:
             return backup
         text = "there is no such backup on this connection: it ended, or the connection was lost"

@@ -30,14 +30,14 @@ class ClusterQuestions:
 
     def status(self, session: Requester, tag: Tag) -> None:
         """GetCluster: the leader answers. With `stale` this node answers."""
-        if tag[1].command.stale or self._replica.is_leader():
+        if tag.request.command.stale or self._replica.is_leader():
             session.answer(tag, self._replica.cluster_status())
         else:
             self._elsewhere(session, tag)
 
     def transfer(self, session: Requester, tag: Tag) -> None:
         """TransferLeadership: the leader begins, and the answer comes when another node leads."""
-        target = tag[1].command.target
+        target = tag.request.command.target
         if not self._replica.is_leader():
             self._elsewhere(session, tag)
         elif target == self._replica.node_id:
@@ -48,14 +48,14 @@ class ClusterQuestions:
     def change_members(self, session: Requester, tag: Tag) -> None:
         """AddMember, RemoveMember: the leader begins the change, or says how far it is."""
         if self._replica.is_leader():
-            session.answer(tag, self._replica.change_members(tag[1].command))
+            session.answer(tag, self._replica.change_members(tag.request.command))
         else:
             self._elsewhere(session, tag)
 
     def upgrade(self, session: Requester, tag: Tag) -> None:
         """UpgradeCluster: answered when the level was raised, or cannot be."""
         if self._replica.is_leader():
-            self._replica.level.raise_to(tag[1].command.level, _Raised(session), tag)
+            self._replica.level.raise_to(tag.request.command.level, _Raised(session), tag)
         else:
             self._elsewhere(session, tag)
 
@@ -79,7 +79,8 @@ class ClusterQuestions:
     def _expire(self, tag: tuple[Requester, Tag]) -> None:
         del self._waiting[tag]
         text = f"{self._replica.node_id} does not lead any more, and there is no new leader yet"
-        tag[0].answer(tag[1], refuse(ErrorCode.UNAVAILABLE, text, RETRY_AFTER_MS))
+        session, request = tag
+        session.answer(request, refuse(ErrorCode.UNAVAILABLE, text, RETRY_AFTER_MS))
 
     def stop(self) -> None:
         """Cancels all timers."""

@@ -13,7 +13,7 @@ import structlog
 
 from cluster.history.series import Series
 from cluster.server.access.cursors import Cursors
-from cluster.server.access.scope import MEMBER_RULES, refusal_of, refusals_of
+from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
 from cluster.server.dispatch.backups import Backups
 from cluster.server.dispatch.cluster_questions import ClusterQuestions
 from cluster.server.dispatch.node_answers import with_node
@@ -31,7 +31,7 @@ from taskq import commands
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
-from taskq.machine.machine import QUESTIONS, Applied
+from taskq.machine.machine import HANDLERS, QUESTIONS, Applied
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
@@ -48,23 +48,22 @@ _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.g
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
-_LISTINGS = frozenset(
-    {
-        commands.ListTasks,
-        commands.FindTasks,
-        commands.ListWorkers,
-        commands.ListQueues,
-        commands.ListDead,
-        commands.ListFailures,
-        commands.ExplainTasks,
-        commands.ExplainQueues,
-        commands.GetHistory,
-        *(shape for feature in FEATURES for shape in feature.listings),
-    }
-)
+_LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
+_LISTINGS.update(*(feature.listings for feature in FEATURES))
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # It may count the tasks that are before another.
 _DESCRIBE_COST = ROUND_COST // 10
+# The members of a batch are plain lists.
+_ID = commands.SubmitTask._fields.index("id")
+
+# Otherwise the command would stop the node, after it has entered the log.
+for _row in MESSAGES.values():
+    assert _row.sort is not Sort.COMMAND or _row.shape in HANDLERS, (
+        f"{_row.name} has no handler: add it to HANDLERS in taskq/machine/machine.py"
+    )
+    assert _row.sort is not Sort.READ or _row.shape in QUESTIONS, (
+        f"{_row.name} has no handler: add it to QUESTIONS in taskq/machine/machine.py"
+    )
 
 
 class Dispatcher:
@@ -163,7 +162,7 @@ class Dispatcher:
     # --- commands ---------------------------------------------------------------------------------
 
     def _command(self, session: Requester, tag: Tag) -> None:
-        self.propose(session, tag, tag[1].command)
+        self.propose(session, tag, tag.request.command)
 
     def propose(self, session: Requester, tag: Tag, command: Any) -> None:
         """Puts a command into the log, if this node leads and the disk has room."""
@@ -172,13 +171,13 @@ class Dispatcher:
             self._elsewhere(session, tag)
             return
         refusal = replica.growth_refused()
-        if refusal is None and tag[1].scope is None:
+        if refusal is None and tag.request.scope is None:
             replica.propose(command, session, tag)
             return
         if self._is_out_of_scope(session, tag):
             return
         shape = type(command)
-        if shape in _BATCHES or shape in MEMBER_RULES:
+        if shape in _BATCHES or shape in BY_MEMBER:
             try:
                 refusals = self._refusals(tag, command, refusal)
             except Exception as error:  # noqa: BLE001  # handed on
@@ -197,7 +196,7 @@ class Dispatcher:
     ) -> Sequence[Refusal | None]:
         """One refusal or None for each member of a batch. A member is refused if it is out of the
         key's scope, or if it makes the state grow while the disk is nearly full."""
-        machine, scope = self.replica.machine, tag[1].scope
+        machine, scope = self.replica.machine, tag.request.scope
         limited: Sequence[Refusal | None] = [None] * len(command[0])
         if scope is not None:
             limited = refusals_of(scope, machine, command)
@@ -209,7 +208,7 @@ class Dispatcher:
     def _is_out_of_scope(self, session: Requester, tag: Tag) -> bool:
         """Whether the key of a request is limited to other queues. Then the request is refused.
         Asked on the node that carries the request out."""
-        request = tag[1]
+        request = tag.request
         if request.scope is None:
             return False
         refusal = self.replica.unavailable()
@@ -233,19 +232,19 @@ class Dispatcher:
             self.forwarding.take(session, tag)
 
     def _submit(self, session: Requester, tag: Tag) -> None:
-        command = tag[1].command
+        command = tag.request.command
         if command.id is None:
             command = command._replace(id=new_task_id())
         self.propose(session, tag, command)
 
     def _submit_many(self, session: Requester, tag: Tag) -> None:
-        for fields in tag[1].command.tasks:
-            if fields[0] is None:
-                fields[0] = new_task_id()
+        for fields in tag.request.command.tasks:
+            if fields[_ID] is None:
+                fields[_ID] = new_task_id()
         self._command(session, tag)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
-        for fields in tag[1].command.tasks:
+        for fields in tag.request.command.tasks:
             if refusal := self._may_not_notify(terms_in(fields)):
                 session.deliver(tag, refusal)
                 return
@@ -253,7 +252,7 @@ class Dispatcher:
 
     def _schedule(self, session: Requester, tag: Tag) -> None:
         """The leader checks, because its tables of time zones are those that count."""
-        replica, command = self.replica, tag[1].command
+        replica, command = self.replica, tag.request.command
         if replica.is_leader():
             refusals = (self._may_not_notify(put.terms) for put in puts_in(command))
             command = next(filter(None, refusals), None) or admitted(
@@ -270,24 +269,24 @@ class Dispatcher:
         return refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}") if why else None
 
     def _register(self, session: Requester, tag: Tag) -> None:
-        self._links.note(tag[1].command.worker_id, session)
-        self.propose(session, tag, tag[1].command)
+        self._links.note(tag.request.command.worker_id, session)
+        self._command(session, tag)
 
     def _heartbeat(self, session: Requester, tag: Tag) -> None:
-        self._links.note(tag[1].command.worker_id, session)
+        self._links.note(tag.request.command.worker_id, session)
         self._heartbeat_remote(session, tag)
 
     def _heartbeat_remote(self, session: Requester, tag: Tag) -> None:
         if self.replica.is_leader():
-            self._waiting.renew(tag[1].command.worker_id)
+            self._waiting.renew(tag.request.command.worker_id)
         self._command(session, tag)
 
     def _deregister(self, session: Requester, tag: Tag) -> None:
-        self._links.forget(tag[1].command.worker_id)
+        self._links.forget(tag.request.command.worker_id)
         self._deregister_remote(session, tag)
 
     def _claim(self, session: Requester, tag: Tag) -> None:
-        self._links.note(tag[1].command.worker_id, session)
+        self._links.note(tag.request.command.worker_id, session)
         if not self.replica.is_leader():
             self._elsewhere(session, tag)
         elif not self._is_out_of_scope(session, tag):
@@ -315,7 +314,7 @@ class Dispatcher:
             session.answer(tag, None)
             return False
         account = session.account
-        if tag[1].command.wait_ms and account.held > account.size_max // 2:
+        if tag.request.command.wait_ms and account.held > account.size_max // 2:
             text = "the leader holds as many waiting requests of one node as it can"
             session.answer(tag, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return False
@@ -328,7 +327,7 @@ class Dispatcher:
         session.deliver(tag, reply)
 
     def _read(self, session: Requester, tag: Tag) -> None:
-        if tag[1].command.stale:
+        if tag.request.command.stale:
             self.answer(session, tag)
         elif self.replica.is_leader():
             self.replica.read_barrier(self._after_barrier, (session, tag))
@@ -337,7 +336,7 @@ class Dispatcher:
 
     def answer(self, session: Requester, tag: Tag) -> None:
         """Answers a read from the applied state, when it is its turn."""
-        self._turns.come(session, tag, _cost(tag[1]))
+        self._turns.come(session, tag, _cost(tag.request))
 
     def _answer_now(self, session: Requester, tag: Tag) -> None:
         """Answers a read, or defers it if the peer does not read its answers."""
@@ -352,16 +351,16 @@ class Dispatcher:
             return
         if self._is_out_of_scope(session, tag):
             return
-        command = tag[1].command
+        command = tag.request.command
         if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
-        session.deliver(tag, self._ask(tag[1]))
+        session.deliver(tag, self._ask(tag.request))
 
     def _park(self, session: Requester, tag: Tag) -> bool:
         try:
             return self._waiting.query(session, tag)
         except Exception as error:  # noqa: BLE001  # handed on
-            session.deliver(tag, self._cannot_read(tag[1].command, error))
+            session.deliver(tag, self._cannot_read(tag.request.command, error))
             return True
 
     def _ask(self, request: Request) -> Any:
@@ -415,8 +414,8 @@ class _AfterBarrier:
 
     def deliver(self, tag: tuple[Requester, Tag], value: Any) -> None:
         """Answers the read, or passes the refusal on."""
-        session, request = tag
+        session, read = tag
         if value is None:
-            self._dispatcher.answer(session, request)
+            self._dispatcher.answer(session, read)
         else:
-            session.deliver(request, value)
+            session.deliver(read, value)

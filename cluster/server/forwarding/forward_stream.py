@@ -69,7 +69,7 @@ class Forwarded:
         self.expire = expire
         self.answered = False
         self.timed = False
-        self.waits = getattr(tag[1].command, "wait_ms", 0) > 0  # for a task or a result
+        self.waits = getattr(tag.request.command, "wait_ms", 0) > 0  # for a task or a result
         self.number = 0  # in its stream, set when it is sent
         self.size = 0  # of its frame, set when it is sent
         self.stream: Stream | None = None  # while it is under way
@@ -136,7 +136,7 @@ class Stream:
             if one.answered:
                 queue.popleft()
                 continue
-            if not self.has_room(one) or (batch and size + one.tag[1].size > MESSAGE_SIZE):
+            if not self.has_room(one) or (batch and size + one.tag.request.size > MESSAGE_SIZE):
                 break
             queue.popleft()
             number = self._last_number + 1
@@ -153,7 +153,7 @@ class Stream:
                 self.size += one.size
             size += one.size
             batch.append(one)
-            scope = one.tag[1].scope
+            scope = one.tag.request.scope
             if scope is not said:
                 said = scope
                 frames.append(pack_scope("" if scope is None else scope.pattern))

@@ -159,7 +159,7 @@ class Forwarding:
             if one is None:
                 return
             handlers = self._route(one.session)
-            handlers[one.tag[1].message.code](one.session, one.tag)
+            handlers[one.tag.request.message.code](one.session, one.tag)
             if self._paused_until > self._loop.time():
                 break  # this node does not lead any more
         self._soon()
@@ -359,12 +359,12 @@ class Forwarding:
 
 def _is_question(one: Forwarded) -> bool:
     """Whether it is a read, which may be sent any number of times."""
-    return hasattr(one.tag[1].command, "stale")
+    return hasattr(one.tag.request.command, "stale")
 
 
 def _may_repeat(one: Forwarded) -> bool:
     """Whether the next leader may get it, although the last one may have carried it out."""
-    return _is_question(one) or type(one.tag[1].command) is ClaimTask
+    return _is_question(one) or type(one.tag.request.command) is ClaimTask
 
 
 def _patience_ms(request: Request) -> int:

@@ -43,9 +43,10 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
         account.begin(request)
         handler = handlers.get(request.message.code)
         if handler is None:
-            session.answer((arrival, request), lacking(request.message))
+            session.answer(Tag(arrival, request), lacking(request.message))
         else:
-            handler(session, (arrival, request))
+            # The call of a `NamedTuple` takes twice as long.
+            handler(session, tuple.__new__(Tag, (arrival, request)))
         if session.closed or session.closing_at:
             return
 
@@ -66,7 +67,7 @@ def take_backlog(session: Requester, now: float) -> None:
     for request in late:
         account.begin(request)
         text = f"{request.message.name} waited {now - arrival:.1f} s on its connection"
-        session.answer((arrival, request), refuse(ErrorCode.DEADLINE_EXCEEDED, text))
+        session.answer(Tag(arrival, request), refuse(ErrorCode.DEADLINE_EXCEEDED, text))
     take(session, fresh, arrival)
     session.apply_reading_state()
 

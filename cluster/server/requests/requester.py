@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, MutableSet
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 from cluster.server.requests.account import Account
 from taskq.protocol.codec import Rejected, Request
@@ -16,8 +16,12 @@ from taskq.protocol.codec import Rejected, Request
 if TYPE_CHECKING:
     from cluster.server.connections.sessions import Sessions
 
-# (arrival in loop time, request)
-Tag = tuple[float, Request]
+
+class Tag(NamedTuple):
+    """A request, and when it arrived in loop time. It comes back with the answer."""
+
+    arrival: float
+    request: Request
 
 
 class Bag(Protocol):

@@ -27,7 +27,7 @@ class Deregistrations:
 
     def deregister(self, session: Requester, tag: Tag) -> None:
         """Proposes a `DeregisterWorker`. Called on the leader."""
-        command = tag[1].command
+        command = tag.request.command
         self._claims.withdraw(command.worker_id)
         self._replica.propose(command, self, (session, tag))
 

@@ -99,7 +99,7 @@ class ParkedClaims:
         if queue:
             self._expected[queue] = self._expected.get(queue, 0) + waiter.want
         # An answer is at most a frame. Except for a repeat, it has only tasks that wait now.
-        machine, command = self._replica.machine, waiter.tag[1].command
+        machine, command = self._replica.machine, waiter.tag.request.command
         size = FRAME_SIZE_MAX
         if not machine.has_claim(command.worker_id, command.claim_number):
             size = min(size, machine.claim_size_max(waiter.want) + coming_size + ANSWER_SIZE)
@@ -121,7 +121,7 @@ class ParkedClaims:
         if type(value) is Refusal:
             self._refused(waiter, value)
             return
-        command = waiter.tag[1].command
+        command = waiter.tag.request.command
         self._replica.machine.note_claim(command.worker_id, command.queues)  # known by now
         if value.tasks:
             self._answer(waiter, value)
@@ -142,7 +142,7 @@ class ParkedClaims:
             self._answer(waiter, refusal)
 
     def _may_wait(self, waiter: Waiter) -> bool:
-        command = waiter.tag[1].command
+        command = waiter.tag.request.command
         if command.wait_ms == 0 or not waiter.session.wants(waiter.tag):
             return False
         if command.worker_id in self._leaving:
@@ -221,7 +221,7 @@ class ParkedClaims:
     def _park(self, waiter: Waiter, *, front: bool) -> None:
         waiter.parked = True
         self.count += 1
-        for queue in waiter.tag[1].command.queues:
+        for queue in waiter.tag.request.command.queues:
             line = self._queues.get(queue)
             if line is None:
                 line = self._queues[queue] = OrderedDict()
@@ -237,7 +237,7 @@ class ParkedClaims:
     def _unpark(self, waiter: Waiter) -> None:
         waiter.parked = False
         self.count -= 1
-        for queue in waiter.tag[1].command.queues:
+        for queue in waiter.tag.request.command.queues:
             line = self._queues.get(queue)
             if line is not None:  # a claim may name a queue twice
                 line.pop(waiter, None)
@@ -309,10 +309,10 @@ def _queue_filled_by(command: Any) -> str:
 
 
 def _worker(waiter: Waiter) -> bytes:
-    worker_id: bytes = waiter.tag[1].command.worker_id
+    worker_id: bytes = waiter.tag.request.command.worker_id
     return worker_id
 
 
 def _number(waiter: Waiter) -> tuple[bytes, int]:
-    command = waiter.tag[1].command
+    command = waiter.tag.request.command
     return command.worker_id, command.claim_number

@@ -98,7 +98,7 @@ class ParkedQueries:
         self._unpark(waiter)
         arrival, request = waiter.tag
         command = request.command._replace(wait_ms=0)
-        self._read(waiter.session, (arrival, request._replace(command=command)))
+        self._read(waiter.session, Tag(arrival, request._replace(command=command)))
 
     def drop(self, waiter: Waiter) -> None:
         """The connection was lost."""
@@ -108,7 +108,7 @@ class ParkedQueries:
     def refuse_all(self, refusal: Refusal, *, stale: bool) -> None:
         """Refuses every parked query. Those that accept a stale answer only if `stale` is set."""
         for waiter in list(self._awaited):
-            if waiter.parked and (stale or not waiter.tag[1].command.stale):
+            if waiter.parked and (stale or not waiter.tag.request.command.stale):
                 self._unpark(waiter)
                 waiter.session.deliver(waiter.tag, refusal)
 

@@ -58,7 +58,7 @@ class Waiting:
 
     def drop_one(self, waiter: Waiter) -> None:
         """The client of this request is gone."""
-        if type(waiter.tag[1].command) is ClaimTask:
+        if type(waiter.tag.request.command) is ClaimTask:
             self.claims.drop(waiter)
         else:
             self.queries.drop(waiter)

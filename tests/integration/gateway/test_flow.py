@@ -54,10 +54,10 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
     ("given", "said"),
     [
         ({"debounce": 5}, "debounce: requires unique"),
-        ({"limits": "openai"}, "limits: allowed is array"),
-        ({"unique": ""}, "unique: allowed is string"),
+        ({"limits": "openai"}, "limits: must be an array"),
+        ({"unique": ""}, "unique: must be a string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),
-        ({"delay": 10**400}, "delay: allowed is"),
+        ({"delay": 10**400}, "delay: must be a number of seconds"),
     ],
 )
 def test_a_wrong_term_is_named(ask: Door, given: dict[str, Any], said: str) -> None:
@@ -139,7 +139,7 @@ def test_lines_of_other_tools_and_warnings(ask: Door) -> None:
 @pytest.mark.parametrize("key", ["plain", "a/b ?#%2Fä\n"])
 def test_a_key_of_a_map(ask: Door, key: str) -> None:
     path = f"maps/kept/keys/{quote(key, safe='')}"
-    assert ask(f"PUT {path}", 400)["detail"] == "value: is missing"
+    assert ask(f"PUT {path}", 400)["detail"] == "value: is required"
     version = ask(f"PUT {path}", value={"a": 1})["version"]
     assert not ask(f"PUT {path}", value=2, if_version=0)["changed"]
     assert ask(f"GET {path}") == {"key": key, "version": version, "value": {"a": 1}}

@@ -116,7 +116,7 @@ def test_refusals_say_what_is_wrong(pb: ModuleType, stub: Any) -> None:
     assert (code, trailing["taskq-error"]) == (StatusCode.NOT_FOUND, "NOT_FOUND")
     assert "there is no task" in text
     code, text, _ = refused(stub.QueryStatus, pb.QueryStatusRequest(task_id="1"))
-    assert (code, text) == (StatusCode.INVALID_ARGUMENT, "task_id: '1' is not a UUID")
+    assert (code, text) == (StatusCode.INVALID_ARGUMENT, "task_id: must be a UUID, got '1'")
     code, text, _ = refused(stub.SubmitTask, pb.SubmitTaskRequest(queue="no such name!"))
     assert code is StatusCode.INVALID_ARGUMENT
     assert "queue" in text

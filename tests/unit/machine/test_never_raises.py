@@ -88,8 +88,12 @@ entries = st.tuples(
 
 def test_the_table_of_handlers_is_the_registry() -> None:
     logged = (Sort.COMMAND, Sort.INTERNAL)
-    assert set(HANDLERS) == {row.shape for row in MESSAGE_OF.values() if row.sort in logged}
-    assert set(QUESTIONS) == {row.shape for row in MESSAGE_OF.values() if row.sort is Sort.READ}
+    for name, table, sorts in (
+        ("HANDLERS", HANDLERS, logged),
+        ("QUESTIONS", QUESTIONS, [Sort.READ]),
+    ):
+        wanted = {row.shape for row in MESSAGE_OF.values() if row.sort in sorts}
+        assert set(table) == wanted, f"correct {name} in taskq/machine/machine.py"
 
 
 @settings(max_examples=40)

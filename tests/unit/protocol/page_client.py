@@ -49,23 +49,23 @@ def value_for(allowed: str, tables: dict[str, Table]) -> Any:
     """Some legal value, from the words of the column "allowed"."""
     if allowed.startswith("nil or "):
         return value_for(allowed.removeprefix("nil or "), tables)
-    if found := re.fullmatch(r"int (-?\d+)\.\.(\d+)", allowed):
+    if found := re.fullmatch(r"an integer from (-?\d+) to (\d+)", allowed):
         return int(found[2])
-    if allowed == "bool":
+    if allowed == "true or false":
         return True
-    if allowed.startswith("str matching"):
+    if allowed.startswith("a string matching"):
         return "queue-1"
-    if found := re.fullmatch(r"str of (\d+)\.\.(\d+) characters", allowed):
+    if found := re.fullmatch(r"a string of (\d+) to (\d+) characters", allowed):
         return "é" * min(int(found[2]), 3)
-    if found := re.fullmatch(r"bin of (?:\d+\.\.)?(\d+) bytes", allowed):
+    if found := re.fullmatch(r"binary data of (?:\d+ to )?(\d+) bytes", allowed):
         return b"\x07" * min(int(found[1]), 16)
-    if found := re.fullmatch(r"array of (\d+)\.\.(\d+): (.*)", allowed):
+    if found := re.fullmatch(r"an array of (\d+) to (\d+) items, each (.*)", allowed):
         return [value_for(found[3], tables)] * max(int(found[1]), 1)
-    if found := re.fullmatch(r"map of at most \d+: (.*) -> (.*)", allowed):
+    if found := re.fullmatch(r"a map of at most \d+ pairs, from (.*?characters) to (.*)", allowed):
         return {value_for(found[1], tables): value_for(found[2], tables)}
     if found := re.fullmatch(r"`(\w+)` as an array", allowed):
         return [value_for(each, tables) for _, each, _ in tables[found[1]].fields]
-    if allowed == "array `[true, reply]` or `[false, refusal]`":
+    if allowed == "an array `[true, reply]` or `[false, refusal]`":
         return [False, ["NOT_FOUND", "no such task", 0, False]]
     raise AssertionError(f"the page does not say what {allowed!r} is")
 

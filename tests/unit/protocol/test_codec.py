@@ -185,7 +185,7 @@ def test_tasks_of_a_batch_stay_lists_and_may_leave_defaults_out() -> None:
     assert received.command.tasks == [[TASK_ID, "q"], [None, "r", "name"]]
     spoilt = _request(0x11, FORMAT, 1, 0, [[[TASK_ID, "q"], [TASK_ID, "no good"]]])
     assert isinstance(spoilt, Rejected)
-    assert spoilt.refusal.message.startswith("SubmitTasks: tasks[1].queue: got 'no good'")
+    assert spoilt.refusal.message.startswith("SubmitTasks: tasks[1].queue: must be a string")
 
 
 def _filled(value: Any, sent: Any) -> bool:
@@ -251,7 +251,7 @@ def test_a_hostile_answer_is_a_protocol_error(kind: int, head: Any) -> None:
 
 
 def test_a_wrong_answer_in_a_batch_is_named() -> None:
-    with pytest.raises(ProtocolError, match=r"answers\[1\].task_id: got 5"):
+    with pytest.raises(ProtocolError, match=r"answers\[1\].task_id: must be .*, got 5"):
         decode_answer(0x91, msgpack.packb([1, 5, [[[True, [TASK_ID]], [True, [5]]]]]))
 
 

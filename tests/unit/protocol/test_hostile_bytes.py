@@ -225,6 +225,7 @@ def test_a_batch_just_too_long_is_refused_by_name() -> None:
     task = [b"i" * 16, "queue", "name", b"x" * 1000]
     many = decode_request(0x11, PACK([1, 1, 0, [[task] * (BATCH_COUNT_MAX + 1)]]))
     assert isinstance(many, Rejected)
-    assert many.refusal.message.startswith("SubmitTasks: tasks: got list of 1001")
+    assert many.refusal.message.startswith("SubmitTasks: tasks: must be an array of 1 to 1000")
+    assert many.refusal.message.endswith("got list of 1001")
     with pytest.raises(ProtocolError, match="max_array_len"):
         decode_request(0x11, PACK([1, 1, 0, [[task] * (LARGE_ARRAY_COUNT_MAX + 1)]]))

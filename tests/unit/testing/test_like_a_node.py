@@ -164,7 +164,9 @@ def test_every_request_is_compared() -> None:
     asked |= {MESSAGE_OF[shape].code for shape in alone}
     sent = {code for code, row in MESSAGES.items() if row.sort not in (Sort.INTERNAL, Sort.PUSH)}
     # Features are tested in the folders of their names.
-    assert asked == {code for code in sent if MESSAGES[code].shape.__module__ == commands.__name__}
+    core = {code for code in sent if MESSAGES[code].shape.__module__ == commands.__name__}
+    missing = sorted(MESSAGES[code].name for code in core ^ asked)
+    assert not missing, f"add {missing} to REQUESTS in tests/unit/testing/test_like_a_node.py"
 
 
 def test_the_cluster_is_one_leader() -> None:

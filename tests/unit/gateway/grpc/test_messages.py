@@ -64,7 +64,7 @@ def test_every_command_of_clients_is_a_call() -> None:
 
 def test_ids_are_text_and_a_wrong_one_is_named() -> None:
     request = class_of("QueryStatusRequest")(task_id="nonsense")
-    with pytest.raises(BadField, match="task_id: 'nonsense' is not a UUID"):
+    with pytest.raises(BadField, match="task_id: must be a UUID, got 'nonsense'"):
         command_of(QueryStatus, request)
 
 

@@ -246,7 +246,10 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
 
 
 def test_every_command_and_question_has_a_row():
-    assert {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)} == {n.split()[0] for n in ROWS}
+    wanted = {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)}
+    assert wanted == {name.split()[0] for name in ROWS}, (
+        "every message needs its row in ROWS of tests/unit/machine/growth/test_growth.py"
+    )
 
 
 @pytest.mark.slow

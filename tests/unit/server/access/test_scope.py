@@ -12,10 +12,12 @@ import pytest
 
 from cluster.config.groups import ApiKey
 from cluster.server.access.access import Access
-from cluster.server.access.scope import LIMITED_CODES, MEMBER_RULES, RULES, Scope
+from cluster.server.access.scope import LIMITED_CODES, Scope
 from taskq import commands
 from taskq.errors import Refusal
-from taskq.registry import MESSAGES, Role, Sort
+from taskq.fields import file_of, kinds_of, record_in
+from taskq.machine.machine import SCOPE_RULES
+from taskq.registry import MESSAGES, By, Role, Sort
 from taskq.results import CancelReply, Claimed, Done, OutcomeReply, Submitted, TaskState
 from tests.unit.server.group import Group
 from tests.unit.server.rig import Peer, Rig, claim, submit, task_id
@@ -124,23 +126,27 @@ def filled(request: pytest.FixtureRequest) -> Filled:
 # --- every message has a rule ---------------------------------------------------------------------
 
 
-def test_every_message_has_a_rule_or_is_about_the_whole_cluster() -> None:
-    """A new message gets its rule in `scope.py` and its case below: without one, limited keys may
-    not send it."""
-    asked = {Sort.COMMAND, Sort.READ, Sort.CLUSTER}
+def test_every_request_names_its_rule() -> None:
     for row in MESSAGES.values():
-        if row.shape.__module__ != commands.__name__:
-            continue  # features bring their rules, and test them
-        if row.sort in asked and not (row.sort is Sort.CLUSTER and row.role is Role.ADMIN):
-            assert row.shape in RULES or row.shape in MEMBER_RULES, row.name
-    assert not RULES.keys() & MEMBER_RULES.keys()
+        where = f"{row.name} in {file_of(row.shape)}"
+        if row.sort in (Sort.COMMAND, Sort.READ, Sort.CLUSTER):
+            assert row.scope is not None, f"{where} needs `scope=By...` (see taskq/registry.py)"
+        assert (row.scope is By.FEATURE) == (row.shape in SCOPE_RULES), (
+            f"{where} must have By.FEATURE exactly if it is in `scope_rules` of its feature.py"
+        )
+        if row.scope in (By.QUEUE, By.QUEUES, By.TASK, By.WORKER):
+            judged = record_in(next(iter(row.kinds.values()))) if row.member else row.shape
+            assert judged is None or row.scope.value in kinds_of(judged), (
+                f"{where} needs the field `{row.scope.value}` for its scope rule"
+            )
 
 
 def test_every_rule_has_a_case() -> None:
-    cases = {type(command) for command, _ in [*DENIED, *BY_TASK, *BY_MEMBER]} | {
-        type(command) for command in OPEN
-    }
-    assert cases == {one for one in RULES | MEMBER_RULES if one.__module__ == commands.__name__}
+    cases = {type(command) for command, _ in [*DENIED, *BY_TASK, *BY_MEMBER]}
+    cases |= {type(command) for command in OPEN}
+    allowed = {MESSAGES[code].shape for code in LIMITED_CODES}
+    wanted = {one for one in allowed if one.__module__ == commands.__name__}
+    assert cases == wanted, "add a case to the lists in tests/unit/server/access/test_scope.py"
 
 
 # Says nothing of any queue, or is cut to the key's queues (below), or is about a worker

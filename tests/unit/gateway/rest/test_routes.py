@@ -8,23 +8,44 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from cluster.gateway.rest.acts import ACTS, LEFT_OUT
 from cluster.gateway.rest.documents import read_command, write_reply
 from cluster.gateway.rest.openapi import fixed_fields, openapi
+from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
-from taskq.registry import MESSAGES, Sort
+from taskq.fields import file_of
+from taskq.messages import flow
+from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask, TaskView
 
 DOCUMENT = openapi("1.2.3")
 
+_BACKUP = "a backup belongs to one connection: `taskq backup`"
+# Commands that have no route, and why.
+LEFT_OUT = {
+    commands.Hello: "it opens a connection; here each request has its key",
+    commands.Ping: "it keeps a connection",
+    commands.SubmitTasks: "`tasks` in the body of a submit",
+    flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
+    flow.NoteWait: "only clients inside a worker's run send it",
+    commands.Ack: "complete without a result",
+    commands.BeginBackup: _BACKUP,
+    commands.ReadBackup: _BACKUP,
+    commands.EndBackup: _BACKUP,
+}
+
 
 def test_every_command_is_a_resource_or_left_out_for_a_reason() -> None:
     asked = {row.shape for row in MESSAGES.values() if row.sort not in (Sort.INTERNAL, Sort.PUSH)}
-    served = {act.command for act in ACTS}
-    missing = {shape.__name__ for shape in asked - served - LEFT_OUT.keys()}
-    assert not missing, (
-        f"neither in ACTS nor in LEFT_OUT of cluster/gateway/rest/acts.py: {missing}"
-    )
+    served = {route.command for route in ROUTES}
+    for shape in asked - served - LEFT_OUT.keys():
+        pytest.fail(f"{shape.__name__} is not in REST: give it a @route in {file_of(shape)}")
+    known: dict[tuple[str, str], type] = {}
+    for route in ROUTES:
+        other = known.setdefault((route.method, route.path), route.command)
+        assert other is route.command, (
+            f"{route.method} {route.path} is taken twice: change it in {file_of(route.command)}"
+            f" or {file_of(other)}"
+        )
     assert not served & LEFT_OUT.keys()
 
 
@@ -38,7 +59,7 @@ def test_the_document_refers_to_what_is_there() -> None:
     for schema in DOCUMENT["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)
     names = [one["operationId"] for path in DOCUMENT["paths"].values() for one in path.values()]
-    assert len(names) == len(set(names)) == len(ACTS) + 1
+    assert len(names) == len(set(names)) == len(ROUTES) + 1
 
 
 def test_the_units_of_people() -> None:
@@ -84,19 +105,19 @@ def test_payloads_are_values_if_they_can_be(
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ({"prioritty": 1}, "prioritty: unknown; there are: task_id, name, priority, "),
-        ({"delay": "1"}, "delay: allowed is a number of seconds"),
-        ({"delay": True}, "delay: allowed is a number of seconds"),
-        ({"delay": -1}, "delay: allowed is number from 0 to 315360000"),
-        ({"run_at": "2026-01-01"}, "run_at: allowed is a time such as"),
-        ({"priority": "urgent"}, "priority: allowed is high, normal, low or a number"),
-        ({"name": 5}, "name: allowed is string of 0 to 200 characters"),
-        ({"task_id": "x"}, "task_id: allowed is a UUID"),
-        ({"payload": 1, "payload_base64": ""}, "payload, payload_base64: give one of them"),
-        ({"args": 1}, "args: allowed is a list"),
-        ({"args": [], "payload": 1}, "args, kwargs: they are the payload; give no other"),
-        ({"payload_base64": "?"}, "payload_base64: allowed is base64"),
-        ({"headers": {"a": 1}}, "headers: allowed is object"),
+        ({"prioritty": 1}, "prioritty: unknown field; the fields are: task_id, name, priority, "),
+        ({"delay": "1"}, "delay: must be a number of seconds"),
+        ({"delay": True}, "delay: must be a number of seconds"),
+        ({"delay": -1}, "delay: must be a number of seconds from 0 to 315360000"),
+        ({"run_at": "2026-01-01"}, "run_at: must be a time from 1970 on, such as"),
+        ({"priority": "urgent"}, "priority: must be high, normal, low or an integer"),
+        ({"name": 5}, "name: must be a string of 0 to 200 characters"),
+        ({"task_id": "x"}, "task_id: must be a UUID"),
+        ({"payload": 1, "payload_base64": ""}, "payload, payload_base64: give only one of them"),
+        ({"args": 1}, "args: must be an array"),
+        ({"args": [], "payload": 1}, "args, kwargs: cannot be combined with payload"),
+        ({"payload_base64": "?"}, "payload_base64: must be base64"),
+        ({"headers": {"a": 1}}, "headers: must be an object"),
         ({"queue": "other"}, "queue: unknown"),
     ],
 )
@@ -115,7 +136,7 @@ def test_what_the_schema_of_a_submit_allows() -> None:
 
 
 def test_fields_of_the_path_are_not_asked_for_twice() -> None:
-    by_path = {(act.method, act.path): act for act in ACTS}
+    by_path = {(route.method, route.path): route for route in ROUTES}
     assert fixed_fields(by_path["POST", "/v1/queues/{queue}/claims"]) == {"queues"}
     assert {"task_id", "token", "ok"} <= fixed_fields(by_path["POST", "/v1/claims/{claim}/fail"])
-    assert {ClaimTask, ListTasks} <= {act.command for act in ACTS}
+    assert {ClaimTask, ListTasks} <= {route.command for route in ROUTES}
