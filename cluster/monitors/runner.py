@@ -88,6 +88,7 @@ class Runner:
         self._in_flight: dict[str, Any] = {}  # name -> `_due` at the time of the proposal
         self._rests: dict[str, float] = {}  # name -> loop time at which its pause ends
         self._warnings: dict[str, str] = {}
+        self._refusals: dict[str, str] = {}  # name -> code of its last answer, to log it once
         self._warned_at = 0.0
         self._reviewed_at = -inf  # when the duties were last asked how long they can wait
         self._timer: asyncio.TimerHandle | None = None
@@ -219,13 +220,14 @@ class Runner:
         self._reviewed_at = -inf
         was_due = self._in_flight.pop(name)
         refused = type(value) is Refusal
-        if refused:
+        if refused and self._refusals.get(name) != value.code:
             log.warning(
                 "a regular duty of the leader was refused; it is tried again",
                 duty=name,
                 code=value.code,
                 reason=value.message,
             )
+        self._refusals[name] = value.code if refused else ""
         if refused or was_due == _due(self._replica.machine):
             self._rests[name] = self._loop.time() + REST_MS / 1000
         if refused:
