@@ -2,7 +2,8 @@
 
 Three nodes run tasks all the time, and retention removes as many as end. Dead letters are made and
 deleted. Then every listing and every view of the web page is asked for, a follower is restarted,
-and all is asked of that node. Meanwhile it counts elections and times each submit.
+and all is asked of that node. Then the same for the leader, which hands over when it is stopped.
+Meanwhile it counts elections, without that one, and times each submit.
 """
 
 from __future__ import annotations
@@ -109,15 +110,15 @@ class Run:
     def _note(self, began: float, name: str) -> None:
         self.slowest = max(self.slowest, (time.perf_counter() - began, name))
 
-    async def restart(self, follower: Broker) -> None:
-        """SIGKILL, and a start; until the node has caught up."""
-        follower.kill()
-        follower.start()
-        await asyncio.to_thread(follower.wait, RESTART_SECS)
+    async def restart(self, node: Broker, end: Callable[[], None]) -> None:
+        """`end`, and a start; until the node has caught up."""
+        await asyncio.to_thread(end)
+        node.start()
+        await asyncio.to_thread(node.wait, RESTART_SECS)
         index = (await self._client.stats()).applied_index
-        async with AsyncClient(f"taskq://{follower.address}") as client:
+        async with AsyncClient(f"taskq://{node.address}") as client:
             await _until(client, commands.GetStats(True), lambda one: one.applied_index >= index)
-        await asyncio.to_thread(_wait_for_page, follower.rest)
+        await asyncio.to_thread(_wait_for_page, node.rest)
 
 
 async def _until(client: AsyncClient, question: Any, holds: Callable[[Any], bool]) -> Any:
@@ -200,7 +201,7 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
         pipe.send(None)
         return int(await asyncio.to_thread(pipe.recv))
 
-    async with AsyncClient(f"taskq://{leader.address}") as client:
+    async with AsyncClient(cluster.url) as client:
         await _until(client, commands.GetCluster(), lambda one: one.level == LEVEL_MAX)
         run, waits = Run(client, ids), {}
         task_id, dead = await run.fill(dead_count)
@@ -216,9 +217,12 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
             waits["deleting"] = await longest_wait_ms()
             await run.ask_everything(leader, task_id)
             waits["asking"] = await longest_wait_ms()
-            await run.restart(follower)
+            await run.restart(follower, follower.kill)
             await run.ask_everything(follower, task_id)
             waits["restarting and asking"] = await longest_wait_ms()
+            await run.restart(leader, leader.stop)
+            await run.ask_everything(leader, task_id)
+            waits["restarting the leader and asking"] = await longest_wait_ms()
             after, secs = await client.stats(), time.perf_counter() - began
             for task in load:
                 task.cancel()
@@ -228,7 +232,7 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
         "secs": round(secs),
         "rate": round(run.run_count / secs),
         "retention_removed": after.totals["removed"] - before.totals["removed"] - len(dead),
-        "elections": after.term - before.term,
+        "elections": after.term - before.term - 1,  # the leader hands over in a new term
         "waits_ms": waits,
         "slowest": [run.slowest[1], round(run.slowest[0] * 1000)],
     }

@@ -179,7 +179,7 @@ def _stalls(row: Row) -> str:
     return line(
         f"`python -m bench.stalls --ids {row['ids']}`",
         f"three nodes run {row['rate']:,} tasks/s with full retention while {row['dead']:,} dead"
-        " letters are deleted, every listing and view is asked for, and a follower restarts:"
+        " letters are deleted, every listing and view is asked for, and two nodes restart:"
         f" {elections} elections, and a submit waits {wait_ms} ms at most",
         goal(f"no election, {STALL_GOAL_MS} ms", not elections and wait_ms <= STALL_GOAL_MS),
         row["commit"],
