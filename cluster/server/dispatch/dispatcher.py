@@ -7,6 +7,7 @@ there `Forwarding` passes it to the leader, or holds it until there is one.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import structlog
@@ -19,6 +20,7 @@ from cluster.server.dispatch.cluster_questions import ClusterQuestions
 from cluster.server.dispatch.node_answers import with_node
 from cluster.server.dispatch.pushes import WorkerLinks
 from cluster.server.forwarding.forwarding import Forwarding
+from cluster.server.requests import pieces
 from cluster.server.requests.growth import grows
 from cluster.server.requests.growth import refusals_of as growing
 from cluster.server.requests.intake import defer_if_full
@@ -172,7 +174,7 @@ class Dispatcher:
             return
         refusal = replica.growth_refused()
         if refusal is None and tag.request.scope is None:
-            replica.propose(command, session, tag)
+            pieces.propose(replica, command, session, tag)
             return
         if self._is_out_of_scope(session, tag):
             return
@@ -354,7 +356,20 @@ class Dispatcher:
         command = tag.request.command
         if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
-        session.deliver(tag, self._ask(tag.request))
+        if type(command) in pieces.PAGED and command.limit > pieces.PIECE_COUNT:
+            self._read_piece(pieces.Page(command), session, tag)
+        else:
+            session.deliver(tag, self._ask(command, tag.request.scope))
+
+    def _read_piece(self, page: pieces.Page, session: Requester, tag: Tag) -> None:
+        if not session.wants(tag):
+            session.answer(tag, None)
+            return
+        value = page.add(self.replica.unavailable() or self._ask(page.question, tag.request.scope))
+        if value is None:
+            self._turns.go_on(session, tag, partial(self._read_piece, page))
+        else:
+            session.deliver(tag, value)
 
     def _park(self, session: Requester, tag: Tag) -> bool:
         try:
@@ -363,8 +378,7 @@ class Dispatcher:
             session.deliver(tag, self._cannot_read(tag.request.command, error))
             return True
 
-    def _ask(self, request: Request) -> Any:
-        question, scope = request.command, request.scope
+    def _ask(self, question: Any, scope: Any) -> Any:
         if type(question) is commands.GetHistory:
             return self.history.answer(question, None if scope is None else scope.covers)
         try:

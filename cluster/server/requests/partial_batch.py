@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from cluster.server.requests import pieces
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from taskq.errors import Refusal
@@ -27,7 +28,7 @@ def propose_rest(
     kept = [member for member, no in zip(members, refusals, strict=True) if no is None]
     rest = _Rest(session, tag, refusals)
     if kept:
-        replica.propose(type(command)(kept, *command[1:]), rest, None)
+        pieces.propose(replica, type(command)(kept, *command[1:]), rest, None)
     else:
         rest.deliver(None, BatchReply([]))
 

@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 
 from cluster.server.requests.quota import ROUND_SIZE_MAX
-from cluster.server.requests.requester import Requester, Tag
+from cluster.server.requests.requester import Handler, Requester, Tag
 
 # Reads of one task that a round answers: some milliseconds.
 ROUND_COST = 100
@@ -25,14 +24,12 @@ _SIZE = ROUND_SIZE_MAX // ROUND_COST
 class Turns:
     """See the module. `answer` answers a read at once."""
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, answer: Callable[[Requester, Tag], None]
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, answer: Handler) -> None:
         self._loop = loop
         self._answer = answer
         self._room = ROUND_COST
         self._scheduled = False
-        self._lines: dict[Requester, deque[tuple[Tag, int]]] = {}
+        self._lines: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
 
     def come(self, session: Requester, tag: Tag, cost: int = 1) -> None:
         """Takes a read. `cost`: 1 for a read of one task, `ROUND_COST` for a listing."""
@@ -40,9 +37,16 @@ class Turns:
             self._scheduled = True
             self._loop.call_soon(self._next_round)
         if self._lines or self._room <= 0:
-            self._lines.setdefault(session, deque()).append((tag, cost))
+            self._lines.setdefault(session, deque()).append((tag, cost, self._answer))
         else:
-            self._take(session, tag, cost)
+            self._take(session, tag, cost, self._answer)
+
+    def go_on(self, session: Requester, tag: Tag, answer: Handler) -> None:
+        """A listing that is being answered needs one more round: the next turn of its session."""
+        self._lines.setdefault(session, deque()).appendleft((tag, ROUND_COST, answer))
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._next_round)
 
     def _next_round(self) -> None:
         self._room = ROUND_COST
@@ -52,14 +56,14 @@ class Turns:
         while self._lines and self._room > 0:
             session = next(iter(self._lines))
             line = self._lines.pop(session)
-            tag, cost = line.popleft()
+            tag, cost, answer = line.popleft()
             if line:
                 self._lines[session] = line  # behind the others
-            self._take(session, tag, cost)
+            self._take(session, tag, cost, answer)
 
-    def _take(self, session: Requester, tag: Tag, cost: int) -> None:
+    def _take(self, session: Requester, tag: Tag, cost: int, answer: Handler) -> None:
         if session.wants(tag):
             self._room -= cost
         held = session.account.held
-        self._answer(session, tag)
+        answer(session, tag)
         self._room -= max(session.account.held - held, 0) // _SIZE
