@@ -27,6 +27,7 @@ from taskq.client.features.maps import AsyncMap, AsyncMaps, Map, Maps
 from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
 from taskq.client.features.schedules import AsyncSchedule, AsyncSchedules, Schedule, Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
+from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
     CancelStatus,
@@ -64,7 +65,6 @@ from taskq.functions.soft_limit import SoftTimeout
 from taskq.functions.target import WorkerError
 from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
-from taskq.worker.broker.heartbeats import WorkerLost
 from taskq.worker.worker import Worker
 
 __all__ = [

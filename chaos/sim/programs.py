@@ -19,15 +19,15 @@ from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.tasks import QUEUES
 from chaos.sim.world import World
 from taskq.client import AsyncClient
+from taskq.client.leases.heartbeats import WorkerLost
+from taskq.client.leases.link import SessionLink
 from taskq.client.network import dial
 from taskq.client.network.names import Names, Place
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.functions.function import Ended
 from taskq.results import TaskState, TaskView
-from taskq.worker.broker import heartbeats
-from taskq.worker.broker.cluster_link import ClusterLink
-from taskq.worker.broker.heartbeats import WorkerLost
+from taskq.worker import worker as worker_module
 from taskq.worker.executors.executor import CANCELLED, Run, Runs
 from taskq.worker.worker import Worker
 
@@ -191,8 +191,8 @@ class Programs:
         chance = self._world.generator("worker", number)
         while True:
             name = f"worker-{number}"
-            link = ClusterLink(self._url, name, CONCURRENCY, 15.0, None)
-            link._session.worker_id = chance.randbytes(16)
+            link = SessionLink(AsyncClient(self._url, name=name), name, CONCURRENCY, 15.0, None)
+            link.session.worker_id = chance.randbytes(16)
             worker = Worker(self._url, _nothing, QUEUE, name=name, executor="thread", link=link)
             worker._executor = Hands(self._world, chance, self.errands)
             try:
@@ -246,7 +246,7 @@ class _IntoTrace(logging.Handler):
 def library(world: World) -> Iterator[None]:
     """While it lasts, the client library draws from the seed and logs into the trace."""
     log = logging.getLogger("taskq")
-    ours = [(vars(heartbeats), "Usage", _Idle), (vars(dial), "Names", lambda: Names(_look_up))]
+    ours = [(vars(worker_module), "Usage", _Idle), (vars(dial), "Names", lambda: Names(_look_up))]
     replaced = [(place, name, place[name]) for place, name, _ in ours]
     handler, propagate, drawn = _IntoTrace(world), log.propagate, random.getstate()
     for place, name, pretended in ours:

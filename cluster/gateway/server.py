@@ -20,7 +20,7 @@ from cluster.gateway.http.port import certificates_of
 from cluster.gateway.settings import GatewaySettings
 from cluster.logging import set_up_logging
 from cluster.watched_files import WatchedFiles
-from taskq.worker.executors.parent import KILL, end_with_parent
+from taskq.client.runtime.parent import KILL, end_with_parent
 
 log = structlog.get_logger(__name__)
 
@@ -84,9 +84,9 @@ def _doors(context: Context) -> list[Door]:
 
         doors.append(GrpcDoor(context))
     if context.settings.webhooks.allowed_hosts:
-        from cluster.gateway.webhooks.door import WebhookDoor
+        from cluster.gateway.webhooks.dispatcher import WebhookDispatcher
 
-        doors.append(WebhookDoor(context))
+        doors.append(WebhookDispatcher(context))
     return doors
 
 

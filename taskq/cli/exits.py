@@ -11,8 +11,8 @@
 
 from __future__ import annotations
 
+from taskq.client.leases.heartbeats import WorkerLost
 from taskq.errors import ConnectionFailed, OutcomeUnknown, ProtocolError
-from taskq.worker.broker.heartbeats import WorkerLost
 
 OK = 0
 FAILED = 1

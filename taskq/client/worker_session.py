@@ -4,7 +4,7 @@
 
 The session numbers claims and knows which are unanswered, so that the cluster can forget the
 others. If the cluster may have taken the worker for dead, the session registers it again. It starts
-no task and no timer: `taskq/worker` decides when to send a heartbeat and what to run.
+no task and no timer: `taskq/client/leases` decides when to claim and to send a heartbeat.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from taskq.results import (
     Registered,
     TaskState,
 )
-from taskq.telemetry.points import receiving, settling_one
+from taskq.telemetry.points import receiving, settling
 
 # The deadline of one heartbeat: an unanswered one is repeated within 2 s.
 HEARTBEAT_SECONDS = 2.0
@@ -229,7 +229,7 @@ class AsyncWorkerSession:
     async def _settle(
         self, task: ClaimedTask, command: Ack | TaskResult, timeout: Duration | None
     ) -> TaskState:
-        with settling_one(task, self._name) as told:
+        with settling([task], self._name) as told:
             (state,) = told([state_of((await self._client.send(command, timeout)).state)])
         return state
 

@@ -9,16 +9,14 @@ Each costs one look at `sys.modules` until a program configures a tracer provide
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
     from taskq.client.current_run import WaitingRun
-    from taskq.commands import TaskResult
     from taskq.functions.function import Ended
     from taskq.results import ClaimedTask
-    from taskq.worker.broker.held import Held
 
 Value = TypeVar("Value")
 
@@ -122,23 +120,11 @@ def process_died(task: ClaimedTask, reason: str, secs: float) -> None:
             record_dead_run(task, reason, secs)
 
 
-def settling(outcomes: Sequence[TaskResult], held: Held, client_id: str) -> Told:
-    """Outcomes are handed in. The outcome of that is the list of answers."""
+def settling(tasks: Iterable[ClaimedTask], client_id: str) -> Told:
+    """The outcomes of these tasks are reported. The outcome of that is the list of answers."""
     if not is_configured():
         return _UNOBSERVED
     from taskq.telemetry.guard import Guarded
     from taskq.telemetry.settlements import RecordedSettlement
 
-    found = [held.get(outcome.token) for outcome in outcomes]
-    tasks = [None if holding is None else holding.task for holding in found]
-    return Guarded(lambda: RecordedSettlement(tasks, client_id))
-
-
-def settling_one(task: ClaimedTask, client_id: str) -> Told:
-    """The same for a single task, by a worker that the user wrote."""
-    if not is_configured():
-        return _UNOBSERVED
-    from taskq.telemetry.guard import Guarded
-    from taskq.telemetry.settlements import RecordedSettlement
-
-    return Guarded(lambda: RecordedSettlement([task], client_id))
+    return Guarded(lambda: RecordedSettlement(list(tasks), client_id))

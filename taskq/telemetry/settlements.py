@@ -34,11 +34,11 @@ class _Settled(NamedTuple):
 
 
 class RecordedSettlement(Told):
-    """See `points.settling`. `tasks`: None for one that the worker no longer knows."""
+    """See `points.settling`."""
 
     __slots__ = ("_answers", "_began_ns", "_client_id", "_tasks")
 
-    def __init__(self, tasks: Sequence[ClaimedTask | None], client_id: str) -> None:
+    def __init__(self, tasks: Sequence[ClaimedTask], client_id: str) -> None:
         self._tasks = tasks
         self._client_id = attributes.cut(client_id)
         self._answers: Sequence[TaskState | TaskqError] = ()
@@ -51,11 +51,7 @@ class RecordedSettlement(Told):
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         secs = (time.time_ns() - self._began_ns) / 1e9
         answers = self._answers if error is None else [error] * len(self._tasks)
-        settled = [
-            _Settled(task, answer)
-            for task, answer in zip(self._tasks, answers, strict=True)
-            if task is not None
-        ]
+        settled = [_Settled(*pair) for pair in zip(self._tasks, answers, strict=True)]
         for queue, some in by_queue(settled, lambda one: one.task.queue):
             errors = [one.answer for one in some if isinstance(one.answer, BaseException)]
             error_type = attributes.type_of(errors[0]) if errors else None

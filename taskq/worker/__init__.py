@@ -1,9 +1,9 @@
 """A worker: runs a Python function per task, keeps its leases, hands in the outcomes."""
 
+from taskq.client.leases.heartbeats import WorkerLost
 from taskq.functions.context import TaskContext, current_task
 from taskq.functions.function import raw
 from taskq.functions.target import WorkerError
-from taskq.worker.broker.heartbeats import WorkerLost
 from taskq.worker.worker import Worker
 
 __all__ = ["TaskContext", "Worker", "WorkerError", "WorkerLost", "current_task", "raw"]

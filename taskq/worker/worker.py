@@ -1,12 +1,12 @@
-"""A worker: claims tasks, runs a Python function for each, hands in what became of them.
+"""A worker: runs a Python function for each task that its keeper claims.
 
-    claims ---> executor: in line, running ---> outcomes ---> cluster
-                    ^                                            |
-                heartbeats: invalid, cancel <--------------------+
+    keeper --claimed tasks, lost leases, cancellations--> executor: in line, running
+      ^                                                        |
+      +------------------- outcomes, releases -----------------+
 
 Everything here lives in one asyncio loop that never runs a function itself, so that a task that
-holds the interpreter lock of its pool process keeps its lease. `held.py` decides what is due,
-`claims.py` what to claim, `link.py` talks to the cluster, an executor runs the functions.
+holds the interpreter lock of its pool process keeps its lease. The keeper (`taskq/client/leases`)
+talks to the cluster, and an executor runs the functions.
 
 A run has a time limit if its task has one. The cluster enforces it by ending the lease. Shortly
 before, the worker raises RunStopped in the run, so that its `finally` has run when others hear of
@@ -21,50 +21,46 @@ import os
 import socket
 import threading
 import time
-import uuid
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from enum import Enum
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
-from taskq.client.worker_session import CLAIM_SIZE_DEFAULT
-from taskq.commands import Nack, TaskResult
-from taskq.errors import ErrorCode, RequestRefused, StaleToken, TaskqError, Unavailable
-from taskq.functions.failure import first_line
+from taskq.client import AsyncClient
+from taskq.client.leases.heartbeats import WorkerLost
+from taskq.client.leases.held import Phase
+from taskq.client.leases.holder import Holder
+from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
+from taskq.client.leases.link import SessionLink, WorkerLink
+from taskq.commands import Nack, Ping
+from taskq.errors import ErrorCode, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
-from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, LIMITS_HEADER, WORKER_NAME_SIZE_MAX
-from taskq.messages.flow import PauseRun
+from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.results import ClaimedTask
-from taskq.telemetry import points as telemetry
-from taskq.terms import limit_names
 from taskq.worker import signals
-from taskq.worker.broker.claims import WAIT_SECS, Claims
-from taskq.worker.broker.declaration import declare
-from taskq.worker.broker.heartbeats import Heartbeats, WorkerLost
-from taskq.worker.broker.held import OUTCOMES_AHEAD_MAX, Held, Phase
-from taskq.worker.broker.link import PAUSE_SECS, TRANSIENT, Link
-from taskq.worker.broker.outcomes import Outcomes
-from taskq.worker.broker.releases import Releases
+from taskq.worker.declaration import declare
 from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
+from taskq.worker.executors.usage import Usage
 from taskq.worker.functions.workload import Work
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay
 from taskq.worker.metering import Metering
+from taskq.worker.outcomes import answered, report_of
 from taskq.worker.unknown import unknown_release
 
 _log = logging.getLogger("taskq.worker")
 
-# How long the last requests of a worker that ends may take; of one that ends in a hurry.
-FAREWELL_SECS = 5.0
-FAREWELL_HURRY_SECS = 1.5
+# How long the last requests of a worker that ends may take; of one that ends quickly.
+CLOSE_SECS = 5.0
+QUICK_CLOSE_SECS = 1.5
 # A task that was claimed ahead and has waited here for so long is given back: runs turned out long,
 # and other workers may be free.
-PATIENCE_SECS = 1.0
+PREFETCH_TIMEOUT_SECS = 1.0
 # A worker that reaches no broker says so after this long.
 REACH_SECS = 0.5
 # RunStopped is raised so long before the time limit of a run: this part of the limit, at most so
@@ -72,15 +68,7 @@ REACH_SECS = 0.5
 LIMIT_MARGIN = 0.1
 LIMIT_MARGIN_SECS = 1.0
 # Beyond this, running tasks and unanswered outcomes would not fit one heartbeat.
-CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - OUTCOMES_AHEAD_MAX - AHEAD_MAX - 1
-
-
-class Ending(Enum):
-    """Why a worker ends."""
-
-    DRAIN = "drain"
-    LOST = "lost"
-    REFUSED = "refused"
+CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - REPORTS_AHEAD_MAX - AHEAD_MAX - 1
 
 
 class Worker:
@@ -124,7 +112,7 @@ class Worker:
         lease: float | None = None,
         max_tasks_per_child: int | None = None,
         max_memory_per_child: int | None = None,
-        link: Link | None = None,
+        link: WorkerLink | None = None,
     ) -> None:
         if not 1 <= concurrency <= CONCURRENCY_MAX:
             raise WorkerError(f"concurrency is {concurrency}; allowed are 1 to {CONCURRENCY_MAX}.")
@@ -160,12 +148,11 @@ class Worker:
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link
         self._schedules = work.load.schedules() if link is None else None
-        self._registered = asyncio.Event()
-        self._reason: tuple[Ending, TaskqError | None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ending, self._hurry = asyncio.Event(), asyncio.Event()
-        self._claims: Claims | None = None
-        self._changed = asyncio.Event()  # a run has ended, or an outcome was answered
+        self._ending = asyncio.Event()
+        self._error: TaskqError | None = None  # why it ends, unless it was asked to
+        self._is_hurried = False  # it does not wait for running tasks
+        self._is_killing = False  # runs that end from now on were cut short
 
     # --- from outside -----------------------------------------------------------------------------
 
@@ -198,149 +185,102 @@ class Worker:
 
         To be called on the worker's loop.
         """
-        if self._reason is None:
-            _log.info("Stopping: waiting for running tasks (once more to give them back now).")
-            self._end(Ending.DRAIN)
+        if self._ending.is_set():
+            self._hurry()
         else:
-            self._hurry.set()
+            _log.info("Stopping: waiting for running tasks. Signal again to release them now.")
+            self._ending.set()
 
-    def _end(self, why: Ending, error: TaskqError | None = None) -> None:
-        if self._reason is None:
-            self._reason = why, error
-        elif why is not Ending.DRAIN:
-            self._reason = why, error
-            self._hurry.set()
+    def _hurry(self) -> None:
+        self._is_hurried = True
+        if self._loop is not None:
+            self._keeper.changed.set()
+
+    def _failed(self, error: TaskqError) -> None:
+        self._error = self._error or error
         self._ending.set()
+        self._hurry()
 
     async def serve(self) -> None:
         """Works until `stop`. See `run`."""
-        self._loop = asyncio.get_running_loop()
-        self._held = Held(self._interval_secs, self._loop.time())
         self._link = self._given_link or self._connect()
         reaching = asyncio.create_task(self._reach())
         try:
             await self._executor.start(self)
-        except BaseException:
+            try:
+                await self._work()
+            finally:
+                await self._executor.close()
+        finally:
             reaching.cancel()
             await self._link.close()
-            raise
-        self._link.on_cancel = self._cancel_pushed
-        self._outcomes = Outcomes(self._link, self._held, self.counts, self._changed, self.name)
-        self._releases = Releases(self._link, self._held, self._changed)
-        self._heartbeats = Heartbeats(self._link, self._held, self._executor, self._inactivity_secs)
-        claiming = self._duty("claims", self._claim_all())
-        others = [
-            self._duty("heartbeats", self._heartbeats.beat(self._now)),
-            self._duty("outcomes", self._outcomes.send_all(self._now)),
-            self._duty("patience", self._give_back_old()),
-            self._duty("schedules", self._declare()),
-        ]
-        try:
-            await self._ending.wait()
-            # Before anything else: a claim after the farewell would make the worker known again.
-            claiming.cancel()
-            await asyncio.wait([claiming])
-            await self._wind_up()
-        finally:
-            left = [reaching, claiming, *others, *self._releases.open]
-            for duty in left:
-                duty.cancel()
-            await asyncio.gather(*left, return_exceptions=True)
-            await self._executor.close()
-            await self._link.close()
-        assert self._reason is not None
-        if (error := self._reason[1]) is not None:
-            raise error
+        if self._error is not None:
+            raise self._error
+
+    def _connect(self) -> WorkerLink:
+        self._client = client = AsyncClient(self._url, name=self.name)
+        link = SessionLink(
+            client, self.name, self._concurrency, self._interval_secs, self._lease_secs
+        )
+        self._worker_id = link.session.worker_id
+        return link
 
     async def _reach(self) -> None:
-        """Says soon that no broker answers: most other requests are patient."""
+        """Says soon that no broker answers: most other requests have long time-outs."""
         try:
-            await self._link.reach(REACH_SECS)
-        except (TaskqError, *TRANSIENT) as error:
-            _log.warning("No broker answers yet; the worker goes on trying. %s", error)
+            if self._given_link is None:
+                await self._client.send(Ping(), REACH_SECS)
+        except TaskqError as error:
+            _log.warning("No broker answers yet; the worker keeps trying. %s", error)
 
-    async def _declare(self) -> None:
-        if self._schedules is not None:
-            await declare(self._link.declare, self._schedules, self._registered)
-
-    def _connect(self) -> Link:
-        from taskq.worker.broker.cluster_link import ClusterLink
-
-        return ClusterLink(
-            self._url, self.name, self._concurrency, self._interval_secs, self._lease_secs
+    async def _work(self) -> None:
+        usage = Usage()
+        holder = Holder(
+            room=self._executor.claimable,
+            take=self._take,
+            stop=self._stop_run,
+            answered=partial(answered, self.counts),
+            failed=self._failed,
+            warn=_log.warning,
+            hungry=self._is_hungry,
+            usage=lambda: usage.sample(self._executor.child_pids()),
         )
+        self._keeper = keeper = Keeper(
+            self._link, holder, self.name, self._interval_secs, self._inactivity_secs
+        )
+        self._loop = asyncio.get_running_loop()
+        try:
+            keeper.claim_from(tuple(self.queues))
+            keeper.spawn(self._announce())
+            keeper.spawn(self._release_prefetched())
+            await self._ending.wait()
+            await self._shut_down()
+        finally:
+            await keeper.abandon()
 
-    def _duty(self, name: str, duty: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs a loop that takes the worker down with it: it must not live on by half."""
-
-        async def guarded() -> None:
-            try:
-                await duty
-            except WorkerLost as error:
-                self._end(Ending.LOST, error)
-            except TaskqError as error:
-                self._end(Ending.REFUSED, error)
-            except Exception as error:  # noqa: BLE001 - outermost: logged, and the worker stops
-                _log.exception("Bug in the worker: the loop of %s stopped.", name)
-                self._end(Ending.REFUSED, TaskqError(f"Bug in the worker: {error!r}"))
-
-        task = asyncio.create_task(guarded(), name=name)
-        task.add_done_callback(lambda _: duty.close())  # it may be cancelled before it begins
-        return task
-
-    # --- claiming and running ---------------------------------------------------------------------
-
-    async def _claim_all(self) -> None:
-        await self._repeat(self._link.register)
+    async def _announce(self) -> None:
+        began = time.monotonic()
+        await self._keeper.registered.wait()
         queues = ", ".join(self.queues)
         _log.info("Worker %s: %s, %d at a time.", self.name, queues, self._concurrency)
         if names := self._workload.names:
             _log.info("Tasks: %s.", ", ".join(names))
-        self._registered.set()
-        self._claims = claims = Claims(
-            lambda count, wait: self._repeat(self._link.claim, self.queues, count, wait),
-            self._take,
-            self._room,
-            self._is_hungry,
-            self._changed,
-            min(WAIT_SECS, self._inactivity_secs / 2),
-            # A link that was written for 0.1.0 does not tell it.
-            getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT),
-        )
-        await claims.claim_all()
+        if self._schedules is not None:
+            command = self._schedules._replace(worker_id=self._worker_id)
+            await declare(self._client.call, command, began)
+
+    # --- claiming and running ---------------------------------------------------------------------
 
     def _is_hungry(self, asked: int) -> bool:
         if not asked and isinstance(self._executor, Batches):
             return True  # its tasks may only gather: then no run will end and make more room
-        return self._held.unfinished_count() + asked <= self._concurrency
-
-    def _room(self) -> int:
-        return 0 if self._held.blocked() or self._releases.pauses else self._executor.claimable()
-
-    async def _repeat(self, request: Callable[..., Any], *arguments: Any) -> Any:
-        """The answer of a request, sent again while errors are such that may pass."""
-        while True:
-            try:
-                answer = await request(*arguments)
-                self._held.contact(self._now())
-                return answer
-            except TRANSIENT as error:
-                _log.warning("%s: %s", request.__name__, error)
-                pause = error.retry_after if isinstance(error, Unavailable) else 0.0
-            except RequestRefused as error:
-                if error.code not in (ErrorCode.TOO_MANY_WORKERS, ErrorCode.TOO_MANY_CLAIMS):
-                    raise
-                _log.warning("%s: %s", request.__name__, error)
-                pause = error.retry_after
-            await asyncio.sleep(max(pause, PAUSE_SECS))
+        return self._keeper.held.unfinished_count() + asked <= self._concurrency
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
         now = self._now()
-        due = self._held.heartbeat_due()
-        for task in self._held.claimed(tasks, now):
+        for task in tasks:
             if self._workload.find(task.name) is None:
-                self._held.ended(task.token)
-                self._releases.put(unknown_release(task, self._workload.names))
+                self._keeper.report(unknown_release(task, self._workload.names))
                 continue
             if self._metering.must_start(task, now) and not self._executor.claimable():
                 self.run_given_back(task.token)
@@ -351,8 +291,6 @@ class Worker:
                 deadline_wall = time.time() + limit_ms / 1000
                 self._set_limit(task.token, limit_ms / 1000)
             self._executor.run(Run(task, now, deadline_wall))
-        if self._held.heartbeat_due() < due:
-            self._heartbeats.sooner.set()
 
     def _set_limit(self, token: int, limit_secs: float) -> None:
         assert self._loop is not None
@@ -364,55 +302,39 @@ class Worker:
         if self._limits and (limit := self._limits.pop(token, None)):
             limit.cancel()
 
-    async def _give_back_old(self) -> None:
+    async def _release_prefetched(self) -> None:
         while True:
-            await asyncio.sleep(PATIENCE_SECS / 10)
-            if self._claims is not None:
-                self._claims.withdraw()
+            await asyncio.sleep(PREFETCH_TIMEOUT_SECS / 10)
+            self._keeper.withdraw_if_full()
             since = self._executor.waiting_since()
-            if since is not None and self._now() - since > PATIENCE_SECS:
+            if since is not None and self._now() - since > PREFETCH_TIMEOUT_SECS:
                 self._executor.give_back()
 
-    def _cancel_pushed(self, token: int) -> None:
-        if self._held.cancel_wanted(token):
-            self._executor.stop(token)
+    def _stop_run(self, task: ClaimedTask, is_lost: bool) -> None:
+        if is_lost:
+            _log.warning("The lease with token %d was lost; stopping its run.", task.token)
+        self._executor.stop(task.token)
 
     # --- what the executor says -------------------------------------------------------------------
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
         self._forget_limit(token)
-        if holding := self._held.get(token):
-            holding.run_secs = secs
-            if ended.died:
-                self._tell_death(holding.task, ended.error)
-        task = self._held.ended(token)
-        if task is None:
-            _log.warning("The run with token %d had lost its lease: outcome dropped.", token)
+        holding = self._keeper.held.get(token)
+        if holding is None or holding.phase is Phase.SENDING:
+            return  # it outlasted the shutdown, and was released
+        holding.run_secs = secs
+        if ended.died:
+            self._tell_death(holding.task, ended.error)
+        if holding.phase is Phase.LOST:
+            _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
-        elif ended.again_ms is not None:
-            self._put_off(task, ended, ended.again_ms)
+            self._keeper.forget(token)
+        elif self._is_killing and not holding.cancel_requested:
+            self.counts["dropped"] += 1
+            self.run_given_back(token)
         else:
-            telemetry.run_ended(task, ended, secs)
-            self._outcomes.put(
-                TaskResult(task.task_id, token, ended.ok, ended.result, ended.error, ended.retry),
-                ended.retry_ms,
-            )
-        self._changed.set()
-
-    def _put_off(self, task: ClaimedTask, ended: Ended, delay_ms: int) -> None:
-        """The function has raised Retry or Pause."""
-        title = f"{task.name} {uuid.UUID(bytes=task.task_id)}"
-        _log.info(
-            "Task %s starts again in %g s: %s", title, delay_ms / 1000, first_line(ended.error)
-        )
-        if not ended.limit:
-            self._releases.put(Nack(task.task_id, task.token, delay_ms))
-            return
-        if ended.limit not in limit_names(task.headers.get(LIMITS_HEADER, "")):
-            text = "Task %s pauses %r, which is not among its limits. Is the name right?"
-            _log.warning(text, title, ended.limit)
-        self._releases.put(PauseRun(task.task_id, task.token, ended.limit, delay_ms))
+            self._keeper.report(report_of(holding.task, ended, secs))
 
     def _tell_death(self, task: ClaimedTask, reason: str) -> None:
         """Tells the hooks in place of a pool process that has died."""
@@ -425,81 +347,41 @@ class Worker:
     def run_given_back(self, token: int) -> None:
         """See `Runs`."""
         self._forget_limit(token)
-        task = self._held.ended(token)
-        if task is not None:
-            self._releases.put(Nack(task.task_id, token))
-        self._changed.set()
+        if (holding := self._keeper.held.get(token)) is not None:
+            self._keeper.report(Nack(holding.task.task_id, token))
 
     def room_made(self) -> None:
         """See `Runs`."""
-        self._changed.set()
+        if self._loop is not None:
+            self._keeper.changed.set()
 
     async def extend(self, token: int, lease_ms: int | None) -> int:
         """See `Runs`."""
-        holding = self._held.get(token)
-        if holding is None or holding.phase is not Phase.OPEN:
+        holding = self._keeper.held.get(token)
+        if holding is None or holding.phase is not Phase.OPEN or self._is_killing:
             text = "the lease is lost: the task may have another owner"
             raise StaleToken(ErrorCode.STALE_TOKEN.value, text)
         return await self._link.extend(holding.task, lease_ms)
 
     # --- the end ----------------------------------------------------------------------------------
 
-    async def _wind_up(self) -> None:
-        assert self._reason is not None
-        if self._reason[0] is Ending.DRAIN:
-            self._executor.give_back()
-            await self._until(lambda: not self._held.unfinished(), self._drain_secs)
-        hurry = self._reason[0] is not Ending.DRAIN or self._hurry.is_set()
-        unfinished = [held.task for held in self._held.unfinished() if not held.cancel_requested]
-        if unfinished:
-            _log.warning("Giving back %d unfinished task(s).", len(unfinished))
-            for task in unfinished:
-                self._held.give_back(task.token)
+    async def _shut_down(self) -> None:
+        keeper, running = self._keeper, self._keeper.held.unfinished_count
+        keeper.claim_from()
+        self._executor.give_back()
+        await keeper.until(lambda: self._is_hurried or not running(), self._drain_secs)
+        if count := running():
+            _log.warning("Releasing %d unfinished task(s).", count)
+        self._is_killing = True
         self._executor.give_back()
         self._executor.kill()
-        await self._until(
-            lambda: not self._held.unfinished(), FAREWELL_HURRY_SECS, heed_hurry=False
-        )
-        if self._reason[0] is Ending.LOST:
+        await keeper.until(lambda: not running(), QUICK_CLOSE_SECS)
+        if isinstance(self._error, WorkerLost):
             return
-        farewell_secs = FAREWELL_HURRY_SECS if hurry else FAREWELL_SECS
-        await self._until(
-            lambda: not self._outcomes and not self._releases, farewell_secs, heed_hurry=False
-        )
-        await self._give_back(unfinished, farewell_secs)
-        await self._say_farewell(self._link.deregister(), farewell_secs)
-
-    async def _give_back(self, tasks: list[ClaimedTask], timeout_secs: float) -> None:
-        if tasks:
-            releases = [Nack(task.task_id, task.token) for task in tasks]
-            await self._say_farewell(self._link.release(releases), timeout_secs)
-
-    async def _say_farewell(self, request: Awaitable[None], timeout_secs: float) -> None:
-        try:
-            async with asyncio.timeout(timeout_secs):
-                await request
-        except (TaskqError, TimeoutError, OSError) as error:
-            reason = str(error) or "no answer in time"
-            _log.warning("Tasks not given back, their leases will run out: %s", reason)
-
-    async def _until(
-        self, done: Callable[[], bool], timeout_secs: float, *, heed_hurry: bool = True
-    ) -> None:
-        """Waits until `done`, for the time-out, or for a second `stop`."""
-        hurry = asyncio.create_task(self._hurry.wait()) if heed_hurry else None
-        deadline = self._now() + timeout_secs
-        try:
-            while not done() and (left := deadline - self._now()) > 0:
-                self._changed.clear()
-                change = asyncio.create_task(self._changed.wait())
-                waited = [change] if hurry is None else [change, hurry]
-                await asyncio.wait(waited, timeout=left, return_when=asyncio.FIRST_COMPLETED)
-                change.cancel()
-                if hurry is not None and hurry.done():
-                    return
-        finally:
-            if hurry is not None:
-                hurry.cancel()
+        for holding in keeper.held.unfinished():
+            self.run_given_back(holding.task.token)
+        close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
+        await keeper.close(close_secs, close_secs)
 
     def _now(self) -> float:
         assert self._loop is not None

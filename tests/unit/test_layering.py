@@ -51,6 +51,14 @@ CLOSED = {
     "cluster/gateway/": ("storage", "replication", "server", "monitors", "settings", "node"),
 }
 
+# Who may import taskq.worker.
+WORKER_USERS = (
+    *("taskq/worker/", "taskq/__init__.py", "taskq/app/", "taskq/cli/"),
+    *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
+)
+# Code that runs a task's function is used by the worker and the app, and knows neither.
+FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")
+
 # Rooms of a crowded package, from the top: each may import only those behind it. "" is what lies
 # directly in the package.
 ROOMS = {
@@ -76,8 +84,8 @@ ROOMS = {
         "access",
     ),
     "cluster/storage/": ("offline", "", "state", "log", "leveldb", "folder"),
-    "taskq/client/": ("", "network", "runtime", "calls"),
-    "taskq/worker/": ("", "broker", "executors", "functions", "logs"),
+    "taskq/client/": ("leases", "", "network", "runtime", "calls"),
+    "taskq/worker/": ("", "executors", "functions", "logs"),
     "taskq/cli/": ("top", "members", "flow", "tasks", "node", "local", "", "terminal"),
 }
 
@@ -146,7 +154,7 @@ def violations(path: str, source: str) -> list[str]:
     tree = ast.parse(source)
     found = imports(tree)
     sentences = [*_core(path, found), *_arrows(path, found), *_doors(path, found)]
-    sentences += [*_cluster(path, found), *_rooms(path, found)]
+    sentences += [*_cluster(path, found), *_rooms(path, found), *_worker(path, found)]
     sentences += _builders(path, tree, found)
     sentences += _telemetry(path, found)
     return [f"{path}:{sentence}" for sentence in sentences]
@@ -195,6 +203,14 @@ def _arrows(path: str, found: list[Import]) -> Iterator[str]:
             continue
         if third_party and not (one.lazy or one.types_only or one.optional):
             yield f"{one.line}: {one.top} is not in the base install: import it in a function"
+
+
+def _worker(path: str, found: list[Import]) -> Iterator[str]:
+    for one in found:
+        if path.startswith(FUNCTIONS) and any(map(one.within, ABOVE_FUNCTIONS)):
+            yield f"{one.line}: {FUNCTIONS} must not import {one.module}"
+        elif one.within("taskq.worker") and not path.startswith(WORKER_USERS):
+            yield f"{one.line}: only the app and the commands that start one import taskq.worker"
 
 
 def _observes(path: str) -> bool:
@@ -333,6 +349,11 @@ BAD = [
     ("cluster/replication/raft/raft.py", "from cluster.replication.driver import Driver"),
     ("cluster/server/access/scope.py", "from cluster.server.requests import quota"),
     ("taskq/worker/functions/workload.py", "from taskq.worker.worker import Worker"),
+    ("cluster/gateway/server.py", "from taskq.worker.executors.child import main"),
+    ("taskq/contrib/celery/leases.py", "from taskq import worker"),
+    ("taskq/functions/target.py", "def f():\n    from taskq.app.application import App"),
+    ("taskq/functions/target.py", "import taskq.worker"),
+    ("taskq/client/worker_session.py", "from taskq.client.leases.keeper import Keeper"),
     (
         "cluster/replication/log/journal.py",
         "from cluster.storage.log.log_store import LogStore\nLogStore.open('x')",

@@ -1,25 +1,33 @@
-"""The stream of a worker: credits and results come up, tasks and wishes to stop go down.
+"""The stream of a worker: credits and results come up, tasks and requests to stop go down.
 
-    begin --registered--> open --stream ends, or the node stops--> given back, deregistered
+    begin --registered--> open --stream ends, or the node stops--> released, deregistered
 
-The gateway is the worker towards the node: it numbers claims and sends heartbeats for what the
-client holds. So a task keeps its lease while the stream is open, and goes back when it breaks.
+Towards the node the gateway is the worker, with one keeper for each stream. So a task keeps its
+lease while the stream is open, and is released when it breaks.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 from uuid import UUID
+
+import structlog
 
 from cluster.gateway.broker import Broker
 from cluster.gateway.grpc.caller import Context, caller_of
 from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
 from cluster.gateway.grpc.statuses import abort
-from cluster.gateway.worker_link import WorkerLink
-from taskq.client.worker_session import AsyncWorkerSession
-from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult
+from cluster.gateway.node_client import NodeClient
+from taskq.client.calls.belief import doubted
+from taskq.client.leases.heartbeats import WorkerLost
+from taskq.client.leases.held import Holding
+from taskq.client.leases.holder import Answer, Holder, Report
+from taskq.client.leases.keeper import Keeper
+from taskq.client.leases.link import SessionLink
+from taskq.commands import ExtendLease, Nack, TaskResult
 from taskq.errors import (
     ErrorCode,
     InvalidRequest,
@@ -30,19 +38,21 @@ from taskq.errors import (
     refuse,
 )
 from taskq.messages.flow import PauseRun, RetryAfter
-from taskq.results import ClaimedTask
+from taskq.results import ClaimedTask, TaskState
 
-# A lease lasts 30 s by default: a few heartbeats may be lost.
-BEAT_SECS = 5.0
-# How long a claim waits for tasks before it is made anew. Seconds.
-CLAIM_SECS = 20.0
-PAUSE_SECS = 0.5
+log = structlog.get_logger(__name__)
+
+# If the gateway dies, other workers get its tasks after two of these intervals.
+HEARTBEAT_SECS = 5.0
+# If the node gets no answer from the cluster for so long, the stream ends: another node may work.
+SILENCE_SECS_MAX = 60.0
+# When a client whose stream was ended should try again.
+RETRY_SECS = 0.5
 # Tasks that one stream may hold.
 CREDIT_MAX = 1000
-# Deregistering gives back what the client held. Else the leases end by themselves. Seconds.
+# For the last results, and then for deregistering. After that the leases expire.
 END_SECS = 2.0
 
-Step = Callable[[Any], Any]
 _STEPS = {
     "result": TaskResult,
     "release": Nack,
@@ -66,76 +76,72 @@ class Work:
             begin = first.begin if first.WhichOneof("step") == "begin" else None
             break
         if begin is None or not begin.queues:
-            text = "begin: the first message says which queues the worker serves"
+            text = "begin: the first message must name the worker's queues"
             await abort(context, InvalidRequest("INVALID_REQUEST", text))
-        caller = caller_of(context)
-        link = WorkerLink(lambda listener: self._broker.open(caller, [listener]))
-        stream = Stream(link, begin, context)
+        client = NodeClient(self._broker, caller_of(context))
         try:
-            await stream.run(requests, self._stopping)
+            await Stream(client, begin, context).run(requests, self._stopping)
         except TaskqError as error:
             await abort(context, error)
         finally:
-            await stream.end()
-            link.end()
+            await client.close()
 
 
 class Stream:
     """One worker."""
 
-    def __init__(self, link: WorkerLink, begin: Any, context: Context) -> None:
-        self._queues = list(begin.queues)
-        self._lease = begin.lease_ms / 1000 if begin.HasField("lease_ms") else None
+    def __init__(self, client: NodeClient, begin: Any, context: Context) -> None:
+        self._queues = tuple(begin.queues)
         self._context = context
-        self._link = link
-        self._session = AsyncWorkerSession(
-            link,
-            name=begin.name,
-            concurrency=begin.concurrency if begin.HasField("concurrency") else 1,
-            heartbeat_interval=BEAT_SECS,
-            on_cancel=self._cancelled,
+        self._client = client
+        concurrency = begin.concurrency if begin.HasField("concurrency") else 1
+        lease_secs = begin.lease_ms / 1000 if begin.HasField("lease_ms") else None
+        link = SessionLink(client, begin.name, concurrency, HEARTBEAT_SECS, lease_secs)
+        self._worker_id = link.session.worker_id
+        holder = Holder(
+            room=lambda: self._credits,
+            take=self._take,
+            stop=self._stop,
+            answered=self._answered,
+            failed=self._failed,
+            warn=lambda text: log.debug("a gRPC worker is waiting for the cluster", why=text),
         )
-        link.listener = self._session
+        self._keeper = Keeper(link, holder, begin.name, HEARTBEAT_SECS, SILENCE_SECS_MAX)
         self._events: asyncio.Queue[Any] = asyncio.Queue()
-        self._held: dict[int, ClaimedTask] = {}  # by token
-        self._told: set[int] = set()  # tokens whose end the client knows to be wanted
         self._credits = 0
-        self._has_credits = asyncio.Event()
-        self._steps: set[asyncio.Task[None]] = set()
+        self._forwarded: set[asyncio.Future[Any]] = set()
+        self._failure: asyncio.Future[TaskqError] = asyncio.Future()
 
     async def run(self, requests: AsyncIterator[Any], stopping: asyncio.Event) -> None:
-        """Until the client ends the stream. Raises TaskqError."""
-        await self._session.register()
-        self._put(begun=str(UUID(bytes=self._session.worker_id)))
-        ways = (self._read(requests), self._claim(), self._beat(), self._write(), stopping.wait())
-        tasks = [asyncio.ensure_future(way) for way in ways]
+        """Until the client ends the stream. Then releases what it holds. Raises TaskqError."""
+        tasks: list[asyncio.Future[Any]] = []
         try:
+            await self._keeper.register()
+            self._put(begun=str(UUID(bytes=self._worker_id)))
+            self._keeper.claim_from(self._queues)
+            ways = (self._read(requests), self._write(), stopping.wait(), self._failure)
+            tasks += map(asyncio.ensure_future, ways)
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            if self._failure.done():
+                raise self._failure.result()
             for task in done:
                 task.result()
             if stopping.is_set():
-                raise Unavailable(ErrorCode.UNAVAILABLE, "the node stops", PAUSE_SECS)
-            await self._finish()
+                raise Unavailable(ErrorCode.UNAVAILABLE, "the node is stopping", RETRY_SECS)
         finally:
-            for task in tasks:
+            for task in (*tasks, *self._forwarded):
                 task.cancel()
+            await self._keeper.close(END_SECS, END_SECS)
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _finish(self) -> None:
-        """The client says no more: it hears what became of its last results."""
-        if self._steps:
-            await asyncio.wait(self._steps)
-        while not self._events.empty():
-            await self._context.write(self._events.get_nowait())
+    def _failed(self, error: TaskqError) -> None:
+        if isinstance(error, WorkerLost):
+            text = f"the cluster has not answered this node for {SILENCE_SECS_MAX:g} s"
+            error = Unavailable(ErrorCode.UNAVAILABLE, text, RETRY_SECS)
+        if not self._failure.done():
+            self._failure.set_result(error)
 
-    async def end(self) -> None:
-        """Gives back what the client still holds."""
-        for step in self._steps:
-            step.cancel()
-        try:
-            await self._session.deregister(END_SECS)
-        except TaskqError:
-            pass  # the worker counts as dead soon
+    # --- down ---------------------------------------------------------------------------------
 
     def _put(self, **event: Any) -> None:
         self._events.put_nowait(class_of("WorkEvent")(**event))
@@ -143,98 +149,74 @@ class Stream:
     async def _write(self) -> None:
         while True:
             await self._context.write(await self._events.get())
+            self._events.task_done()
 
-    # --- down ---------------------------------------------------------------------------------
+    def _take(self, tasks: list[ClaimedTask]) -> None:
+        self._credits -= len(tasks)
+        for task in tasks:
+            self._put(task=message_of(task))
 
-    async def _claim(self) -> None:
-        while True:
-            await self._has_credits.wait()
-            wanted = self._credits
-            tasks = await self._session.claim(
-                self._queues, wanted, wait=CLAIM_SECS, lease=self._lease
-            )
-            self._credits -= len(tasks)
-            if self._credits <= 0:
-                self._has_credits.clear()
-            for task in tasks:
-                self._held[task.token] = task
-                self._put(task=message_of(task))
+    def _stop(self, task: ClaimedTask, is_lost: bool) -> None:
+        if is_lost:
+            self._keeper.forget(task.token)
+        task_id = str(UUID(bytes=task.task_id))
+        self._put(stop=class_of("WorkStop")(task_id=task_id, token=task.token, lost=is_lost))
 
-    async def _beat(self) -> None:
-        while True:
-            await asyncio.sleep(BEAT_SECS)
-            try:
-                reply = await self._session.heartbeat(list(self._held))
-            except RequestRefused:
-                raise
-            except TaskqError:
-                continue  # the next one tells what is still valid
-            for token in reply.invalid:
-                task = self._held.pop(token, None)
-                if task is not None:
-                    self._stop(task, lost=True)
-            for token in reply.cancel:
-                if token in self._held:
-                    self._stop(self._held[token], lost=False)
+    def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
+        self._answer(report, answer, was_repeated=holding.was_repeated)
 
-    def _cancelled(self, wanted: CancelRequested) -> None:
-        task = self._held.get(wanted.token)
-        if task is not None:
-            self._stop(task, lost=False)
-
-    def _stop(self, task: ClaimedTask, *, lost: bool) -> None:
-        if task.token in self._told and not lost:
-            return
-        self._told.add(task.token)
-        stop = class_of("WorkStop")(
-            task_id=str(UUID(bytes=task.task_id)), token=task.token, lost=lost
-        )
-        self._put(stop=stop)
+    def _answer(self, step: Report | ExtendLease, answer: Answer, *, was_repeated: bool) -> None:
+        event = class_of("WorkAnswer")(task_id=str(UUID(bytes=step.task_id)), token=step.token)
+        if isinstance(answer, RequestRefused):
+            refusal = Refusal(str(answer.code), answer.message, round(answer.retry_after * 1000))
+            event.refusal.CopyFrom(message_of(doubted(refusal, unknown=was_repeated, command=step)))
+        elif isinstance(answer, TaskqError):
+            refusal = refuse(ErrorCode.UNAVAILABLE, str(answer))._replace(unknown=True)
+            event.refusal.CopyFrom(message_of(refusal))
+        else:
+            event.state = answer
+        self._put(answer=event)
 
     # --- up -----------------------------------------------------------------------------------
 
     async def _read(self, requests: AsyncIterator[Any]) -> None:
+        """Until the client says no more, and has heard what became of its last steps."""
         async for request in requests:
             step = request.WhichOneof("step")
             if step == "credits":
                 self._add_credits(request.credits)
             elif step in _STEPS:
-                self._begin_step(_command_of(_STEPS[step], getattr(request, step)))
+                self._take_step(_command_of(_STEPS[step], getattr(request, step)))
             else:
-                raise InvalidRequest(
-                    "INVALID_REQUEST", f"step: {step or 'nothing'} is not due here"
-                )
+                text = f"step: {step or 'an empty message'} is not allowed here"
+                raise InvalidRequest("INVALID_REQUEST", text)
+        self._keeper.claim_from()
+        await self._keeper.flush(None)
+        if self._forwarded:
+            await asyncio.wait(self._forwarded)
+        await self._events.join()
 
     def _add_credits(self, count: int) -> None:
-        if count < 1 or self._credits + len(self._held) + count > CREDIT_MAX:
-            text = f"credits: from 1 on, at most {CREDIT_MAX} with the tasks that the worker holds"
+        if count < 1 or self._credits + self._keeper.held.unfinished_count() + count > CREDIT_MAX:
+            text = f"credits: must be at least 1, and at most {CREDIT_MAX} with the tasks held"
             raise InvalidRequest("INVALID_REQUEST", text)
         self._credits += count
-        self._has_credits.set()
+        self._keeper.changed.set()
 
-    def _begin_step(self, command: Any) -> None:
-        task = asyncio.ensure_future(self._take_step(command))
-        self._steps.add(task)
-        task.add_done_callback(self._steps.discard)
+    def _take_step(self, step: Report | ExtendLease) -> None:
+        """The keeper takes what ends one of its leases. The cluster answers everything else."""
+        holding = self._keeper.held.get(step.token)
+        is_held = holding is not None and holding.task.task_id == step.task_id
+        if isinstance(step, ExtendLease) or not (is_held and self._keeper.report(step)):
+            sent = self._client.send(step)
+            self._forwarded.add(sent)
+            sent.add_done_callback(partial(self._forward_answer, step))
 
-    async def _take_step(self, command: Any) -> None:
-        answer = class_of("WorkAnswer")(
-            task_id=str(UUID(bytes=command.task_id)), token=command.token
-        )
-        try:
-            reply = await self._link.send(command)
-        except RequestRefused as error:
-            refusal = Refusal(str(error.code), error.message, round(error.retry_after * 1000))
-            answer.refusal.CopyFrom(message_of(refusal))
-        except TaskqError as error:
-            refusal = refuse(ErrorCode.UNAVAILABLE, str(error))._replace(unknown=True)
-            answer.refusal.CopyFrom(message_of(refusal))
-        else:
-            answer.state = getattr(reply, "state", 3)
-        if not isinstance(command, ExtendLease) and not answer.refusal.unknown:
-            self._held.pop(command.token, None)
-            self._told.discard(command.token)
-        self._put(answer=answer)
+    def _forward_answer(self, step: Report | ExtendLease, sent: asyncio.Future[Any]) -> None:
+        self._forwarded.discard(sent)
+        if not sent.cancelled():
+            answer: Any = sent.exception() or getattr(sent.result(), "state", TaskState.LEASED)
+            self._answer(step, answer, was_repeated=False)
 
 
 def _command_of(shape: Any, message: Any) -> Any:

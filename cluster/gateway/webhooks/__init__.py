@@ -1,4 +1,4 @@
 """Webhooks: the gateway as the worker of the queue into which the machine puts deliveries.
 
-door.py (claims, outcomes) --> event.py (body, signature) --> sender.py --> guard.py
+dispatcher.py (claims, outcomes) --> event.py (body, signature) --> sender.py --> guard.py
 """

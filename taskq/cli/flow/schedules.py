@@ -39,7 +39,7 @@ from taskq.messages.schedules import (
 )
 from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
-from taskq.worker.broker.declaration import sentences
+from taskq.worker.declaration import sentences
 
 
 def _names(context: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:

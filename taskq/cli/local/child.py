@@ -11,7 +11,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
-from taskq.worker.executors.parent import end_with_parent
+from taskq.client.runtime.parent import end_with_parent
 
 
 def broker(parent_pid: int, arguments: Sequence[str], scratch: str) -> None:

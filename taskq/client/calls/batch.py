@@ -153,7 +153,7 @@ def outcome_batches(outcomes: Iterable[TaskResult]) -> list[list[TaskResult]]:
     batches: list[list[TaskResult]] = []
     size = ENTRY_SIZE_MAX
     for outcome in outcomes:
-        added = 100 + len(outcome.result or b"") + len(outcome.error)
+        added = 100 + len(outcome.result or b"") + 4 * len(outcome.error)  # as UTF-8 at most
         if size + added > ENTRY_SIZE_MAX or len(batches[-1]) == BATCH_COUNT_MAX:
             batches.append([])
             size = 0

@@ -294,7 +294,7 @@ class Channel(virtual.Channel):
             # The other queues of the consumer are usually cancelled next.
             self._by_queue, self._changed = {}, True
             _soon(self._leases.consume, (), self._prefetch)
-            session.tidy(self._leases.quiet(seconds))
+            session.tidy(self._leases.flush(seconds))
             session.wake()
         session.tidy(self._declarations.remove_consumer(consumer.queue, seconds))
 

@@ -27,6 +27,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from taskq.client.runtime.green import raise_in_main
+from taskq.client.runtime.parent import KILL, end_with_parent
 from taskq.errors import Refusal, as_exception
 from taskq.functions.context import TaskContext, enter
 from taskq.functions.function import Ended, failed
@@ -35,7 +36,6 @@ from taskq.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruptio
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
-from taskq.worker.executors.parent import KILL, end_with_parent
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream

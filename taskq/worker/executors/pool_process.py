@@ -15,11 +15,11 @@ from collections import deque
 from pathlib import Path
 from typing import Any, Protocol, cast
 
+from taskq.client.runtime.parent import KILL, send_signal
 from taskq.functions.function import Ended
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import Run
-from taskq.worker.executors.parent import KILL, send_signal
 from taskq.worker.executors.started_programs import MARK_VARIABLE, kill_marked, new_mark
 from taskq.worker.logs.to_parent import levels
 

@@ -14,6 +14,7 @@ from taskq.cli import exits
 from taskq.cli.exits import exit_code_of
 from taskq.cli.local.process import BROKER_MODULES
 from taskq.cli.main import run
+from taskq.client.leases.heartbeats import WorkerLost
 from taskq.errors import (
     ConnectionFailed,
     NotFound,
@@ -23,7 +24,6 @@ from taskq.errors import (
     QueueFull,
     TaskFailed,
 )
-from taskq.worker.broker.heartbeats import WorkerLost
 
 CASES = [
     (ConnectionFailed("no node answered"), 3, "Cannot reach the cluster: no node answered. Is it"),

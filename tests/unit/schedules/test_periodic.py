@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import sys
+import time
 from datetime import UTC, datetime, timedelta
 from logging.handlers import BufferingHandler
 from pathlib import Path
@@ -18,7 +18,7 @@ import pytest
 import taskq
 from taskq.app.periodic import Periodic
 from taskq.messages.schedules import Declared, DeclareRelease, DeclareSchedules, PutSchedule
-from taskq.worker.broker import declaration
+from taskq.worker import declaration
 
 
 def report(day: int = 0) -> None:
@@ -156,8 +156,6 @@ async def test_a_worker_declares_until_the_cluster_has_decided(
             raise taskq.RequestRefused(answer, "no")
         return answer
 
-    registered = asyncio.Event()
-    registered.set()
     command = DeclareRelease("shop", [PutSchedule("s", "q")] * count)
-    await declaration.declare(send, command, registered)
+    await declaration.declare(send, command, time.monotonic())
     assert ("".join(sent), [line.levelname for line in lines.buffer]) == (forms, levels)

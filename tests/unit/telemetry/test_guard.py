@@ -11,7 +11,7 @@ from opentelemetry import trace
 
 from taskq.functions.function import Ended
 from taskq.telemetry import guard
-from taskq.telemetry.points import process_died, receiving, running, sending, settling_one
+from taskq.telemetry.points import process_died, receiving, running, sending, settling
 from tests.recorded import PROVIDER, Recorded
 from tests.unit.telemetry.made import claimed, command, running_task
 
@@ -35,7 +35,7 @@ def test_errors_of_a_span_processor_are_logged_once(
     operations: list[Callable[[], Any]] = [
         lambda: receiving(["mails"], "worker-1"),
         lambda: running(running_task(task)),
-        lambda: settling_one(claimed(task), "worker-1"),
+        lambda: settling([claimed(task)], "worker-1"),
     ]
     for operation, outcome in zip(operations, ([claimed(task)], ended, ["state"]), strict=True):
         with operation() as told:

@@ -2,23 +2,18 @@ from __future__ import annotations
 
 from opentelemetry.trace import SpanKind, StatusCode
 
-from taskq.commands import TaskResult
 from taskq.errors import StaleToken, TaskqError
 from taskq.results import TaskState
 from taskq.telemetry.points import sending, settling
-from taskq.worker.broker.held import Held
 from tests.recorded import Recorded, leads_to
-from tests.unit.telemetry.made import ID, ID_TEXT, claimed, command
+from tests.unit.telemetry.made import ID_TEXT, claimed, command
 
 
 def settle(*answers: TaskState | TaskqError) -> None:
     """Hands in outcomes of as many tasks, and gets these answers."""
-    held = Held(15.0, 0.0)
     with sending([command()], "shop") as sent:
         tasks = [claimed(sent.commands[0], token) for token in range(len(answers))]
-    held.claimed(tasks, 0.0)
-    outcomes = [TaskResult(ID, task.token, True) for task in tasks]
-    with settling(outcomes, held, "worker-1") as told:
+    with settling(tasks, "worker-1") as told:
         told(list(answers))
 
 

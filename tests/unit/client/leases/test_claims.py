@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from taskq.client.leases.claims import CLAIMS_MAX, WAITING_MAX, Claims
 from taskq.results import ClaimedTask
-from taskq.worker.broker.claims import CLAIMS_MAX, WAITING_MAX, Claims
 
 WAIT_SECS = 20.0
 

@@ -29,12 +29,10 @@ _PASSING = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
 Send = Callable[[DeclareRelease | DeclareSchedules], Awaitable[Declared]]
 
 
-async def declare(send: Send, command: DeclareRelease, registered: asyncio.Event) -> None:
+async def declare(send: Send, command: DeclareRelease, began: float) -> None:
     """Sends it until the cluster has decided, and logs what became of it. A cluster below feature
     level 3 gets the older form once. An app without schedules declares too, because it may have had
-    some, but is silent about refusals."""
-    began = time.monotonic()
-    await registered.wait()
+    some, but is silent about refusals. `began`: when the worker started, by `time.monotonic`."""
     declaration, pause = _Declaration(send, command), RETRY_SECS
     while True:
         age = time.monotonic() - began

@@ -21,6 +21,8 @@ WAIT_SECS = 20.0
 WAITING_MAX = 3
 # Claims under way at once in a backlog.
 CLAIMS_MAX = 48
+# Without `hungry`, a claim for less than a full answer is sent if fewer than this are under way.
+SMALL_CLAIMS_MAX = 4
 SIZE_MAX = 1_000
 # Every so many claims ask for twice as many as ever came, to see whether they come.
 PROBE_EVERY = 16
@@ -30,12 +32,11 @@ Claim = Callable[[int, float], Awaitable[list[ClaimedTask]]]
 
 
 class Claims:
-    """The claim loop of one worker.
+    """The claim loop for one list of queues.
 
     `room()`: how many tasks could be taken now, without those asked for. `hungry(asked)`: whether
-    runs will soon end with nothing to follow, so that even a small claim is worth its way.
-    `changed` is set when either may have become more. `size()`: how many tasks one claim can
-    return.
+    runs will soon end with nothing to follow, so that even a small claim is worth sending.
+    `changed` is set when either may have grown. `size()`: how many tasks one claim can return.
     """
 
     def __init__(
@@ -43,7 +44,7 @@ class Claims:
         claim: Claim,
         take: Callable[[list[ClaimedTask]], None],
         room: Callable[[], int],
-        hungry: Callable[[int], bool],
+        hungry: Callable[[int], bool] | None,
         changed: asyncio.Event,
         wait_secs: float,
         size: Callable[[], int],
@@ -51,7 +52,7 @@ class Claims:
         self._claim = claim
         self._take = take
         self._room = room
-        self._hungry = hungry
+        self._hungry = hungry or (lambda _: len(self._open) < SMALL_CLAIMS_MAX)
         self._changed = changed
         self._wait_secs = wait_secs
         self._size = size
@@ -73,10 +74,11 @@ class Claims:
                     await self._changed.wait()
             raise self._error
         finally:
-            left = tuple(self._open)
-            for claim in left:
-                claim.cancel()
-            await asyncio.gather(*left, return_exceptions=True)
+            await asyncio.gather(*self.cancel(), return_exceptions=True)
+
+    def cancel(self) -> list[asyncio.Task[None]]:
+        """Cancels all claims under way, and returns them. The session releases what they bring."""
+        return [claim for claim in tuple(self._open) if claim.cancel()]
 
     def _claim_more(self) -> bool:
         """Begins a claim if one is due."""
@@ -97,12 +99,11 @@ class Claims:
         self._begin(min(room, size * 2 if probe else size, SIZE_MAX), 0.0)
         return True
 
-    def withdraw(self) -> None:
-        """Ends the claims that wait, if by now nothing fits any more: runs turned out long. What
-        they still bring is given back at once."""
-        if self._waiting and self._room() <= 0:
-            for claim in tuple(self._waiting):
-                claim.cancel()
+    def withdraw(self) -> list[asyncio.Task[None]]:
+        """The same for the claims that wait, if there is no room for their tasks any more."""
+        if not self._waiting or self._room() > 0:
+            return []
+        return [claim for claim in tuple(self._waiting) if claim.cancel()]
 
     def _begin(self, count: int, wait_secs: float) -> None:
         self._asked += count
@@ -122,16 +123,15 @@ class Claims:
             self._changed.set()
 
     async def _one(self, count: int, wait_secs: float) -> None:
-        tasks: list[ClaimedTask] = []
+        own = asyncio.current_task()
+        assert own is not None, "a claim is a task of its own"
         try:
             tasks = await self._claim(count, wait_secs)
+            self._close(own)
+            self._backlog = len(tasks) >= min(count, self._size())
+            self._is_lively = bool(tasks)
+            if tasks:
+                self._take(tasks)
         except Exception as error:  # noqa: BLE001 - handed to the loop, which raises it
             self._error = error
-        finally:
-            own = asyncio.current_task()
-            assert own is not None, "a claim is a task of its own"
-            self._close(own)
-        self._backlog = len(tasks) >= min(count, self._size())
-        self._is_lively = bool(tasks)
-        if tasks:
-            self._take(tasks)
+            self._changed.set()

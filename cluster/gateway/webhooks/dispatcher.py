@@ -1,0 +1,135 @@
+"""The worker for deliveries, one in each gateway: claims them, posts them, reports the outcomes.
+
+Retries, leases and dead letters are those of any task. So another node takes over the deliveries of
+one that dies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from uuid import UUID
+
+import structlog
+from pydantic import ValidationError
+
+from cluster.config.webhooks import key_of
+from cluster.gateway.broker import GATEWAY
+from cluster.gateway.door import Context
+from cluster.gateway.node_client import NodeClient
+from cluster.gateway.rest.contents import write_json
+from cluster.gateway.webhooks.event import Ended, body_of, signed
+from cluster.gateway.webhooks.guard import NotAllowed
+from cluster.gateway.webhooks.sender import Gone, NotDelivered, Sender, addresses_of, new_transport
+from taskq.client.leases.held import Holding
+from taskq.client.leases.holder import Answer, Holder, Report
+from taskq.client.leases.keeper import Keeper
+from taskq.client.leases.link import SessionLink
+from taskq.client.worker_session import completed, failed
+from taskq.commands import QueryStatus, TaskResult
+from taskq.errors import NotFound, TaskqError
+from taskq.limits import WEBHOOK_QUEUE
+from taskq.results import ClaimedTask, TaskView
+
+log = structlog.get_logger(__name__)
+
+# After two of these intervals without contact, other nodes get this one's deliveries.
+HEARTBEAT_SECS = 5.0
+# Its own, so that a short default lease does not cause repeated deliveries.
+LEASE_SECS = 30.0
+# After a claim that the cluster has refused.
+PAUSE_SECS = 1.0
+# The gateway has two seconds to stop: for what is under way, and then to release the rest.
+STOP_STEP_SECS = 0.9
+
+
+class WebhookDispatcher:
+    """See the module."""
+
+    def __init__(self, context: Context) -> None:
+        settings = context.settings.webhooks
+        self._keys = [key_of(one) for one in (settings.secret, settings.previous_secret) if one]
+        self._headers = {
+            "content-type": "application/json",
+            "user-agent": f"taskq/{context.settings.version}",
+        }
+        self._sender = Sender(settings, addresses_of, new_transport())
+        self._client = NodeClient(context.broker, GATEWAY)
+        name = f"webhooks@{context.settings.node_id}"
+        link = SessionLink(self._client, name, settings.concurrency, HEARTBEAT_SECS, LEASE_SECS)
+        holder = Holder(
+            room=lambda: settings.concurrency - len(self._keeper.held),
+            take=self._take,
+            stop=self._stop_delivery,
+            answered=self._answered,
+            failed=self._failed,
+            warn=lambda text: log.debug("webhooks are waiting for the cluster", why=text),
+        )
+        self._keeper: Keeper = Keeper(link, holder, name, HEARTBEAT_SECS)
+        self._is_stopping = False
+        self._running: dict[int, asyncio.Task[None]] = {}  # by token
+
+    async def start(self) -> None:
+        """Delivers from now on, as soon as the cluster has a leader."""
+        self._claim()
+
+    async def stop(self) -> None:
+        """Deliveries that do not end at once go back to the queue."""
+        self._is_stopping = True
+        self._keeper.claim_from()
+        await self._keeper.until(lambda: not self._keeper.held, STOP_STEP_SECS)
+        await self._keeper.close(0.0, STOP_STEP_SECS)
+        await self._client.close()
+
+    def _claim(self) -> None:
+        if not self._is_stopping:
+            self._keeper.claim_from((WEBHOOK_QUEUE,))
+
+    def _failed(self, error: TaskqError) -> None:
+        log.warning("the cluster refused to hand out webhooks; retrying", why=str(error))
+        asyncio.get_running_loop().call_later(PAUSE_SECS, self._claim)
+
+    def _take(self, tasks: list[ClaimedTask]) -> None:
+        for task in tasks:
+            self._running[task.token] = self._keeper.spawn(self._deliver(task))
+
+    async def _deliver(self, task: ClaimedTask) -> None:
+        outcome = await self._attempt(task)
+        del self._running[task.token]
+        self._keeper.report(outcome)
+
+    def _stop_delivery(self, task: ClaimedTask, is_lost: bool) -> None:
+        """The report is sent only if the lease is not lost."""
+        self._running.pop(task.token).cancel()
+        self._keeper.report(failed(task, "cancelled while it was being delivered"))
+
+    def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
+        if isinstance(answer, TaskqError):
+            delivery_id = str(UUID(bytes=report.task_id))
+            log.warning("a webhook may be delivered again", delivery=delivery_id, why=str(answer))
+
+    async def _attempt(self, task: ClaimedTask) -> TaskResult:
+        delivery_id = str(UUID(bytes=task.task_id))
+        try:
+            ended = Ended.model_validate_json(task.payload)
+            body = body_of(ended, await self._completed_task(ended))
+            headers = self._headers | signed(self._keys, delivery_id, int(time.time()), body)
+            status = await self._sender.post(ended.url, headers, body)
+        except ValidationError:
+            return failed(task, "ValueError: the payload is not a webhook event", retry=False)
+        except Exception as error:
+            if not isinstance(error, NotAllowed | Gone | NotDelivered | TaskqError):
+                log.exception("a webhook failed with an internal error", delivery=delivery_id)
+            # NotAllowed is retried: the next node may have newer settings.
+            retry = not isinstance(error, Gone)
+            return failed(task, f"{type(error).__name__}: {error}", retry=retry)
+        return completed(task, write_json({"status": status}))
+
+    async def _completed_task(self, ended: Ended) -> TaskView | None:
+        if ended.state != "completed":
+            return None
+        try:
+            view: TaskView = await self._client.send(QueryStatus(ended.task_id.bytes))
+        except NotFound:
+            return None
+        return view

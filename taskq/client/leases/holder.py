@@ -1,0 +1,37 @@
+"""What the user of a `Keeper` tells it, and is told."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from taskq.client.leases.held import Holding
+from taskq.commands import Nack, TaskResult
+from taskq.errors import TaskqError
+from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.results import ClaimedTask, TaskState
+
+# What ends a lease: an outcome, or a release.
+Report = TaskResult | RetryAfter | Nack | PauseRun
+Answer = TaskState | TaskqError
+
+
+class Holder(NamedTuple):
+    """The functions of whoever runs the tasks. All are called on the keeper's event loop."""
+
+    # How many more tasks it can take. It sets `Keeper.changed` when that may have grown.
+    room: Callable[[], int]
+    # Takes claimed tasks. For each it later calls `Keeper.report` or `Keeper.forget`.
+    take: Callable[[list[ClaimedTask]], None]
+    # A run should stop, because its lease is lost (True) or its cancellation is requested (False).
+    stop: Callable[[ClaimedTask, bool], None]
+    # Hears the final answer to a report. After a refusal it may return another report to send.
+    answered: Callable[[Holding, Report, Answer], Report | None]
+    # Claims or heartbeats were refused for good, or the cluster is silent for too long.
+    failed: Callable[[TaskqError], None]
+    # Takes a sentence about an outage, for the log.
+    warn: Callable[[str], object]
+    # See `Claims`.
+    hungry: Callable[[int], bool] | None = None
+    # Processor use in thousandths of a core, and bytes of memory, for the list of workers.
+    usage: Callable[[], tuple[int, int]] = lambda: (0, 0)

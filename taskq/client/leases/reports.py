@@ -1,0 +1,128 @@
+"""Sends outcomes and releases until the cluster has answered each.
+
+One frame of outcomes is under way at a time. What ends meanwhile goes into the next one, so load
+makes frames larger. The other reports have no batch on the wire, and are sent at once. A token
+stays in the heartbeats until its report is answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from itertools import islice
+from typing import Any
+
+from taskq.client.calls.batch import outcome_batches
+from taskq.client.leases.contact import FAILURES, Contact, is_temporary
+from taskq.client.leases.held import Held
+from taskq.client.leases.holder import Answer, Holder, Report
+from taskq.client.leases.link import WorkerLink
+from taskq.commands import Nack, TaskResult
+from taskq.errors import ErrorCode, RequestRefused, TaskqError
+from taskq.limits import BATCH_COUNT_MAX
+from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.results import TaskState
+from taskq.telemetry.points import settling
+
+
+class Reports:
+    """The reports that are not answered yet. `changed` is set whenever one has been. `spawn` runs
+    a coroutine in the background. `name` is the worker's."""
+
+    def __init__(
+        self,
+        link: WorkerLink,
+        holder: Holder,
+        held: Held,
+        contact: Contact,
+        changed: asyncio.Event,
+        spawn: Callable[[Coroutine[Any, Any, None]], object],
+        name: str,
+    ) -> None:
+        # How many of them close a limit. A claim must not overtake those.
+        self.pause_count = 0
+        self._link = link
+        self._holder = holder
+        self._held = held
+        self._contact = contact
+        self._changed = changed
+        self._spawn = spawn
+        self._name = name
+        self._outcomes: deque[TaskResult] = deque()
+        self._has_outcomes = asyncio.Event()
+
+    def put(self, report: Report) -> None:
+        """Sends the report of a held task."""
+        if isinstance(report, TaskResult):
+            self._outcomes.append(report)
+            self._has_outcomes.set()
+        else:
+            self.pause_count += isinstance(report, PauseRun)
+            self._spawn(self._send_alone(report))
+
+    async def send_outcomes(self) -> None:
+        """Sends outcomes for ever. Raises nothing that the cluster can cause."""
+        while True:
+            if not self._outcomes:
+                self._has_outcomes.clear()
+                await self._has_outcomes.wait()
+            batch = outcome_batches(islice(self._outcomes, BATCH_COUNT_MAX))[0]
+            for _ in batch:
+                self._outcomes.popleft()
+            await self._send_frame(batch)
+
+    async def _send_frame(self, batch: list[TaskResult]) -> None:
+        tasks = (self._held[outcome.token].task for outcome in batch)
+        answers: list[Any]
+        try:
+            with settling(tasks, self._name) as told:
+                answers = told(await self._link.send(batch))
+            self._contact.answered()
+        except FAILURES as error:
+            if len(batch) > 1 and _may_concern_one(error):
+                for outcome in batch:
+                    await self._send_frame([outcome])
+                return
+            answers = [error] * len(batch)
+        await self._take_answers(batch, answers)
+
+    async def _send_alone(self, report: RetryAfter | Nack | PauseRun) -> None:
+        answer: Any
+        try:
+            if isinstance(report, RetryAfter):
+                with settling([self._held[report.token].task], self._name) as told:
+                    (answer,) = told([await self._link.retry_after(report)])
+            else:
+                (answer,) = await self._link.release([report]) or [TaskState.READY]
+            self._contact.answered()
+        except FAILURES as error:
+            answer = error
+        await self._take_answers([report], [answer])
+        self.pause_count -= isinstance(report, PauseRun)
+
+    async def _take_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
+        """Tells the holder of final answers. After a pause, sends the other reports again."""
+        held, answered = self._held, self._holder.answered
+        repeats: list[tuple[Report, TaskqError]] = []
+        for report, answer in zip(reports, answers, strict=True):
+            holding = held[report.token]
+            if isinstance(answer, FAILURES) and is_temporary(answer):
+                holding.was_repeated = True
+                repeats.append((report, answer))
+            elif (instead := answered(holding, report, answer)) is None:
+                held.forget(report.token)
+            else:
+                self.put(instead)
+        self._changed.set()
+        if repeats:
+            await self._contact.pause(repeats[0][1])
+            for report, _ in repeats:
+                self.put(report)
+
+
+def _may_concern_one(error: BaseException) -> bool:
+    """Whether a single outcome may have caused the refusal of a frame."""
+    if not isinstance(error, RequestRefused) or is_temporary(error):
+        return False
+    return error.code != ErrorCode.UNAUTHENTICATED

@@ -1,0 +1,91 @@
+"""Turns the end of a run into a report, and logs and counts what the cluster answers to it."""
+
+from __future__ import annotations
+
+import logging
+import uuid
+from collections import Counter
+
+from taskq.client.leases.held import Holding
+from taskq.client.leases.holder import Answer, Report
+from taskq.commands import Nack, TaskResult
+from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
+from taskq.functions.failure import first_line
+from taskq.functions.function import Ended
+from taskq.limits import LIMITS_HEADER
+from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.results import ClaimedTask, TaskState
+from taskq.telemetry import points as telemetry
+from taskq.terms import limit_names
+
+_log = logging.getLogger("taskq.worker")
+
+
+def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
+    """What the cluster is told of a run that took `secs`."""
+    if ended.again_ms is not None:
+        return _postponed(task, ended, ended.again_ms)
+    telemetry.run_ended(task, ended, secs)
+    if ended.retry_ms is not None:
+        return RetryAfter(task.task_id, task.token, ended.error, ended.retry_ms)
+    return TaskResult(task.task_id, task.token, ended.ok, ended.result, ended.error, ended.retry)
+
+
+def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRun:
+    """The function has raised Retry or Pause."""
+    title = _title(task)
+    _log.info("Task %s starts again in %g s: %s", title, delay_ms / 1000, first_line(ended.error))
+    if not ended.limit:
+        return Nack(task.task_id, task.token, delay_ms)
+    if ended.limit not in limit_names(task.headers.get(LIMITS_HEADER, "")):
+        text = "Task %s pauses %r, which is not among its limits. Is the name right?"
+        _log.warning(text, title, ended.limit)
+    return PauseRun(task.task_id, task.token, ended.limit, delay_ms)
+
+
+def answered(
+    counts: Counter[str], holding: Holding, report: Report, answer: Answer
+) -> Report | None:
+    """See `Holder.answered`. `counts` gets "completed", "failed" and "dropped"."""
+    if isinstance(answer, TaskqError):
+        return _refused(counts, _title(holding.task), report, answer)
+    if isinstance(report, TaskResult) and report.ok:
+        counts["completed"] += 1
+        if _log.isEnabledFor(logging.INFO):
+            _log.info("Task %s succeeded in %.3f s.", _title(holding.task), holding.run_secs)
+    elif isinstance(report, TaskResult | RetryAfter):
+        counts["failed"] += 1
+        about = _title(holding.task), holding.run_secs, first_line(report.error)
+        if answer is TaskState.CANCELLED:
+            _log.warning("Task %s was cancelled after %.3f s: %s", *about)
+        elif answer is TaskState.DEAD:
+            # An error, so that error trackers hear of it.
+            _log.error("Task %s failed for good after %.3f s: %s", *about)
+        else:
+            _log.warning("Task %s failed after %.3f s and is retried: %s", *about)
+    return None
+
+
+def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError) -> Report | None:
+    """A plainer report, if one can succeed. Version 0.1.0 knows neither PauseRun nor RetryAfter."""
+    task_id, token = report.task_id, report.token
+    if isinstance(report, Nack):
+        return None  # without heartbeats the task goes back by itself
+    if isinstance(report, PauseRun):
+        _log.warning("The limit %s was not closed: %s", report.limit, error)
+        return Nack(task_id, token, report.pause_ms)
+    if isinstance(report, RetryAfter):
+        _log.warning("Task %s: the delay of its retry was refused: %s", title, error)
+        return TaskResult(task_id, token, ok=False, error=report.error)
+    if report.ok and not isinstance(error, StaleToken | NotFound | PermissionDenied):
+        # Too large, most likely. Left alone, the lease would expire and the same happen again.
+        _log.warning("Task %s: its result was refused: %s", title, error)
+        text = f"The result was refused: {error}"
+        return TaskResult(task_id, token, ok=False, error=text, retry=False)
+    _log.warning("Task %s: its outcome was refused and is discarded: %s", title, error)
+    counts["dropped"] += 1
+    return None
+
+
+def _title(task: ClaimedTask) -> str:
+    return f"{task.name} {uuid.UUID(bytes=task.task_id)}".lstrip()
