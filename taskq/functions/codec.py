@@ -66,7 +66,7 @@ def _read_msgpack(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, strict_map_key=False)
     except msgpack.UnpackException as error:
-        raise ValueError(str(error) or "it ends too early") from error
+        raise ValueError(str(error) or "unexpected end of data") from error
 
 
 JSON = Codec("json", CONTENT_TYPE_JSON, (str,), _write_json, json.loads)
@@ -103,7 +103,7 @@ def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
     if value is None or value is True or value is False:
         return None
     if isinstance(value, str):
-        return None if value.isascii() or _is_unicode(value) else ("", "holds half a character")
+        return None if value.isascii() or _is_unicode(value) else ("", "contains a lone surrogate")
     if isinstance(value, int):
         return _flaw_of_int(codec, value)
     if isinstance(value, float):
@@ -112,7 +112,7 @@ def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
         return None
     if isinstance(value, list | tuple | dict):
         if depth == DEPTH_MAX:
-            return "", f"is nested more than {DEPTH_MAX} deep (or holds itself)"
+            return "", f"is nested more than {DEPTH_MAX} deep (or contains itself)"
         return _flaw_of_many(codec, value, depth + 1)
     if isinstance(value, bytes):
         return None if codec is MSGPACK else ("", 'is bytes, which need codec="msgpack"')

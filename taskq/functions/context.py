@@ -172,7 +172,7 @@ class TaskContext:
     def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:
         lease_ms = None if lease is None else duration_ms(lease, "lease")
         if self._extend is None:
-            raise TaskqError("this run is not a worker's: there is no lease to extend")
+            raise TaskqError("the task is not running in a worker, so it has no lease to extend")
         return self._extend(self.token, lease_ms)
 
 

@@ -65,7 +65,7 @@ class Pause(Retry):
     def __init__(self, limit: str, duration: Duration | str) -> None:
         limit = exact(limit)
         if type(limit) is not str or not re.fullmatch(QUEUE_NAME_PATTERN, limit):
-            raise ValueError(f"limit: the name of a limit, not {limit!r}")
+            raise ValueError(f"limit: must be the name of a limit, not {limit!r}")
         super().__init__(after=_seconds(duration, "duration"))
         self.args = (limit, duration)
         self.limit = limit
@@ -85,7 +85,7 @@ def _seconds(value: Duration | str, name: str) -> float:
     try:
         until = parsedate_to_datetime(value)
     except ValueError:
-        raise ValueError(f"{name}: seconds or an HTTP date, not {value!r}") from None
+        raise ValueError(f"{name}: must be seconds or an HTTP date, not {value!r}") from None
     return max(0.0, (until.replace(tzinfo=until.tzinfo or UTC) - datetime.now(UTC)).total_seconds())
 
 
@@ -123,5 +123,5 @@ def exceptions(name: str, given: Any) -> Exceptions:
     found = given if isinstance(given, tuple | list) else (given,)
     for one in found:
         if not (isinstance(one, type) and issubclass(one, BaseException)):
-            raise TypeError(f"{name}: exception classes, not {one!r}")
+            raise TypeError(f"{name}: must be exception classes, not {one!r}")
     return tuple(found)

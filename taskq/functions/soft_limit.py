@@ -125,4 +125,4 @@ def _replacing(
 
 
 def _text(limit_ms: int) -> str:
-    return f"the soft time limit of {limit_ms / 1000:g} s is over"
+    return f"the soft time limit of {limit_ms / 1000:g} s was exceeded"

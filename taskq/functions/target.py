@@ -78,7 +78,7 @@ def target_of_object(thing: object, home: str | None = None) -> Target:
         _, module_name, name = min(found, key=lambda one: one[0])
         return _in_module(module_name, name)
     raise WorkerError(
-        f"No module holds {thing!r}, so another process cannot find it; assign it to a name at "
+        f"No module defines {thing!r}, so another process cannot find it; assign it to a name at "
         'the top of a module, or run it with executor="thread".'
     )
 

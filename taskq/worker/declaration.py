@@ -91,7 +91,7 @@ class _Declaration:
             _log.log(level, "The cluster refused the schedules of %s: %s", command.app, error)
             return True
         if command.schedules and not (self._warned or self.was_answered):
-            _log.warning("The cluster lacks the schedules; the worker goes on trying. %s", error)
+            _log.warning("Could not declare the schedules; the worker keeps trying. %s", error)
             self._warned = True
         return False
 
@@ -119,8 +119,11 @@ def sentences(command: DeclareRelease, answer: Declared) -> Iterator[tuple[int, 
     if names := [one.name for one in command.schedules if one.name not in answer.taken]:
         yield logging.INFO, f"Schedules: {', '.join(names)}."
     if answer.dropped:
-        yield logging.INFO, f"Schedules that left the code, deleted: {', '.join(answer.dropped)}."
+        yield (
+            logging.INFO,
+            f"Deleted schedules that are no longer in the code: {', '.join(answer.dropped)}.",
+        )
     for name in answer.taken:
         why = "it belongs to another app or module, or was made at run time"
-        text = f"The schedule {name} is left out: {why}."
+        text = f"The schedule {name} was skipped: {why}."
         yield logging.ERROR, f"{text} Give this one a name=, or delete the other."

@@ -34,4 +34,4 @@ class Metering:
         if metered:
             self._until = max(self._until, now + MEMORY_SECS)
         self._pace.is_metered = now < self._until
-        return metered and not self._pace.patient
+        return metered and not self._pace.is_fixed

@@ -38,7 +38,7 @@ def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRu
     if not ended.limit:
         return Nack(task.task_id, task.token, delay_ms)
     if ended.limit not in limit_names(task.headers.get(LIMITS_HEADER, "")):
-        text = "Task %s pauses %r, which is not among its limits. Is the name right?"
+        text = "Task %s pauses %r, which is not one of its limits. Check the name."
         _log.warning(text, title, ended.limit)
     return PauseRun(task.task_id, task.token, ended.limit, delay_ms)
 
@@ -60,9 +60,9 @@ def answered(
             _log.warning("Task %s was cancelled after %.3f s: %s", *about)
         elif answer is TaskState.DEAD:
             # An error, so that error trackers hear of it.
-            _log.error("Task %s failed for good after %.3f s: %s", *about)
+            _log.error("Task %s failed permanently after %.3f s: %s", *about)
         else:
-            _log.warning("Task %s failed after %.3f s and is retried: %s", *about)
+            _log.warning("Task %s failed after %.3f s and will be retried: %s", *about)
     return None
 
 

@@ -24,8 +24,8 @@ def unknown_release(task: ClaimedTask, names: list[str]) -> Nack:
     """Warns of a task that is not among `names`, those that are known; its release."""
     known = ", ".join(names[:20]) + (", ..." if len(names) > 20 else "")
     _log.warning(
-        "Task %s is a %r, which this worker does not know (it knows %s): given back; the %dth time "
-        "it is dead.",
+        "Task %s is a %r, which this worker does not know (it knows %s). It is released; after %d "
+        "such releases it becomes a dead letter.",
         *(uuid.UUID(bytes=task.task_id), task.name, known, UNKNOWN_RELEASES_MAX),
     )
     return Nack(task.task_id, task.token, DELAY_MS, True)

@@ -115,9 +115,9 @@ class Worker:
         link: WorkerLink | None = None,
     ) -> None:
         if not 1 <= concurrency <= CONCURRENCY_MAX:
-            raise WorkerError(f"concurrency is {concurrency}; allowed are 1 to {CONCURRENCY_MAX}.")
+            raise WorkerError(f"concurrency must be 1 to {CONCURRENCY_MAX}, not {concurrency}.")
         if prefetch is not None and not 0 <= prefetch <= CONCURRENCY_MAX - concurrency:
-            raise WorkerError(f"prefetch is {prefetch}; allowed are 0 to {CONCURRENCY_MAX} slots.")
+            raise WorkerError(f"prefetch must be 0 to {CONCURRENCY_MAX - concurrency}.")
         renewal = Renewal(tasks_max=max_tasks_per_child, memory_max=max_memory_per_child)
         if any(limit is not None and limit < 1 for limit in renewal):
             raise WorkerError("max_tasks_per_child and max_memory_per_child must be at least 1.")
@@ -231,7 +231,7 @@ class Worker:
             if self._given_link is None:
                 await self._client.send(Ping(), REACH_SECS)
         except TaskqError as error:
-            _log.warning("No broker answers yet; the worker keeps trying. %s", error)
+            _log.warning("Cannot reach a broker yet; the worker keeps trying. %s", error)
 
     async def _work(self) -> None:
         usage = Usage()
@@ -295,7 +295,7 @@ class Worker:
     def _set_limit(self, token: int, limit_secs: float) -> None:
         assert self._loop is not None
         secs = limit_secs - min(limit_secs * LIMIT_MARGIN, LIMIT_MARGIN_SECS)
-        reason = f"the time limit of {limit_secs:g} s is over"
+        reason = f"the time limit of {limit_secs:g} s was exceeded"
         self._limits[token] = self._loop.call_later(secs, self._executor.stop, token, reason)
 
     def _forget_limit(self, token: int) -> None:

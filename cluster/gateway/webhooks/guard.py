@@ -73,7 +73,7 @@ class Guard:
         """Raises NotAllowed unless `origin` may be called at this address."""
         address = _behind(address)
         if _is_never_a_receiver(address):
-            raise NotAllowed(f"{origin} has an address that webhooks never go to")
+            raise NotAllowed(f"{origin} has an address that is forbidden for webhooks")
         if not _is_public(address) and not any(address in one for one in self._own):
             raise NotAllowed(f"{origin} has a private address outside webhooks.own_networks")
 
@@ -83,7 +83,7 @@ def _parse(url: str) -> Destination:
     if found is None or not url.isprintable() or "*" in found[1]:
         raise NotAllowed("expected a URL such as https://example.com/done")
     if "@" in found[1]:
-        raise NotAllowed("a URL may have no user name or password")
+        raise NotAllowed("the URL must not contain a user name or password")
     try:
         origin = Origin.parse(found[1])
     except ValueError as error:

@@ -68,7 +68,7 @@ class Sender:
             raise NotDelivered(f"{origin} did not answer within {self._secs:g} s") from None
         except httpx.ProtocolError:
             # Its text would quote what was answered, to everybody who may see the task.
-            raise NotDelivered(f"{origin} gave no answer of HTTP") from None
+            raise NotDelivered(f"{origin} sent an invalid HTTP response") from None
         except (OSError, httpx.TransportError) as error:
             raise NotDelivered(f"{origin}: {str(error) or 'the connection broke'}") from None
         if httpx.codes.is_success(status):
@@ -84,7 +84,7 @@ class Sender:
         for address in addresses:
             self._guard.check(origin, ip_address(address))
         addresses = addresses[:ADDRESS_COUNT_MAX]
-        failure: Exception = OSError("the name has no address")
+        failure: Exception = OSError("the host name has no address")
         for address in addresses:
             request = httpx.Request(
                 "POST",

@@ -28,7 +28,7 @@ from taskq.client.features.maps import Map
 from taskq.contrib.celery.chord import Chord
 from taskq.contrib.celery.envelope import sent_once
 from taskq.contrib.celery.internals import is_service
-from taskq.contrib.celery.location import OUTAGES, locate, masked, patience, wait_for
+from taskq.contrib.celery.location import OUTAGES, locate, masked, request_timeout, wait_for
 from taskq.contrib.celery.options import shortest
 from taskq.contrib.celery.watch import Watch
 from taskq.errors import ErrorCode, InvalidRequest
@@ -80,11 +80,11 @@ class Backend(KeyValueStoreBackend):
 
     def _seconds(self) -> float:
         """The deadline of a request."""
-        return patience() if is_service() else patience(self._timeout)
+        return request_timeout() if is_service() else request_timeout(self._timeout)
 
     def _send_seconds(self) -> float:
         """The deadline of a request that is a part of `delay()`."""
-        return patience() if is_service() else patience(self._send_timeout)
+        return request_timeout() if is_service() else request_timeout(self._send_timeout)
 
     # --- keys ------------------------------------------------------------------------------------
 

@@ -105,7 +105,7 @@ class Channel(virtual.Channel):
                 raise NoSuchEntity(f"NOT_FOUND - no exchange {exchange!r}")
             return
         if kind not in ("direct", "topic", "fanout"):
-            raise NotImplementedError(f"exchange {exchange}: direct, topic or fanout, not {kind}")
+            raise NotImplementedError(f"exchange {exchange}: type {kind} is not supported")
         declared = Exchange(kind, properties.read_exchange(exchange, given))
         self._wait(self._declarations.declare_exchange(exchange, declared, seconds))
 
@@ -386,7 +386,7 @@ class Channel(virtual.Channel):
         try:
             fields = unpack(task.payload)
         except ValueError as error:
-            self._bury(task, str(error))
+            self._dead_letter(task, str(error))
             return None
         if LIFETIME_HEADER in task.headers and self._has_expired(queue, task):
             return None
@@ -410,9 +410,9 @@ class Channel(virtual.Channel):
             if record and self._wait(dead_letters.expire(record, task, task.payload, seconds)):
                 _soon(self._leases.settle, Ack(task.task_id, task.token))
             else:
-                self._bury(task, "expired, and its x-dead-letter-exchange leads nowhere")
+                self._dead_letter(task, "expired, and its x-dead-letter-exchange has no queue")
         except TaskqError as error:
-            _log.warning("a message of %r goes back, as it may have expired: %s", queue, error)
+            _log.warning("a message of %r may have expired, and is released: %s", queue, error)
             _soon(self._leases.settle, Nack(task.task_id, task.token, _RETURN_DELAY_MS))
         return True
 
@@ -448,10 +448,10 @@ class Channel(virtual.Channel):
         if requeue:
             _soon(self._leases.requeue, task)
             return
-        why, seconds = "rejected by the consumer; its log says why", self._session.seconds()
+        why, seconds = "rejected by the consumer; see its log", self._session.seconds()
         declared = self._declarations.queues.get(queue)
         if declared is not None and declared.dead_letter_exchange is None:
-            self._bury(task, why)
+            self._dead_letter(task, why)
             return
         try:
             record = self._wait(self._declarations.record_of(queue, seconds))
@@ -460,13 +460,13 @@ class Channel(virtual.Channel):
                 return
         except TaskqError as error:
             why = f"{why}. It was not sent to a dead-letter exchange: {error}"
-        self._bury(task, why)
+        self._dead_letter(task, why)
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in list(self._unacknowledged):
             self.basic_reject(tag, requeue=True)
 
-    def _bury(self, task: ClaimedTask, why: str) -> None:
+    def _dead_letter(self, task: ClaimedTask, why: str) -> None:
         outcome = TaskResult(task.task_id, task.token, ok=False, error=why, retry=False)
         _soon(self._leases.settle, outcome)
 

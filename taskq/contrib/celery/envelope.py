@@ -132,7 +132,7 @@ def unpack(payload: bytes) -> dict[str, Any]:
         properties["delivery_info"] = dict(properties["delivery_info"])
         message["headers"] = dict(message["headers"])
     except (LookupError, TypeError, RecursionError) as error:
-        raise ValueError(f"not a message of kombu: {error!r}") from None
+        raise ValueError(f"not a kombu message: {error!r}") from None
     properties.pop("body_encoding", None)  # left over if another transport had the message before
     message["body"] = body
     return message

@@ -71,7 +71,7 @@ def locate(url: str, global_keyprefix: str = "") -> Location:
     bare, key = split_key(joined(url.split(";")))
     scheme, hosts, path, query = _parts(bare)
     if path and not re.fullmatch(NAME_PATTERN, path):
-        raise ValueError("url: the prefix after '/' has 1 to 64 of A-Z a-z 0-9 . _ -")
+        raise ValueError("url: the prefix must be 1 to 64 characters from A-Z a-z 0-9 . _ -")
     options, files = {}, []
     for part in filter(None, query.split("&")):
         name, _, value = part.partition("=")
@@ -81,7 +81,7 @@ def locate(url: str, global_keyprefix: str = "") -> Location:
             files.append(part)
         else:
             allowed = ", ".join((*_OPTIONS, *TlsFiles._fields))
-            raise ValueError(f"url: after '?' only these are allowed: {allowed}")
+            raise ValueError(f"url: a query parameter must be one of {allowed}")
     credential = f"{quote(key, safe='')}@" if key else ""
     plain = f"{scheme}://{credential}{hosts or '127.0.0.1'}?{'&'.join(files)}".removesuffix("?")
     parse_url(plain)
@@ -122,7 +122,7 @@ def wait_for(coroutine: Coroutine[Any, Any, Reply], seconds: float = TIMEOUT_SEC
     return loop_thread().run(coroutine, Patience(seconds, is_deadline=False))
 
 
-def patience(seconds: float = TIMEOUT_SECONDS) -> float:
+def request_timeout(seconds: float = TIMEOUT_SECONDS) -> float:
     """The deadline of a request: `seconds`, except in a task. A task waits long: it would lose its
     result, or the rest of its chain."""
     try:

@@ -60,7 +60,7 @@ class Members:
             key = task.task_id.hex()
             await self._marks.set(key, b"", ttl=MARK_SECONDS, timeout=WORKER_TIMEOUT_SECONDS)
         except TaskqError as error:
-            _log.warning("%s is not watched for its chord: %s", request.id, error)
+            _log.warning("could not mark chord member %s as started: %s", request.id, error)
             return True
         while _is_active(request):  # noqa: ASYNC110  # see LOOK_SECONDS
             await asyncio.sleep(LOOK_SECONDS)
@@ -71,7 +71,7 @@ class Members:
         try:
             await self._marks.delete(task.task_id.hex())
         except TaskqError as error:
-            _log.debug("a mark is left to its TTL: %s", error)
+            _log.debug("could not delete the mark of a chord member; it will expire: %s", error)
 
     def report_if_lost(self, task: ClaimedTask, message: Any) -> bool:
         """Whether a message that is delivered again had started. Then its chord is told."""

@@ -104,7 +104,7 @@ def _left(source: Any, queues: list[Any]) -> int:
 def _restore_unacknowledged(source: Any) -> None:
     """Redis would keep the tasks of killed workers until its visibility time-out."""
     if source.transport.driver_type != "redis":
-        raise click.UsageError("--unacked is for Redis; other brokers give such tasks back")
+        raise click.UsageError("--unacked applies only to Redis; other brokers requeue such tasks")
     channel = source.default_channel
     channel.qos.visibility_timeout = 0
     channel.qos.restore_visible(num=1 << 31, interval=1)
@@ -141,7 +141,7 @@ def main(
     Stop the workers of SOURCE first. The exit code is 1 if SOURCE still has tasks afterwards.
     """
     if source_url == target_url or "://" not in source_url or "://" not in target_url:
-        raise click.UsageError("SOURCE and TARGET are the URLs of two brokers")
+        raise click.UsageError("SOURCE and TARGET must be the URLs of two brokers")
     try:
         app = Celery() if app_name is None else find_app(app_name)
         queues = _queues(app, names)
@@ -168,7 +168,9 @@ def main(
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
             left = _left(source, queues)
     except errors as error:
-        raise click.ClickException(f"{error}\nNo task is lost. Run it again to go on.") from None
+        raise click.ClickException(
+            f"{error}\nNo task was lost. Run the command again to continue."
+        ) from None
     click.echo(json.dumps({"moved": moved, "left": left}) if as_json else f"Left: {left}")
     raise SystemExit(130 if stop.is_set() else int(left > 0))
 

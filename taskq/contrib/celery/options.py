@@ -44,14 +44,16 @@ def read_options(given: Mapping[str, Any]) -> Options:
     except ValueError:
         seconds = 0
     if not 1 <= seconds <= _LEASE_SECONDS_MAX:
-        raise ValueError(f"lease: 1 to {_LEASE_SECONDS_MAX} seconds, not {lease!r}")
+        raise ValueError(f"lease: must be 1 to {_LEASE_SECONDS_MAX} seconds, not {lease!r}")
     usual = "redis" if any(name in given for name in _OF_REDIS) else "amqp"
     priorities = given.get("priorities", usual)
     if priorities not in ("amqp", "redis"):
-        raise ValueError(f"priorities: amqp (9 before 0) or redis (0 first), not {priorities!r}")
+        raise ValueError(
+            f"priorities: must be amqp (9 before 0) or redis (0 first), not {priorities!r}"
+        )
     unroutable = given.get("unroutable", "error")
     if unroutable not in ("error", "warn"):
-        raise ValueError(f"unroutable: error or warn, not {unroutable!r}")
+        raise ValueError(f"unroutable: must be error or warn, not {unroutable!r}")
     return Options(
         lease=seconds,
         priorities=priorities,
@@ -71,6 +73,6 @@ def shortest(given: Mapping[str, Any], *names: str) -> float | None:
         except (TypeError, ValueError):
             seconds = -1
         if not seconds >= 0:
-            raise ValueError(f"{name}: a number of seconds, not {given[name]!r}")
+            raise ValueError(f"{name}: must be a number of seconds, not {given[name]!r}")
         found.append(min(seconds, DURATION_MS_MAX / 1000))
     return min(filter(None, found), default=None)

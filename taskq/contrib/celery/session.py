@@ -14,7 +14,7 @@ from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.contrib.celery.exchanges import Exchanges
 from taskq.contrib.celery.internals import is_service
-from taskq.contrib.celery.location import Location, patience, wait_for
+from taskq.contrib.celery.location import Location, request_timeout, wait_for
 from taskq.contrib.celery.options import Options
 from taskq.contrib.celery.queues.dead_letters import DeadLetters
 from taskq.contrib.celery.queues.declarations import Declarations
@@ -54,10 +54,10 @@ class Session:
     def seconds(self) -> float:
         """The deadline of a request. kombu decides whether to try again after it."""
         if is_service():
-            return patience()
+            return request_timeout()
         if self.location.client.channel.connected:
-            return patience(self.options.answer_seconds or self._connect_timeout)
-        return patience(min(self.connect_seconds, self.options.answer_seconds or math.inf))
+            return request_timeout(self.options.answer_seconds or self._connect_timeout)
+        return request_timeout(min(self.connect_seconds, self.options.answer_seconds or math.inf))
 
     def tidy(self, work: Coroutine[Any, Any, None]) -> None:
         """Gives up something that would also run out by itself. A worker does not wait for it: it
@@ -125,4 +125,4 @@ async def _logging_failure(work: Coroutine[Any, Any, None]) -> None:
     try:
         await work
     except TaskqError as error:
-        _log.warning("a consumer or temporary queue is left to its lease: %s", error)
+        _log.warning("could not remove a consumer or temporary queue; it will expire: %s", error)

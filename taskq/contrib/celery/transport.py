@@ -60,7 +60,7 @@ class Transport(virtual.Transport):
         url = with_key(client.hostname, client.password)
         location = locate(url, given.get("global_keyprefix", ""))
         if client.ssl and not url.startswith("taskqs://"):
-            raise ValueError("broker_use_ssl: write taskqs:// in the url, and ?ca_file=FILE")
+            raise ValueError("broker_use_ssl: use a taskqs:// URL with ?ca_file=FILE instead")
         options = read_options({**given, **location.options})
         self.session = Session(location, options, client.connect_timeout)
         self._hub: Any = None

@@ -59,7 +59,7 @@ def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
     found: list[Any] = [variables] if isinstance(variables, ContextVar | str) else list(variables)
     for variable in found:
         if not isinstance(variable, ContextVar):
-            raise TypeError(f"{option}: ContextVar objects, not {variable!r}")
+            raise TypeError(f"{option}: must be ContextVar objects, not {variable!r}")
     return found
 
 

@@ -48,7 +48,7 @@ def report(run: Any, error: BaseException) -> None:
             scope.set_tag("taskq.attempt", run.attempt)
             sdk.capture_exception(error)
     except Exception:  # noqa: BLE001 - the outcome of the run must not depend on it
-        _log.warning("Sentry was not told of a failed run.", exc_info=True)
+        _log.warning("Could not report a failed run to Sentry.", exc_info=True)
 
 
 def ignore_log() -> None:

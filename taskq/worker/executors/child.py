@@ -347,4 +347,4 @@ def _name_threads(after_secs: float) -> None:
     time.sleep(after_secs)
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.main_thread():
-            _log.warning("Killed in the background, as its process ends: thread %s.", thread.name)
+            _log.warning("Background thread %s is killed because its process exits.", thread.name)

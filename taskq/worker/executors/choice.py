@@ -27,7 +27,7 @@ def make_executor(
     Raises WorkerError if they do not fit.
     """
     if executor not in EXECUTORS:
-        raise WorkerError(f"executor is {executor!r}; allowed are {', '.join(EXECUTORS)}.")
+        raise WorkerError(f"executor must be one of {', '.join(EXECUTORS)}, not {executor!r}.")
     renewed = renewal != Renewal()
     if executor in ("thread", "coroutine"):
         if renewed:

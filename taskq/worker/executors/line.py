@@ -66,7 +66,7 @@ class Line:
     def waiting_since(self) -> float | None:
         """See `Executor`."""
         with self._lock:
-            return None if self._pace.patient or not self._waiting else self._waiting[0].arrived
+            return None if self._pace.is_fixed or not self._waiting else self._waiting[0].arrived
 
     def give_back(self) -> None:
         """See `Executor`."""

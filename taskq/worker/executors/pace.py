@@ -57,8 +57,8 @@ class Pace:
         return max(0, self._concurrency + ahead - held)
 
     @property
-    def patient(self) -> bool:
-        """Whether tasks stay in the line as long as it takes, because somebody wanted so many."""
+    def is_fixed(self) -> bool:
+        """Whether `prefetch` was given. Then tasks stay in the line for as long as it takes."""
         return self._prefetch is not None
 
 

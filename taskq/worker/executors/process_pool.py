@@ -137,7 +137,7 @@ class ProcessPool:
 
     def waiting_since(self) -> float | None:
         """See `Executor`."""
-        return None if self._pace.patient or not self._line else self._line[0].arrived
+        return None if self._pace.is_fixed or not self._line else self._line[0].arrived
 
     def give_back(self) -> None:
         """See `Executor`: what waits here at once, what was sent ahead when it comes back."""
@@ -410,7 +410,7 @@ class ProcessPool:
             try:
                 await self._start_one()
             except (WorkerError, OSError) as error:
-                _log.error("A pool process does not start: %s", error)
+                _log.error("A pool process failed to start: %s", error)
                 await asyncio.sleep(RESTART_DELAY_SECS)
                 continue
             self._runs.room_made()

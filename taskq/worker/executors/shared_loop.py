@@ -55,7 +55,7 @@ class SharedLoop:
             try:
                 self._loop.run_forever()
             except BaseException:  # noqa: BLE001 - asyncio lets SystemExit out, for instance
-                _log.exception("Something in the background ended the event loop; it goes on.")
+                _log.exception("A background task stopped the event loop; restarting it.")
 
     def close(self) -> None:
         """Lets what is left end; cancels what does not, and names it in the log. Blocks."""
@@ -65,7 +65,7 @@ class SharedLoop:
         try:
             ending.result(BACKGROUND_SECS + 2 * CANCELLED_SECS)
         except TimeoutError:
-            _log.warning("A coroutine blocks the event loop; what was on it is left behind.")
+            _log.warning("A coroutine is blocking the event loop; its tasks are abandoned.")
             return
         self._closing = True
         self._loop.call_soon_threadsafe(self._loop.stop)
@@ -78,7 +78,7 @@ class SharedLoop:
         while (left := self._others()) and (rest := deadline - time.monotonic()) > 0:
             await asyncio.wait(left, timeout=rest)
         for task in left:
-            _log.warning("Cancelled in the background, as its process ends: %s.", _title(task))
+            _log.warning("Background task %s is cancelled because its process exits.", _title(task))
             task.cancel()
         if left:
             await asyncio.wait(left, timeout=CANCELLED_SECS)

@@ -105,7 +105,7 @@ class Workload:
             self._only = Runnable(thing, is_coroutine(thing), Rules(types=Types(thing)))
         else:
             kind = type(thing).__name__
-            raise WorkerError(f"Cannot load {title}: it is no function but {kind}.")
+            raise WorkerError(f"Cannot load {title}: expected a function or an app, not {kind}.")
         self._former = _former_names(self._by_name)
         self.clean = CleanContext()
 

@@ -13,7 +13,7 @@ from typing import Any, TextIO
 
 # How long a write waits for a reader that takes nothing, for instance a terminal that was stopped
 # by Ctrl-S. Later writes do not wait until it reads again.
-_PATIENCE_SECS = 5.0
+_TIMEOUT_SECS = 5.0
 _WINDOWS = sys.platform == "win32"
 # A pipe that is ready takes so much without waiting.
 _PIECE_SIZE = min(select.PIPE_BUF, 4096) if hasattr(select, "PIPE_BUF") else 1 << 30
@@ -39,9 +39,9 @@ class _Sturdy(io.FileIO):
     def _is_ready(self) -> bool:
         if _WINDOWS:
             return True  # `select` knows only sockets there
-        patience_secs = 0.0 if self._hangs else _PATIENCE_SECS
+        timeout_secs = 0.0 if self._hangs else _TIMEOUT_SECS
         try:
-            self._hangs = not select.select([], [self], [], patience_secs)[1]
+            self._hangs = not select.select([], [self], [], timeout_secs)[1]
         except (OSError, ValueError):  # a task has closed the file descriptor
             return False
         return not self._hangs

@@ -101,8 +101,8 @@ def test_what_goes_on_in_the_background_is_named_at_the_end(lab: Lab, executor: 
         lab.result("state.leave_thread")
     worker.send_signal(signal.SIGTERM)
     assert worker.wait(30) == 0
-    assert "as its process ends: endless_audit" in lab.log()
-    assert executor != "process" or "as its process ends: thread endless-thread" in lab.log()
+    assert "Background task endless_audit is cancelled" in lab.log()
+    assert executor != "process" or "Background thread endless-thread is killed" in lab.log()
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)

@@ -124,7 +124,7 @@ def test_finally_runs_before_others_hear_of_the_end(lab: Lab, executor: str, tas
     )
     cleaned = lab.folder / "cleaned"
     handle = lab.running(task, 60, timeout=3)
-    with pytest.raises(TaskFailed, match=r"RunStopped: the time limit of 3 s is over\n"):
+    with pytest.raises(TaskFailed, match=r"RunStopped: the time limit of 3 s was exceeded\n"):
         handle.result(timeout=30)
     assert cleaned.exists()
     cleaned.unlink()

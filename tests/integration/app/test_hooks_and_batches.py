@@ -81,7 +81,7 @@ def test_hooks_hear_of_a_run_that_was_killed_at_its_time_limit(lab: Lab) -> None
     lab.work("hooked:app", "--concurrency=1", "--cancel-grace=100ms")
     lab.result("plain")
     handle = lab.submit("plain", "hang", timeout=3)
-    assert failure(handle) == "The pool process was killed: the time limit of 3 s is over."
+    assert failure(handle) == "The pool process was killed: the time limit of 3 s was exceeded."
     until(lambda: ["failed", "ChildProcessError"] in notes(lab, handle))
 
 
@@ -100,9 +100,9 @@ def check_hooks(lab: Lab, broker: Broker, name: str) -> None:
 
 
 def check_soft_limits(lab: Lab, name: str) -> None:
-    assert lab.result(name, True) == "the soft time limit of 0.3 s is over"
+    assert lab.result(name, True) == "the soft time limit of 0.3 s was exceeded"
     handle = lab.submit(name, False, soft_timeout=0.01)
-    assert failure(handle) == "taskq.SoftTimeout: the soft time limit of 0.01 s is over"
+    assert failure(handle) == "taskq.SoftTimeout: the soft time limit of 0.01 s was exceeded"
     assert ["failed", "SoftTimeout"] in notes(lab, handle)
 
 

@@ -61,7 +61,7 @@ def test_the_log_of_a_task_and_of_its_end(lab: Lab, executor: str) -> None:
     failing = lab.submit("shop.order", "nothing", max_retries=1, backoff=0.1)
     with pytest.raises(TaskFailed):
         failing.result(timeout=30)
-    until(lambda: "for good" in lab.log())
+    until(lambda: "failed permanently" in lab.log())
     log = lab.log()
     assert "printed tea" in log
     assert "DEBUG   looking for tea" in log
@@ -72,9 +72,9 @@ def test_the_log_of_a_task_and_of_its_end(lab: Lab, executor: str) -> None:
     assert re.search(rf"INFO    {about} succeeded in \d+\.\d+ s\.", log)
     about = f"Task shop.order {failing.id}"
     assert re.search(
-        rf"WARNING {about} failed after \S+ s and is retried: ValueError: no item", log
+        rf"WARNING {about} failed after \S+ s and will be retried: ValueError: no item", log
     )
-    assert re.search(rf"ERROR   {about} failed for good after \S+ s: ValueError: no item", log)
+    assert re.search(rf"ERROR   {about} failed permanently after \S+ s: ValueError: no item", log)
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
@@ -115,7 +115,7 @@ def test_the_log_as_json(lab: Lab) -> None:
     lab.work("shop:app", "--json")
     with pytest.raises(TaskFailed):
         lab.result("shop.order", "nothing")
-    until(lambda: "for good" in lab.log())
+    until(lambda: "failed permanently" in lab.log())
     lines = [json.loads(line) for line in lab.log().splitlines() if line.startswith("{")]
     told = {line["message"]: line for line in lines}
     assert told["ordering nothing"]["level"] == "info"
@@ -127,7 +127,7 @@ def test_a_worker_without_a_broker_says_so(lab: Lab) -> None:
     lab.write(**shop())
     began = time.monotonic()
     lab.work("shop:app", TASKQ_URL="taskq://127.0.0.1:1")
-    until(lambda: "No broker answers" in lab.log())
+    until(lambda: "Cannot reach a broker" in lab.log())
     assert "127.0.0.1:1: Connection refused" in lab.log()
     assert time.monotonic() - began < 10  # a second after it has started, on an idle machine
 

@@ -351,7 +351,7 @@ async def test_worker_that_may_not_claim_ends_with_the_reason(
         ("no_such_module_xyz:f", "there is no module 'no_such_module_xyz'"),
         ("functions:nothing", "module 'functions' has no 'nothing'"),
         ("functions:HERE.x", "has no 'HERE'"),
-        ("functions:signal", "it is no function but module"),
+        ("functions:signal", "expected a function or an app, not module"),
         ("functions", "write module:function"),
     ],
 )

@@ -72,10 +72,10 @@ BOTH = [
     ({None: 1}, "x has the key None (NoneType)"),
     ({True: 1}, "x has the key True (bool)"),
     ({(1, 2): 3}, "x has the key (1, 2) (tuple)"),
-    ("\ud800", "x holds half a character"),
-    ({"\ud800": 1}, "x has the key '\\ud800', which holds half a character"),
+    ("\ud800", "x contains a lone surrogate"),
+    ({"\ud800": 1}, "x has the key '\\ud800', which contains a lone surrogate"),
     ([1 << 20_000], "x[0] is an int"),
-    (LOOP, "nested more than 100 deep (or holds itself)"),
+    (LOOP, "nested more than 100 deep (or contains itself)"),
     (DEEP, "nested more than 100 deep"),
     (bytearray(b"x"), "x is a bytearray"),
 ]

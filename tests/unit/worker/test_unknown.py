@@ -21,7 +21,7 @@ def test_the_release_says_that_the_name_is_unknown(caplog: pytest.LogCaptureFixt
     (text,) = set(caplog.messages)
     assert text == (
         "Task 00000000-0000-0000-0000-000000000007 is a 'new.task', which this worker does not "
-        "know (it knows old.task): given back; the 10th time it is dead."
+        "know (it knows old.task). It is released; after 10 such releases it becomes a dead letter."
     )
 
 

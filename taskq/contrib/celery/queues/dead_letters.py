@@ -86,7 +86,7 @@ class DeadLetters:
             warn_once(f"queue {record.queue!r}: {text}")
             return
         if not await self.expire(record, task, details.payload, seconds):
-            text = "message %s has expired in %r, and its x-dead-letter-exchange leads nowhere"
+            text = "message %s has expired in %r, and its x-dead-letter-exchange has no queue"
             _log.warning(text, UUID(bytes=task.task_id), record.queue)
         await client.send(CancelTask(task.task_id), seconds)
 

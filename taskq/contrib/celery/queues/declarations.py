@@ -125,7 +125,9 @@ class Declarations:
             state = await self._unlocked(queue, records)
             known = state.alive
             if known is not None and properties.exclusive and not known.properties.exclusive:
-                raise ResourceLocked(f"RESOURCE_LOCKED - queue {queue!r} exists, not as exclusive")
+                raise ResourceLocked(
+                    f"RESOURCE_LOCKED - queue {queue!r} exists and is not exclusive"
+                )
             if known is not None and (names := known.properties.differences(properties)):
                 text = f"had other values of {', '.join(names)}; this declaration replaces them"
                 warn_once(f"queue {queue!r} {text}")
@@ -380,7 +382,7 @@ class Declarations:
                 await self._renew(queue, TIMEOUT_SECONDS, consumes=self._consumers[queue] > 0)
             except ResourceLocked as error:
                 del self._held[queue]
-                _log.warning("this connection was silent for too long: %s", error)
+                _log.warning("this connection was out of contact for too long: %s", error)
 
     async def _renew(self, queue: str, seconds: float, *, consumes: bool) -> None:
         """The marks come first: if they ran out and nobody has seen it, no message is lost."""

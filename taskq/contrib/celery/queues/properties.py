@@ -149,7 +149,7 @@ def _number(what: str, arguments: dict[str, Any], name: str, least: int, most: i
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
-        raise ValueError(f"{what}: {name} is a number from {least} to {most}, not {value!r}")
+        raise ValueError(f"{what}: {name} must be a number from {least} to {most}, not {value!r}")
     return int(value)
 
 
@@ -157,4 +157,4 @@ def _text(what: str, arguments: dict[str, Any], name: str) -> str | None:
     value = arguments.pop(name, None)
     if value is None or isinstance(value, str):
         return value
-    raise ValueError(f"{what}: {name} is a string, not {value!r}")
+    raise ValueError(f"{what}: {name} must be a string, not {value!r}")

@@ -111,7 +111,7 @@ class Upkeep:
                 # A message that comes just now expires after the queue's TTL.
                 pause = min(pause, soonest, (record.properties.ttl_ms or pause * 1000) / 1000)
             except (TaskqError, ValueError) as error:
-                _log.warning("expired messages of %r were not sent on: %s", queue, error)
+                _log.warning("could not dead-letter expired messages of %r: %s", queue, error)
             self._wake_in(queue, pause)
             await woken.wait()
 
@@ -124,7 +124,7 @@ class Upkeep:
             try:
                 await self._make_round()
             except TaskqError as error:
-                _log.debug("a round of upkeep failed: %s", error)
+                _log.debug("queue maintenance failed: %s", error)
             await asyncio.sleep(ROUND_SECONDS)
 
     async def _make_round(self) -> None:

@@ -92,7 +92,7 @@ def test_addresses_that_are_not_public(address: str) -> None:
 
 @pytest.mark.parametrize("address", NEVER.split())
 def test_addresses_that_no_setting_allows(address: str) -> None:
-    with pytest.raises(NotAllowed, match="never"):
+    with pytest.raises(NotAllowed, match="forbidden"):
         Guard(Webhooks(own_networks="0.0.0.0/0, ::/0")).check(HOOKS, ip_address(address))
 
 
