@@ -25,6 +25,7 @@ from taskq.levels import LEVEL_MAX
 from taskq.protocol import unpack
 from taskq.registry import LATER, MESSAGE_OF, MESSAGES, Message, Role, Sort, message
 from taskq.results import BatchReply
+from taskq.terms import RULES
 from tests.unit.protocol.wire_values import extremes, illegal, legal_fields, sample
 
 ROWS = list(MESSAGES.values())
@@ -84,6 +85,9 @@ def test_a_name_with_a_unit_has_the_kind_for_it() -> None:
                 assert isinstance(core_of(kind), wanted), (
                     f"{shape.__name__} in {file_of(shape)}: `{name}` must be a {wanted.__name__}"
                 )
+    for name, rule in RULES.items():
+        has_unit = isinstance(rule.kind, Time | Duration)
+        assert has_unit or not name.endswith("_ms"), f"taskq/terms.py: `{name}` must be a Duration"
 
 
 # A code is never reused and never changes: entries in logs and clients elsewhere depend on it.

@@ -250,7 +250,7 @@ def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     row = MESSAGE_OF[route.command]
     if row.reply is Done or route.way is Way.ONE_OF_MANY:
         return {"204": {"description": "Done"}}
-    assert row.reply is not None, "a request has a reply"
+    assert row.reply is not None, f"{row.name} in {file_of(row.shape)} needs `reply`"
     if row.reply is BatchReply:
         assert row.member is not None, "a batch has members"
         return {"200": _answer("One answer for each", schema_of_answers(row.member, schemas))}
