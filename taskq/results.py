@@ -1,6 +1,7 @@
 """What requests are answered with, as `NamedTuple`s whose fields go on the wire in order.
 
-Times: `_wall_ms` is Unix time in milliseconds, `_ms` alone a duration. Ids are 16 bytes.
+Each field has a kind and a meaning (`fields.py`). A reply that only one command uses may also stand
+above that command.
 """
 
 from __future__ import annotations
@@ -53,6 +54,9 @@ from taskq.limits import (
 U32 = (1 << 32) - 1
 U63 = (1 << 63) - 1
 
+NAME = Text(200, 1, QUEUE_NAME_PATTERN)
+HEADERS = MapOf(Text(HEADER_SIZE_MAX, 1), Text(HEADER_SIZE_MAX), HEADER_COUNT_MAX)
+
 Count = Annotated[int, Int(0, U63)]
 MaybeCount = Annotated[int | None, Maybe(Int(0, U63))]
 Flag = Annotated[bool, Bool()]
@@ -72,14 +76,14 @@ Members = Annotated[list[list[str]], ListOf(NodeAddress(Text(300), 2, 2), 100)]
 Counts = Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
 
 # These have a meaning, which a field may replace with its own.
-NAME = Text(200, 1, QUEUE_NAME_PATTERN)
-HEADERS = MapOf(Text(HEADER_SIZE_MAX, 1), Text(HEADER_SIZE_MAX), HEADER_COUNT_MAX)
 TaskId = Annotated[bytes, Id(), "id of the task"]
 WorkerId = Annotated[bytes, Id(), "random id, new with each start of the worker's process"]
 Token = Annotated[int, Int(0, U63), "the token that the claim returned"]
 QueueName = Annotated[str, NAME, "name of the queue"]
 TaskName = Annotated[str, Text(TASK_NAME_SIZE_MAX), "name of the task; it selects the function"]
-Priority = Annotated[int, PriorityNumber(0, PRIORITY_MAX), "higher goes first"]
+Priority = Annotated[
+    int, PriorityNumber(0, PRIORITY_MAX), "higher goes first; high is 255, normal 150, low 50"
+]
 Headers = Annotated[dict[str, str], HEADERS, "strings for the worker, such as `traceparent`"]
 Timeout = Annotated[MaybeDuration, "longest time of one run (cluster time); nil: no limit"]
 TermMap = Annotated[
@@ -93,7 +97,7 @@ NodeId = Annotated[Short, "id of the node that answers"]
 Leader = Annotated[Short, "node id of the leader; empty: none is known"]
 RaftTerm = Annotated[Count, "Raft term of the leader; grows with each election"]
 ClusterId = Annotated[str, Text(64), "the same for all nodes of a cluster"]
-Applied = Annotated[Count, "index of the last log entry that the answering node has applied"]
+AppliedIndex = Annotated[Count, "index of the last log entry that the node has applied"]
 
 
 class TaskState(IntEnum):
@@ -135,7 +139,7 @@ class HelloReply(NamedTuple):
     frame_size_max: Annotated[Count, "largest payload of a frame, in bytes"]
     payload_size_max: Annotated[Count, "largest payload of a task, in bytes"]
     result_size_max: Annotated[Count, "largest result, in bytes"]
-    max_batch_claim: Annotated[Count, "most tasks of one claim; more asked for is clamped"]
+    max_batch_claim: Annotated[Count, "most tasks that one claim returns"]
     requests_in_flight_max: Annotated[Count, "most unanswered requests on a connection"]
 
 
@@ -167,7 +171,7 @@ class ClaimedTask(NamedTuple):
     token: Token
     queue: QueueName
     name: TaskName
-    payload: Annotated[Data, "what the task is about; the broker does not look into it"]
+    payload: Annotated[Data, "data for the worker; the broker does not read it"]
     headers: Headers
     priority: Priority
     attempt: Annotated[Count, "number of runs begun, this one included"]
@@ -484,7 +488,7 @@ class ClusterStatus(NamedTuple):
     leader: Leader
     term: RaftTerm
     commit_index: Annotated[Count, "last log entry that the answering node knows to be committed"]
-    applied_index: Applied
+    applied_index: AppliedIndex
     cluster_id: Annotated[ClusterId, "the same for all nodes; empty while the cluster is founded"]
     elapsed_ms: Annotated[Total, "cluster time: advances while there is a leader; not Unix time"]
     members: Annotated[list[MemberView], ListOf(Record(MemberView), 100)]
@@ -596,4 +600,4 @@ class Stats(NamedTuple):
     node_id: NodeId
     leader: Leader
     term: RaftTerm
-    applied_index: Applied
+    applied_index: AppliedIndex

@@ -205,4 +205,6 @@ def outcome_of(view: TaskView) -> bytes | None:
         raise TaskFailed(task_id, error or view.reason or "the task is dead")
     if state is TaskState.CANCELLED:
         raise TaskCancelled(task_id, view.reason or f"task {task_id} was cancelled")
-    raise TaskExpired(task_id, view.reason or f"the TTL of task {task_id} ended before its run")
+    raise TaskExpired(
+        task_id, view.reason or f"the TTL of task {task_id} ended before it could run"
+    )

@@ -162,7 +162,7 @@ class NoteWait(NamedTuple):
 
     task_id: TaskId
     tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1), "the waiting runs"]
-    waits: Annotated[Flag, "false: they have given up waiting"] = True
+    waits: Annotated[Flag, "false: they no longer wait"] = True
 
 
 # --- limits --------------------------------------------------------------------------------------

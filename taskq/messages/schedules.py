@@ -208,13 +208,13 @@ def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
         raise ValueError("cron, every: give exactly one of them")
     for field, words in (("overlap", OVERLAPS), ("catch_up", CATCH_UPS)):
         if (word := getattr(command, field)) not in words:
-            raise ValueError(f"{field}: one of {', '.join(words)}, not {word!r}")
+            raise ValueError(f"{field}: must be one of {', '.join(words)}, not {word!r}")
     if not command.name.strip("."):
-        raise ValueError("name: more than dots, because it is a part of URLs")
+        raise ValueError("name: must not consist only of dots, because it is used in URLs")
     if (command.start_wall_ms or 0) > (command.end_wall_ms or limits.WALL_MS_MAX):
         raise ValueError("end: must not be before start")
     if command.queue == limits.WEBHOOK_QUEUE:
-        raise ValueError(f"queue: only the cluster fills {command.queue}")
+        raise ValueError(f"queue: {command.queue} is reserved for webhook deliveries")
     read_terms(command.terms, level)
 
 

@@ -141,10 +141,10 @@ def decode_request(kind: int, payload: bytes) -> Request | Rejected:
     array_count = _array_count(kind)
     head = unpack(payload, array_count, REQUEST_VALUE_COUNT_MAX)
     if type(head) is not list or len(head) < 2:
-        raise ProtocolError("a request is an array [format, request id, deadline_ms, fields]")
+        raise ProtocolError("a request must be an array [format, request id, deadline_ms, fields]")
     version, request_id = head[0], head[1]
     if type(request_id) is not int or not 0 < request_id <= REQUEST_ID_MAX:
-        raise ProtocolError("a request id is an integer from 1 to 2^63-1")
+        raise ProtocolError("a request id must be an integer from 1 to 2^63-1")
     if version != FORMAT or type(version) is not int:
         text = f"format {shown(version)}; this node reads {FORMAT}"
         return Rejected(request_id, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
@@ -224,7 +224,7 @@ def decode_answer(kind: int, payload: bytes) -> Reply | Push:
 
 def _decode_reply(kind: int, head: list[Any]) -> Reply:
     if len(head) != 3 or type(head[1]) is not int or not 0 <= head[1] <= REQUEST_ID_MAX:
-        raise ProtocolError("an answer is an array [format, request id, fields]")
+        raise ProtocolError("an answer must be an array [format, request id, fields]")
     if kind == REFUSAL_TYPE:
         return Reply(head[1], revive(Refusal, head[2]))
     row = _REQUESTS.get(kind & ~REPLY_BIT)

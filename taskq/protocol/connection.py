@@ -88,7 +88,7 @@ class ServerConnection:
         if not frames and not self._greeted:
             return  # the first frame is incomplete
         if len(frames) > (0 if self._greeted else 1) or self._frames.pending:
-            raise ProtocolError("the answer to Hello must be awaited")
+            raise ProtocolError("the client must wait for the answer to Hello")
         self._greeted = True
         self.beginning = b""
 

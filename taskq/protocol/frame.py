@@ -65,7 +65,7 @@ class FrameReader:
             length, kind = unpack(data, position)
             if not 1 <= length <= self._size_max + 1:
                 raise ProtocolError(
-                    f"a frame of {length} bytes; allowed are 1..{self._size_max + 1}"
+                    f"a frame of {length} bytes; the length must be 1..{self._size_max + 1}"
                 )
             after = position + 4 + length
             if after > end:

@@ -45,7 +45,7 @@ _STATE_MEANINGS = {
     TaskState.LEASED: "runs at a worker, under a lease",
     TaskState.RETRYING: "waits for the delay before a retry",
     TaskState.COMPLETED: "done",
-    TaskState.DEAD: "failed for good; kept as a dead letter",
+    TaskState.DEAD: "failed with no retry left; kept as a dead letter",
     TaskState.CANCELLED: "cancelled",
     TaskState.EXPIRED: "its TTL ended before a worker took it",
 }
@@ -54,23 +54,23 @@ _WAIT_MEANINGS = {
     WaitCode.NONE: "it waits for nothing: it has ended, or there is no such task or queue",
     WaitCode.SCHEDULED: "its time has not come: `until_wall_ms`",
     WaitCode.RETRYING: "it failed with `error`, and is tried again at `until_wall_ms`",
-    WaitCode.RELEASED: "its worker gave it back, to wait until `until_wall_ms`",
+    WaitCode.RELEASED: "its worker released it, to wait until `until_wall_ms`",
     WaitCode.UNKNOWN_NAME: "the workers that got it know no task of its name; again at "
     "`until_wall_ms`, and dead after {unknown_releases} times",
     WaitCode.PAUSED: "its queue is paused",
     WaitCode.NO_WORKER: "no worker serves its queue, as far as is known (`unheard`)",
-    WaitCode.QUEUED: "`ahead` tasks are before it, and `busy` of `workers` workers have no room",
+    WaitCode.QUEUED: "`ahead` tasks are before it, and `busy` of `workers` workers are busy",
     WaitCode.RUNNING: "`worker` has had it since `since_wall_ms`",
     WaitCode.DISK_FULL: "as `queued`; the disk is nearly full, large results are refused, and so "
     "workers stay busy",
-    WaitCode.NO_LEADER: "nobody leads: nothing is handed out (only with `stale`)",
+    WaitCode.NO_LEADER: "there is no leader, so no task is handed out (only with `stale`)",
     WaitCode.BLOCKED: "`held_by` is blocked, with `note`, until `until_wall_ms` (0: until lifted)",
     WaitCode.LANE_FULL: "`used` tasks of its lane `held_by` run, and `allowed` may",
     WaitCode.LIMIT_FULL: "`used` tasks of its limit `held_by` run, and `allowed` may",
     WaitCode.RATE_USED: "`used` runs of that limit started within `period_ms`, and `allowed` may",
     WaitCode.LIMIT_CLOSED: "that limit is closed, with `note`, until `until_wall_ms`",
     WaitCode.KEY_HELD: "task `held_by` has its unique key, and has not ended",
-    WaitCode.RESERVED: "the last room in `held_by` is kept for another task, until `until_wall_ms`",
+    WaitCode.RESERVED: "the last slot in `held_by` is kept for another task, until `until_wall_ms`",
 }
 
 
@@ -199,7 +199,10 @@ def _limits() -> str:
         ("workers of a cluster", limits.WORKER_COUNT_MAX),
         ("ended runs kept with a task", limits.ATTEMPT_HISTORY_MAX),
         ("unconfirmed claims of a worker", limits.CLAIMS_REMEMBERED_MAX),
-        ("records one listing looks at", f"{limits.LIST_SCAN_MAX}; a page may be short, go on"),
+        (
+            "records one listing looks at",
+            f"{limits.LIST_SCAN_MAX}; a page may be short: ask for the next",
+        ),
         ("deadline of a request by default", f"{limits.DEADLINE_MS_DEFAULT} ms"),
         ("upper bounds of `durations`", f"{bounds} ms, then the rest"),
     ]

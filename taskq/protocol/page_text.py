@@ -60,8 +60,8 @@ message (or than {large_array_count_max} in a payload over {plain_size_max} byte
 larger than {map_count_max}. Everything else that is wrong with a request is answered with a refusal
 under its id.
 
-In the tables: `int a..b` includes both ends; `str of a..b characters` counts Unicode code points,
-`bin of a..b bytes` bytes; `array of a..b: x` holds a to b values x; `map of at most n: k -> v`.
+In the tables, a range includes both ends. "A string" is a str, and its characters are Unicode code
+points. "Binary data" is a bin.
 Names that end in `_ms` are durations in milliseconds, in `_wall_ms` Unix time in milliseconds (0
 in a reply: not yet), in `_size` bytes.
 """
@@ -82,8 +82,8 @@ SESSION = """\
    connection.
 4. Requests follow. A second Hello ends the connection.
 
-A node with authentication wants `key` in Hello. `UNAUTHENTICATED` comes a moment later than other
-answers; it may also come by itself (request id {no_request}) when the key is revoked. Each message
+A node with authentication requires `key` in Hello. `UNAUTHENTICATED` comes a little later than
+other answers; it also comes unasked (request id {no_request}) when the key is revoked. Each message
 names the role that it needs; admins have all. A key may be limited to queues by a pattern: another
 queue by name is `PERMISSION_DENIED`, in batches member by member; a task of another queue is
 `NOT_FOUND`; lists and counts hold the key's queues only, `GetStats` then without `totals`,
@@ -210,7 +210,7 @@ run twice, but only one completion is accepted.
 ### Tokens
 
 A claimed task comes with a token, an integer that grows with every claim anywhere in the cluster.
-All later acts name (task id, token). A token is valid until the task's lease ends, which is: by an
+Later commands give (task id, token). A token is valid until the task's lease ends, which is: by an
 outcome, by expiry, by CancelTask with `force`, by the death or deregistration of the worker. From
 then on whatever names it is refused with `STALE_TOKEN` and changes nothing, but for a repeat of the
 outcome that was accepted under it, which is answered alike. Tokens may serve as fencing tokens
@@ -220,7 +220,7 @@ A lease is kept by *Heartbeat*, which names the tokens that the worker really ho
 leases are extended, each by its own length. Send one every `heartbeat_interval_ms`, or every third
 of the shortest lease held if that is less, and again after 2 s without an answer. A token in
 `invalid` of the answer: stop working on that task. A token in `cancel`: stop, and report a failure
-or give it back; the task then ends as cancelled. The same wish is pushed as *CancelRequested*, to
+or give it back; the task then ends as cancelled. This is also pushed as *CancelRequested*, to
 the connection on which the worker last sent a RegisterWorker, ClaimTask or Heartbeat, and to no
 other. The push may be lost; the answer to the next Heartbeat says it again.
 

@@ -59,7 +59,7 @@ class Call(NamedTuple):
 
 PAIR = Shape(
     "NodeAddress",
-    "A node and where it is reached.",
+    "A node and its address.",
     (Field("node_id", 1, "string"), Field("address", 2, "string")),
 )
 
@@ -67,7 +67,7 @@ PAIR = Shape(
 WORK = (
     Shape(
         "WorkBegin",
-        "Who works, and on which queues; the first message of the stream.\n"
+        "The worker and its queues; the first message of the stream.\n"
         "`concurrency` is shown to people. A task keeps its lease while the stream is open.",
         (
             Field("queues", 1, "string", "repeated"),
@@ -78,7 +78,7 @@ WORK = (
     ),
     Shape(
         "WorkRequest",
-        "What a worker says. `credits`: it can take this many tasks more.",
+        "A message from a worker. `credits`: it can take this many more tasks.",
         (
             Field("begin", 1, "WorkBegin", oneof="step"),
             Field("credits", 2, "int32", oneof="step"),
@@ -91,8 +91,8 @@ WORK = (
     ),
     Shape(
         "WorkAnswer",
-        "What became of a result, a release or an extension: the state of the task after it, or\n"
-        "why it was refused. After a refusal with the code STALE_TOKEN somebody else has the task.",
+        "The answer to a result, a release or an extension: the state of the task after it, or\n"
+        "why it was refused. After a refusal with the code STALE_TOKEN the lease has ended.",
         (
             Field("task_id", 1, "string"),
             Field("token", 2, "int64"),
@@ -102,7 +102,7 @@ WORK = (
     ),
     Shape(
         "WorkStop",
-        "Stop working on this task: its cancellation is wanted, or (`lost`) its lease has ended\n"
+        "Stop working on this task: it is being cancelled, or (`lost`) its lease has ended\n"
         "and the result would be refused.",
         (
             Field("task_id", 1, "string"),
@@ -112,7 +112,7 @@ WORK = (
     ),
     Shape(
         "WorkEvent",
-        "What the cluster says to a worker. `begun` has the worker's id.",
+        "A message to a worker. `begun` has the worker's id.",
         (
             Field("begun", 1, "string", oneof="event"),
             Field("task", 2, "ClaimedTask", oneof="event"),
@@ -125,8 +125,8 @@ WORK_CALL = Call(
     "Work",
     "WorkRequest",
     "WorkEvent",
-    "A worker's stream: credits and results up, tasks and cancellations down. What a worker still\n"
-    "holds when its stream ends goes back to its place.",
+    "A worker's stream: it sends credits and results, and receives tasks and cancellations. Tasks\n"
+    "that it still holds when the stream ends are released.",
 )
 
 

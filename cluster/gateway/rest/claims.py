@@ -76,10 +76,6 @@ class Claims:
             worker.registered_at = now
         return worker
 
-    async def release(self, caller: Caller, reply: Claimed) -> None:
-        """Gives back tasks that nobody will hear of."""
-        await self._release(caller, reply)
-
     async def _release(self, caller: Caller, reply: Claimed) -> None:
         for task in reply.tasks:
             try:

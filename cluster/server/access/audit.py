@@ -53,10 +53,10 @@ def note(
     fields = {key: _shown(field) for key, field in request.command._asdict().items()}
     # A field of the message may have the same name: then the value here wins.
     told = {**fields, "who": grant.who, "client": address, **_outcome(request, value)}
-    act = {"act": name, **told}
-    if act != last:
+    line = {"request": name, **told}
+    if line != last:
         log.info(name, **told)
-    return act
+    return line
 
 
 def _outcome(request: Request, value: Any) -> dict[str, Any]:

@@ -72,11 +72,11 @@ class Backups:
                 tag,
                 refuse(
                     ErrorCode.WRONG_STATE,
-                    "a backup is read from the node that the client is connected to",
+                    "a backup must be read from the node that the client is connected to",
                 ),
             )
         elif len(self) >= COUNT_MAX or session in self._opening:
-            text = f"{len(self)} backups are read from this node already"
+            text = f"{len(self)} backups are already being read from this node"
             session.answer(tag, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
         else:
             arrival, request = tag
@@ -96,7 +96,7 @@ class Backups:
             self._number += 1
             backup = self._open[self._number] = _Backup(self._number, session, export)
             self._watch(backup)
-            log.info("a client begins to read a backup", index=export.index, size=export.size)
+            log.info("backup started", index=export.index, size=export.size)
             session.answer(tag, self._begun(backup))
 
     def _begun(self, backup: _Backup) -> BackupBegun:
@@ -120,7 +120,7 @@ class Backups:
         if backup is None:
             return
         if backup.tag is not None:
-            text = "the piece before this one is not answered yet"
+            text = "the previous piece has not been answered yet"
             session.answer(tag, refuse(ErrorCode.WRONG_STATE, text))
             return
         self._watch(backup)
@@ -179,7 +179,7 @@ class Backups:
             self._watch(backup)
             return
         log.warning(
-            f"a backup was given up: its client read nothing for {IDLE_SECS:g} s. Start it again",
+            f"backup aborted: the client read nothing for {IDLE_SECS:g} s. Start it again",
             size=backup.size,
         )
         self._close(backup)
@@ -189,7 +189,7 @@ class Backups:
             return
         if backup.timer is not None:
             backup.timer.cancel()
-        log.info("a client has ended a backup", index=backup.export.index, size=backup.size)
+        log.info("backup ended", index=backup.export.index, size=backup.size)
         self._replica.exports.end(backup.export)
 
     def stop(self) -> None:

@@ -78,7 +78,7 @@ class ClusterQuestions:
 
     def _expire(self, tag: tuple[Requester, Tag]) -> None:
         del self._waiting[tag]
-        text = f"{self._replica.node_id} does not lead any more, and there is no new leader yet"
+        text = f"{self._replica.node_id} is no longer the leader, and there is no new leader yet"
         session, request = tag
         session.answer(request, refuse(ErrorCode.UNAVAILABLE, text, RETRY_AFTER_MS))
 

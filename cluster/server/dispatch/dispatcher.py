@@ -317,7 +317,7 @@ class Dispatcher:
             return False
         account = session.account
         if tag.request.command.wait_ms and account.held > account.size_max // 2:
-            text = "the leader holds as many waiting requests of one node as it can"
+            text = "too many requests from one node are waiting at the leader"
             session.answer(tag, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return False
         return True
@@ -395,7 +395,7 @@ class Dispatcher:
         """The disk is damaged, or there is a bug: refuses the request and tells the node."""
         log.error(
             "the state could not be read: the disk is damaged, or taskq has a bug. The request was"
-            " refused, and the node opens its folder again or stops",
+            " refused, and the node reopens its data folder or stops",
             question=type(question).__name__,
             exc_info=error,
         )

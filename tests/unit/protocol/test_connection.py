@@ -114,7 +114,7 @@ def test_whatever_follows_hello_before_its_answer_ends_the_connection(
     server = ServerConnection()
     if not whole:
         assert len(server.receive(HELLO)) == 1
-    with pytest.raises(ProtocolError, match="must be awaited"):
+    with pytest.raises(ProtocolError, match="must wait for the answer to Hello"):
         server.receive(HELLO + behind if whole else behind)
     assert not server.opened
 
