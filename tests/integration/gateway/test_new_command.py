@@ -53,15 +53,17 @@ HANDLERS = """
 from taskq.commands import GetLease, QueueLease, SetLease
 
 
-def set_lease(state: State, command: SetLease) -> Done:
-    queue = state.queues.by_name[command.queue]
+def set_lease(state: State, command: SetLease) -> Done | Refusal:
+    if (queue := state.queues.find(command.queue)) is None:
+        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {command.queue}")
     queue.lease_ms = command.lease_ms
     queue.touch()
     return Done()
 
 
 def get_lease(state: State, question: GetLease, limit: object = None) -> QueueLease:
-    lease_ms = state.queues.by_name[question.queue].lease_ms or 0
+    queue = state.queues.find(question.queue)
+    lease_ms = (queue and queue.lease_ms) or state.settings.lease_ms
     return QueueLease(lease_ms * question.times, question.times)
 """
 IMPORT = "from taskq.machine.live.queue import get_lease, set_lease\n"
