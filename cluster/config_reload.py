@@ -51,7 +51,7 @@ class ConfigReload:
 
     def reload(self) -> None:
         """Reads the file again and applies it."""
-        log.info("the configuration is read again", file=str(self._config.file))
+        log.info("reloading the configuration", file=str(self._config.file))
         self._take_over()
 
     def _take_over(self) -> None:
@@ -59,9 +59,7 @@ class ConfigReload:
             new = self._config.read_again()
         except ConfigError as error:
             mistakes = [str(mistake) for mistake in error.mistakes]
-            log.error(
-                "the configuration is not taken over: correct its mistakes", mistakes=mistakes
-            )
+            log.error("the configuration was not reloaded: correct its errors", mistakes=mistakes)
             audit.keys_kept(mistakes)
             return
         if self._config.auth.enabled and new.auth.enabled:
@@ -72,7 +70,7 @@ class ConfigReload:
             set_log_level(self._log_level)
         waiting = [path for path in keys() if self._needs_restart(path, new)]
         if waiting:
-            log.warning("changed settings wait for a restart of the node", settings=waiting)
+            log.warning("some changed settings require a restart of the node", settings=waiting)
 
     def _take_keys(self, new: tuple[ApiKey, ...]) -> None:
         if new == self._keys:
@@ -86,7 +84,7 @@ class ConfigReload:
         self._secrets_taken = new
         self._secrets.take(*new)
         accepted = "raft.secret and raft.previous_secret" if new[1] else "raft.secret"
-        log.warning("another raft.secret was taken over", accepted=accepted)
+        log.warning("raft.secret was reloaded", accepted=accepted)
 
     def _needs_restart(self, path: str, new: Config) -> bool:
         if path == LOG_LEVEL or (path == API_KEYS and self._config.auth.enabled):

@@ -91,7 +91,7 @@ class StandardError(logging.Handler):
         try:
             line = self._line(record)
         except Exception:  # noqa: BLE001  # a bad line must not raise in the code that logs
-            line = f"a log line could not be made: {traceback.format_exc()!r}\n".encode()
+            line = f"a log line could not be formatted: {traceback.format_exc()!r}\n".encode()
         self._writer.put(line)
 
     def flush(self) -> None:
@@ -102,9 +102,7 @@ class StandardError(logging.Handler):
         return f"{self.format(record)}\n".encode(errors="backslashreplace")
 
     def _missing(self, count: int) -> bytes:
-        text = (
-            "%d lines of the log are missing here: nobody read them, or they could not be written"
-        )
+        text = "%d log lines were dropped: the output was not read, or could not be written"
         record = logging.LogRecord(
             name=__name__,
             level=logging.WARNING,

@@ -39,8 +39,8 @@ def note_open_files(config: Config) -> None:
     allowed = allow_open_files(needed)
     if allowed < needed:
         log.warning(
-            f"the limit of open files is too low for broker.max_connections: raise it to {needed}"
-            " (LimitNOFILE of systemd, ulimit -n) or lower the setting",
+            f"the open file limit is too low for broker.max_connections: raise it to {needed}"
+            " (LimitNOFILE in systemd, ulimit -n) or lower the setting",
             limit=allowed,
             max_connections=config.broker.max_connections,
             connections_taken=quota_of(config, allowed).connection_count_max,
@@ -51,7 +51,7 @@ def note_new_folder(directory: DataDirectory) -> None:
     """Warns if the node begins without data: perhaps its disk is not mounted."""
     if directory.is_new:
         log.warning(
-            "the data folder is empty: this node begins without any task",
+            "the data folder is empty: this node starts without any tasks",
             folder=str(directory.path),
             if_it_had_tasks="stop it, and check that its disk is mounted (persistence.data_dir)",
         )
@@ -62,7 +62,7 @@ def note_gone_folder(directory: DataDirectory) -> None:
     does not begin with an empty folder by itself."""
     mark = directory.put_gone_mark()
     log.critical(
-        "the data folder is gone: put it back or mount its disk, and start the node again",
+        "the data folder is missing: restore it or mount its disk, and restart the node",
         folder=str(directory.path),
         to_begin_with_nothing="" if mark is None else f"delete {mark}",
     )

@@ -2,7 +2,7 @@
 
     Config -> DataDirectory -> Replica -> Server, monitors, metrics
 
-Exit codes: 0 stopped as asked; 1 cannot start (configuration, folder, port, version); 2 wrong
+Exit codes: 0 stopped on request; 1 cannot start (configuration, folder, port, version); 2 wrong
 usage; 70 ended by a bug, a damaged disk or a data folder that is gone.
 """
 
@@ -191,7 +191,7 @@ async def _start_unless(stop: asyncio.Event, config: Config, replica: Replica) -
         if starting.done() and not stop.is_set():
             starting.result()
             return True
-        log.info("stopping", why="a signal came while the node was starting")
+        log.info("stopping", why="a signal was received while the node was starting")
         return False
     finally:
         for task in (starting, stopping):
@@ -286,7 +286,7 @@ async def _hand_over(replica: Replica) -> None:
             await replica.hand_over()
     except TimeoutError:
         log.warning(
-            "leadership was not handed over before the stop: the others elect a leader themselves",
+            "leadership was not transferred before the stop: the other nodes will elect a leader",
             why=f"not within {HAND_OVER_SECS:g} s",
         )
 
@@ -410,13 +410,19 @@ def _pairs(given: Sequence[str]) -> dict[str, Any]:
     "--config", "-c", "path", metavar="FILE", callback=_path, help="Configuration file (YAML)."
 )
 @click.option(
-    "--set", "-s", "given", multiple=True, metavar="KEY=VALUE", help="Such as broker.port=7000."
+    "--set",
+    "-s",
+    "given",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Override a setting, e.g. broker.port=7000.",
 )
 @click.option(
     "--ready-file",
     metavar="FILE",
     callback=_path,
-    help="JSON with addresses and process id; exists while the node serves.",
+    help="Write the addresses and the process id to this JSON file. It exists while the node is"
+    " serving.",
 )
 @click.option(
     "--version",
@@ -430,14 +436,14 @@ def main(path: Path | None, given: tuple[str, ...], ready_file: Path | None) -> 
     """Run one broker node until Ctrl-C or SIGTERM.
 
     Its configuration comes from FILE, then from the environment (TASKQ_BROKER__PORT=7000), then
-    from --set; the later wins. `taskq config --example` prints a file with every key.
+    from --set; later sources override earlier ones. `taskq config --example` prints every key.
 
     \b
     Exit codes:
-      0   stopped as asked
+      0   stopped on request
       1   cannot start: configuration, folder, port or version
-      2   wrong usage
-      70  ended by a bug, a damaged disk, or a data folder that is gone
+      2   invalid command line
+      70  stopped by a bug, a damaged disk or a missing data folder
     """
     overrides = _pairs(given)
     try:

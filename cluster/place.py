@@ -22,13 +22,13 @@ class Place(NamedTuple):
         host, port, port_key, host_key = self
         # This comes first: the numbers of a resolver's errors have other meanings.
         if isinstance(error, socket.gaierror):
-            return f"no address is known for {host} ({error.strerror}): change {host_key}"
+            return f"cannot resolve {host} ({error.strerror}): change {host_key}"
         if error.errno == errno.EADDRINUSE:
-            return f"port {port} on {host} is taken by another program: change {port_key}"
+            return f"port {port} on {host} is in use by another program: change {port_key}"
         if error.errno == errno.EACCES:
             return f"port {port} on {host} is reserved for the system: change {port_key}"
         if error.errno == errno.EADDRNOTAVAIL:
-            return f"{host} is no address of this machine: change {host_key}"
+            return f"{host} is not an address of this machine: change {host_key}"
         reason = error.strerror or error
         return f"cannot listen on {host} port {port}: {reason} ({host_key}, {port_key})"
 

@@ -116,6 +116,6 @@ class _Watch:
         except Exception:
             # Whatever is in the files, the node must go on with what it has.
             log.exception(
-                "changed files could not be loaded: the node goes on with the old ones",
+                "changed files could not be reloaded: the node keeps using the old ones",
                 what=self._name,
             )

@@ -19,10 +19,12 @@ from typing import NamedTuple
 # only when no cluster that runs it may be upgraded to this version any more.
 FEATURES = {
     1: "the first version",
-    2: "the log's wall time can be put back after all clocks were wrong; empty queues give way; "
-    "listings cost what they find; schedules, unique tasks, limits, lanes, webhooks and maps",
-    3: "a submit joins only a task that will do its work; fair shares for lanes that come and go; "
-    "reservations for tasks that need several limits; the schedules of the last deploy count",
+    2: "the cluster's wall time can be set back after all clocks were wrong; empty queues are"
+    " replaced at the maximum; indexed listings; schedules, unique tasks, limits, lanes,"
+    " webhooks and maps",
+    3: "a submit joins only a task that will do its work; fair shares for short-lived lanes;"
+    " reservations for tasks that need several limits; the schedules of the latest deploy take"
+    " precedence",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -48,4 +50,4 @@ class Build(NamedTuple):
         levels = f"{self.level_min} to {self.level_max}"
         if self.level_min == self.level_max:
             levels = str(self.level_max)
-        return f"taskq {self.version}, which runs feature level {levels}"
+        return f"taskq {self.version}, which supports feature level {levels}"

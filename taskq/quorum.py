@@ -44,7 +44,7 @@ _SENTENCES = MENDABLE - {Condition.ONE_WAY, Condition.DISK_FAILED}
 _UNRELIABLE_WORDS = ("is being given the state", "its state is not that of")
 
 # What to do if too few members answer to elect a leader (A8). Losing data comes last.
-REMEDY = "Start them again. Only if their disks are lost for good: `taskq cluster recover`."
+REMEDY = "Restart them. Only if their disks are permanently lost, use `taskq cluster recover`."
 
 
 def voters(members: Sequence[MemberView]) -> list[MemberView]:

@@ -37,7 +37,7 @@ UNDER_WAY_COUNT = 8
 # The state is written and the log is cut; memory is what it is when nothing happens.
 QUIET_SECS = 5.0
 WHOLE_SECS = 300.0
-INSTALLED = "this node installed the state that the leader sent"
+INSTALLED = "this node installed a snapshot from the leader"
 
 
 @dataclass

@@ -23,7 +23,7 @@ from chaos.live.process_faults import stopped
 NEEDS = frozenset({FOLDER, HERE})
 BESIDE_SECS = (1.0, 6.0)
 # What a copy logs when it was turned away, and how long it may take until then.
-SAID = "this node runs twice"
+SAID = "this node is running twice"
 SAID_SECS = 20.0
 LOOK_SECS = 0.05
 

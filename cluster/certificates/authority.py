@@ -48,9 +48,9 @@ class Authority:
         except TypeError:
             raise ValueError("the key is encrypted") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ValueError("the key is not an elliptic curve key, as taskq makes them")
+            raise ValueError("the key is not an elliptic curve key, which taskq requires")
         if key.public_key() != self._certificate.public_key():
-            raise ValueError("the key does not belong to the certificate")
+            raise ValueError("the key does not match the certificate")
         self._key = key
 
     @classmethod

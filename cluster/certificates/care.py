@@ -80,13 +80,13 @@ class CertificateCare:
             port.reload()
         except CertificatesRefused as refused:
             log.error(
-                "new certificates were refused, the old ones stay in use: correct the files",
+                "the new certificates were refused and the old ones stay in use: correct the files",
                 group=group,
                 why=str(refused),
             )
             return
         ends = {setting: f"{end:%Y-%m-%d}" for setting, end in port.expiries().items()}
-        log.info("new certificates were taken over", group=group, expire=ends)
+        log.info("the certificates were reloaded", group=group, expire=ends)
         for setting in ends:
             self._told.pop(setting, None)
         self.warn()

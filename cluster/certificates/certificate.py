@@ -35,7 +35,7 @@ class Certificate:
         if now > self.not_after:
             return f"expired on {self.not_after:%Y-%m-%d %H:%M} UTC"
         if now < self.not_before:
-            return f"not valid before {self.not_before:%Y-%m-%d %H:%M} UTC: is the clock right?"
+            return f"not valid before {self.not_before:%Y-%m-%d %H:%M} UTC: check the clock"
         return ""
 
 

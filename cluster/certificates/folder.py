@@ -47,11 +47,11 @@ def issue(
     double = {name for name in names if names.count(name) > 1 or name == AUTHORITY}
     if double:
         raise FolderRefused(
-            f"{', '.join(sorted(double))}: each name once, and {AUTHORITY!r} is reserved"
+            f"{', '.join(sorted(double))}: names must be unique, and {AUTHORITY!r} is reserved"
         )
     taken = [path for name in names for path in _paths(folder, name) if path.exists()]
     if taken:
-        text = "exists already; nothing was changed. To make it again, move the old file away"
+        text = "already exists; nothing was changed. To create it again, move the old file away"
         raise FolderRefused(f"{', '.join(map(str, taken))} {text}")
     authority, new = _authority(folder)
     try:

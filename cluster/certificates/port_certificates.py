@@ -187,7 +187,7 @@ def _reading(setting: str, path: Path, wanted: str) -> Iterator[None]:
     except NotPem as error:
         raise CertificatesRefused(f"{setting}: {path} {error}") from error
     except ValueError as error:
-        raise CertificatesRefused(f"{setting}: {path} holds a damaged {wanted}") from error
+        raise CertificatesRefused(f"{setting}: {path} contains a damaged {wanted}") from error
 
 
 def _check_chain(setting: str, files: PortFiles, chain: list[Certificate]) -> None:

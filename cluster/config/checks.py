@@ -47,7 +47,7 @@ def _ports(config: Config) -> Iterator[Mistake]:
     taken: dict[int, str] = {}
     for path, number in ports.items():
         if number and number in taken:
-            reason = f"the same port as {taken[number]}; each needs its own"
+            reason = f"the same port as {taken[number]}; the ports must differ"
             yield Mistake(path, reason, paths=(path, taken[number], "raft.enabled"))
         taken.setdefault(number, path)
 
@@ -55,7 +55,7 @@ def _ports(config: Config) -> Iterator[Mistake]:
 def _disk(config: Config) -> Iterator[Mistake]:
     folder, mount = config.persistence.data_dir.resolve(), config.persistence.expect_mount
     if mount is not None and mount.resolve() not in (folder, *folder.parents):
-        reason = f"must be persistence.data_dir ({folder}) or a folder above it"
+        reason = f"must be persistence.data_dir ({folder}) or one of its parents"
         paths = ("persistence.expect_mount", "persistence.data_dir")
         yield Mistake("persistence.expect_mount", reason, paths=paths)
 
@@ -63,22 +63,22 @@ def _disk(config: Config) -> Iterator[Mistake]:
 def _raft(config: Config) -> Iterator[Mistake]:
     raft = config.raft
     if raft.peers and not raft.enabled:
-        reason = "peers need raft.enabled: true; a group of one has none"
+        reason = "requires raft.enabled: true; a single broker has no peers"
         yield Mistake("raft.peers", reason, paths=("raft.peers", "raft.enabled"))
     if raft.enabled and not raft.peers:
         reason = (
-            "needed with raft.enabled: true: the founding members, such as"
+            "required with raft.enabled: true: list the founding members, such as"
             " node1=10.0.0.1:6380, node2=10.0.0.2:6380, node3=10.0.0.3:6380"
         )
         yield Mistake("raft.peers", reason, paths=("raft.peers", "raft.enabled"))
     if raft.enabled and raft.others and not raft.port:
-        reason = "must be one that the peers can know: it is part of their raft.peers"
+        reason = "must be a fixed port, because the other nodes list it in raft.peers"
         yield Mistake("raft.port", reason, paths=("raft.port", "raft.enabled", "raft.peers"))
     if raft.heartbeat_interval_ms * 2 > raft.election_timeout_ms:
         yield Mistake(
             "raft.heartbeat_interval_ms",
-            "at most half of raft.election_timeout_ms"
-            f" ({raft.election_timeout_ms}), or one lost heartbeat deposes the leader",
+            f"must be at most half of raft.election_timeout_ms ({raft.election_timeout_ms}), or"
+            " one lost heartbeat causes an election",
             paths=("raft.heartbeat_interval_ms", "raft.election_timeout_ms"),
         )
 
@@ -89,17 +89,17 @@ def _raft_door(config: Config) -> Iterator[Mistake]:
     paths = ("raft.cert_file", "raft.key_file", "raft.ca_file")
     if any(files) and not all(files):
         missing = [path for path, file in zip(paths, files, strict=True) if not file]
-        reason = "needed with the other certificate files of this group"
+        reason = "required with the other certificate files of this group"
         yield Mistake(missing[0], reason, paths=paths)
     if raft.previous_secret and not raft.secret:
-        reason = "needs raft.secret, which takes its place"
+        reason = "requires raft.secret"
         yield Mistake("raft.previous_secret", reason, paths=("raft.previous_secret", "raft.secret"))
     if raft.enabled and is_open(config.broker.host) and not (any(files) or raft.secret):
         yield Mistake(
             "raft.enabled",
-            f"the Raft port would be open to strangers on broker.host {config.broker.host}: set"
-            " raft.cert_file, raft.key_file and raft.ca_file, or raft.secret, or listen on"
-            " 127.0.0.1",
+            "the Raft port would accept unauthenticated connections on broker.host"
+            f" {config.broker.host}: set raft.cert_file, raft.key_file and raft.ca_file, or"
+            " raft.secret, or listen on 127.0.0.1",
             paths=("raft.enabled", "broker.host", "raft.secret", *paths),
         )
 
@@ -121,18 +121,20 @@ def _api(config: Config) -> Iterator[Mistake]:
     api = config.api
     for path, file in (("api.cert_file", api.cert_file), ("api.key_file", api.key_file)):
         if api.enable_tls and not file:
-            yield Mistake(path, "needed with api.enable_tls: true", paths=(path, "api.enable_tls"))
+            yield Mistake(
+                path, "required with api.enable_tls: true", paths=(path, "api.enable_tls")
+            )
     if not api.enable_tls and (api.cert_file or api.key_file or api.client_ca_file):
         # A certificate without TLS is a forgotten switch: serving in the clear would hide it.
         yield Mistake(
             "api.enable_tls",
-            "must be true where certificate files are set",
+            "must be true if certificate files are set",
             paths=("api.enable_tls", "api.cert_file", "api.key_file", "api.client_ca_file"),
         )
     if config.monitoring.enable_tls and not api.enable_tls:
         yield Mistake(
             "monitoring.enable_tls",
-            "needs api.enable_tls: true and its certificate",
+            "requires api.enable_tls: true and its certificate",
             paths=("monitoring.enable_tls", "api.enable_tls"),
         )
 
@@ -141,19 +143,19 @@ def _auth(config: Config) -> Iterator[Mistake]:
     auth = config.auth
     paths = ("auth.enabled", "auth.api_keys")
     if auth.enabled and not auth.api_keys:
-        yield Mistake("auth.api_keys", "auth.enabled: true needs at least one key", paths=paths)
+        yield Mistake("auth.api_keys", "auth.enabled: true requires at least one key", paths=paths)
     if auth.api_keys and not auth.enabled:
-        yield Mistake("auth.enabled", "must be true where auth.api_keys are set", paths=paths)
+        yield Mistake("auth.enabled", "must be true if auth.api_keys is set", paths=paths)
     hashes = [key.hash for key in auth.api_keys]
     for position, key in enumerate(auth.api_keys):
         if key.hash in hashes[:position]:
-            reason = f"the same key as [{hashes.index(key.hash)}], whose rights would count"
+            reason = f"the same key as [{hashes.index(key.hash)}], whose permissions would apply"
             yield Mistake(f"auth.api_keys[{position}]", reason, paths=("auth.api_keys",))
 
 
 def _webhooks(config: Config) -> Iterator[Mistake]:
     if config.webhooks.allowed_hosts and not config.webhooks.secret:
-        reason = "needed with webhooks.allowed_hosts: every request is signed"
+        reason = "required with webhooks.allowed_hosts, because every request is signed"
         yield Mistake(
             "webhooks.secret", reason, paths=("webhooks.secret", "webhooks.allowed_hosts")
         )
@@ -164,8 +166,8 @@ def _worker(config: Config) -> Iterator[Mistake]:
     if worker.heartbeat_interval_secs * 2 > worker.max_inactivity_secs:
         yield Mistake(
             "worker.heartbeat_interval_secs",
-            "at most half of worker.max_inactivity_secs"
-            f" ({worker.max_inactivity_secs:g}), or one lost heartbeat stops the worker",
+            f"must be at most half of worker.max_inactivity_secs ({worker.max_inactivity_secs:g}),"
+            " or one lost heartbeat stops the worker",
             paths=("worker.heartbeat_interval_secs", "worker.max_inactivity_secs"),
         )
 
@@ -176,33 +178,33 @@ def warnings_of(config: Config) -> list[str]:
     host = config.broker.host
     if is_open(host) and not config.auth.enabled:
         found.append(
-            f"Anyone who reaches {host}:{config.broker.port} can submit and take tasks: set"
+            f"Anyone who can reach {host}:{config.broker.port} can submit and claim tasks: set"
             " auth.enabled and auth.api_keys, or listen on 127.0.0.1 (broker.host)."
         )
     if host == EVERY_IPV4 and has_ipv6_alone():
         found.append(
-            f"broker.host {host} is every address of IPv4, and this machine has an address of IPv6"
-            ' alone: set broker.host to "::", which is every address of both.'
+            f"broker.host {host} listens on IPv4 only, and this machine has only an IPv6 address:"
+            ' set broker.host to "::" to listen on both.'
         )
     if is_open(host) and config.auth.enabled and not config.api.enable_tls:
         found.append(
-            f"API keys travel to {host}:{config.broker.port} in clear text: set api.enable_tls,"
+            f"API keys are sent to {host}:{config.broker.port} unencrypted: set api.enable_tls,"
             " api.cert_file and api.key_file."
         )
     if config.raft.enabled and len(config.raft.others) == 1:
         found.append(
-            "raft.peers makes a cluster of two nodes, which stops when one of them does: three go"
-            " on without one."
+            "raft.peers defines a cluster of two nodes, which stops if either fails. Use three"
+            " nodes to tolerate one failure."
         )
     if config.persistence.durability == "interval":
         found.append(
-            "persistence.durability is interval: a crash or a power cut may lose what was"
-            f" acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
+            "persistence.durability is interval: a crash or a power failure may lose changes that"
+            f" were acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
         )
     for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
         if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
             found.append(
-                f"{group}.secret looks like a variable: none is filled in here, and the name itself"
-                f" is the secret. Set it by TASKQ_{group.upper()}__SECRET instead."
+                f"{group}.secret looks like a variable, but variables are not expanded: this text"
+                f" is used as the secret. Set TASKQ_{group.upper()}__SECRET instead."
             )
     return found

@@ -36,9 +36,12 @@ def _as_size(value: Any) -> Any:
     if not isinstance(value, str) or not _HAS_UNIT.fullmatch(text := plain(value)):
         return _as_whole(value)
     if "," in text:
-        raise misspelt("write the fraction with a point")
+        raise misspelt("use a decimal point, not a comma")
     if text[-1] in "kKmMgGtT":
-        raise misspelt("a unit is KB, MB, GB, TB (of 1000) or KiB, MiB, GiB, TiB (of 1024)")
+        raise misspelt(
+            "the unit must be KB, MB, GB, TB (powers of 1000) or KiB, MiB, GiB, TiB (powers of"
+            " 1024)"
+        )
     return parse_size(text)
 
 
@@ -67,18 +70,18 @@ def with_own_unit(value: Any, field: FieldInfo) -> Any:
     try:
         return int(time) if time.denominator == 1 else float(time)
     except OverflowError:
-        raise ValueError("too long a time") from None
+        raise ValueError("the duration is too long") from None
 
 
 def port(default: int, about: str) -> Any:
     """A TCP port; 0 lets the system pick a free one."""
-    allowed = f"a port from 1 to {PORT_MAX}, or 0 for any free one"
+    allowed = f"a port from 1 to {PORT_MAX}, or 0 for any free port"
     return _field(default, about, allowed, ge=0, le=PORT_MAX)
 
 
 def count(default: int, about: str, least: int, most: int, unit: str = "") -> Any:
     """A whole number in a range."""
-    allowed = f"a whole number from {least} to {most}" + (f" ({unit})" if unit else "")
+    allowed = f"an integer from {least} to {most}" + (f" ({unit})" if unit else "")
     return _field(default, about, allowed, unit, ge=least, le=most)
 
 

@@ -1,6 +1,6 @@
 """The groups of keys: names, defaults, ranges and what each key does. Nothing but data.
 
-A text for people stands beside each key: mistakes, `taskq config` and the example file quote it.
+Each key has a description, which `taskq config`, the example file and the reference quote.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ CONTENT_SIZE_MAX = limits.FRAME_SIZE_MAX - limits.FRAME_MARGIN
 Name = Annotated[str, BeforeValidator(plain_text), Field(pattern=f"^{limits.NAME_PATTERN}$")]
 Word = BeforeValidator(lower_text)
 A_HOST = "a host name or an address"
-AN_ADDRESS = "HOST:PORT, an IPv6 address in brackets"
+AN_ADDRESS = "HOST:PORT, with an IPv6 address in brackets"
 A_FILE = "the path of a PEM file"
 
 
@@ -57,95 +57,127 @@ class Group(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _with_own_unit(cls, value: Any, info: ValidationInfo) -> Any:
-        assert info.field_name is not None, "that of a field has one"
+        assert info.field_name is not None, "a field validator knows its field"
         return with_own_unit(value, cls.model_fields[info.field_name])
 
 
 class Broker(Group):
-    """The port that clients and workers use, and what it takes on."""
+    """The port for clients and workers, and its limits."""
 
     host: Host = text(
         "0.0.0.0",
-        "Address to listen on. :: is every one of IPv6 and IPv4, 0.0.0.0 every one of IPv4.",
+        "Address to listen on. Use 0.0.0.0 for all IPv4 addresses, or :: for all IPv4 and IPv6"
+        " addresses.",
         A_HOST,
     )
     port: Whole = port(6379, "Port for clients and workers.")
     advertise: Address | None = text(
-        None, "Address told to clients, where it differs from host and port.", AN_ADDRESS
+        None, "Address advertised to clients, if it differs from host and port.", AN_ADDRESS
     )
     max_connections: Whole = count(
-        1000, "Connections at once; more are refused with TOO_MANY_CONNECTIONS.", 1, 1_000_000
+        1000,
+        "Maximum number of client connections. Further connections are refused with"
+        " TOO_MANY_CONNECTIONS.",
+        1,
+        1_000_000,
     )
     max_requests_in_flight: Whole = count(
-        1024, "Unanswered requests of one connection; beyond it the node stops reading.", 1, 65_536
+        1024,
+        "Maximum number of pending requests per connection. At this limit the node stops"
+        " reading from the connection.",
+        1,
+        65_536,
     )
     max_bytes_in_flight: Size = size(
         64 * MIB,
-        "Unanswered requests and unread answers of one connection, in bytes; one request"
-        " is always taken.",
+        "Maximum size of the pending requests and unread replies of a connection. A single request"
+        " is always accepted.",
         64 * KIB,
         GIB,
     )
     connection_timeout_secs: Number = span(
-        30, "A connection without a frame (pings count) is closed.", 1, DAY_SECS, "seconds"
+        30,
+        "Idle time after which a connection is closed. Pings count as activity.",
+        1,
+        DAY_SECS,
+        "seconds",
     )
     queue_depth_threshold: Whole = count(
         100_000,
-        "Tasks waiting on this broker (ready, scheduled, retrying); beyond it QUEUE_FULL.",
+        "Maximum number of waiting tasks (ready, scheduled or retrying). Further submits are"
+        " refused with QUEUE_FULL.",
         1,
         1_000_000_000,
     )
     queue_bytes_threshold: Size = size(
-        GIB, "The same in bytes of what is waiting.", 64 * KIB, 1024 * TIB
+        GIB,
+        "Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL.",
+        64 * KIB,
+        1024 * TIB,
     )
     worker_lease_timeout_secs: Number = span(
         30,
-        "Lease of a claimed task, where neither queue nor claim names one.",
+        "Default lease duration, used if neither the queue nor the claim sets one.",
         limits.LEASE_MS_MIN / 1000,
         limits.LEASE_MS_MAX / 1000,
         "seconds",
     )
     max_batch_claim: Whole = count(
-        10, "Tasks handed out by one claim, at most.", 1, limits.CLAIM_COUNT_MAX
+        10, "Maximum number of tasks that one claim returns.", 1, limits.CLAIM_COUNT_MAX
     )
     max_lease_expiries: Whole = count(
-        5, "Lease expiries and worker deaths of a task; past it the task is dead.", 0, 1000
+        5,
+        "Number of expired leases and worker crashes that a task survives. After one more it"
+        " becomes a dead letter.",
+        0,
+        1000,
     )
     payload_size_max: Size = size(
-        MIB, "Largest payload of a task; larger is PAYLOAD_TOO_LARGE.", 1, CONTENT_SIZE_MAX
+        MIB,
+        "Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE.",
+        1,
+        CONTENT_SIZE_MAX,
     )
     result_size_max: Size = size(
-        MIB, "Largest result of a task; larger is RESULT_TOO_LARGE.", 1, CONTENT_SIZE_MAX
+        MIB,
+        "Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE.",
+        1,
+        CONTENT_SIZE_MAX,
     )
 
 
 class Persistence(Group):
-    """The disk: where, how safe, how long."""
+    """The data folder, durability and retention."""
 
     data_dir: FilePath = text(
-        Path("./data"), "Folder of this node's data; made if missing.", "a path"
+        Path("./data"), "Data folder of this node. It is created if it does not exist.", "a path"
     )
     expect_mount: FilePath | None = text(
         None,
-        "Mount point of the disk that data_dir is on. The node does not start if nothing is mounted"
-        " there, rather than begin without its tasks.",
+        "Mount point of the disk that holds data_dir. If nothing is mounted there, the node"
+        " refuses to start instead of starting without its tasks.",
         "a path",
     )
     durability: Annotated[Literal["fsync", "interval"], Word] = text(
         "fsync",
-        "fsync: on disk before any acknowledgement. interval: acknowledged up to"
-        " wal_sync_interval_ms before; a crash or a power cut may lose that.",
+        "With fsync, changes are on disk before they are acknowledged. With interval, they are"
+        " written up to wal_sync_interval_ms later, and a crash or a power failure may lose them.",
         "fsync or interval",
     )
     wal_sync_interval_ms: Whole = count(
-        100, "Longest wait for the disk with durability interval.", 1, 10_000, "milliseconds"
+        100,
+        "Maximum time before a change is written to disk, if durability is interval.",
+        1,
+        10_000,
+        "milliseconds",
     )
     completed_task_retention_days: Number = span(
-        7, "How long ended tasks and their results are kept.", 0, DAYS_MAX, "days"
+        7, "How long finished tasks and their results are kept.", 0, DAYS_MAX, "days"
     )
     retention_max_bytes: Size = size(
         GIB,
-        "Ended tasks kept at most; the oldest go first. Maps may hold as much again.",
+        "Maximum total size of finished tasks. The oldest are deleted first. Maps have a separate"
+        " limit of the same size.",
         0,
         1024 * TIB,
     )
@@ -153,82 +185,91 @@ class Persistence(Group):
         30, "How long dead letters are kept.", 0, DAYS_MAX, "days"
     )
     dead_letter_max_bytes: Size = size(
-        GIB, "Dead letters kept at most; the oldest go first, after a warning.", 0, 1024 * TIB
+        GIB,
+        "Maximum total size of dead letters. The oldest are deleted first, after a warning.",
+        0,
+        1024 * TIB,
     )
     dedup_window_secs: Number = span(
         600,
-        "A repeat of an ended task's id is recognised at least this long.",
+        "Minimum time for which the id of a finished task is recognised as a duplicate.",
         0,
         DAYS_MAX * DAY_SECS,
         "seconds",
     )
     checkpoint_log_bytes: Size = size(
-        64 * MIB, "Bytes in the log that cause a checkpoint.", 64 * KIB, 64 * GIB
+        64 * MIB, "Log size that triggers a checkpoint.", 64 * KIB, 64 * GIB
     )
     disk_reserve_bytes: Size = size(
         256 * MIB,
-        "Free space below which what grows is refused; completions and expiry go on.",
+        "Minimum free disk space. Below it, requests that add data are refused; tasks can still"
+        " complete and expire.",
         0,
         TIB,
     )
-    auto_compact: Flag = flag(True, "Give the space of deleted tasks back to the disk.")
+    auto_compact: Flag = flag(
+        True, "Compact the data periodically to reclaim the space of deleted tasks."
+    )
     compact_interval_secs: Number = span(
-        3600, "Time between two such compactions.", 1, 365 * DAY_SECS, "seconds"
+        3600, "Time between automatic compactions.", 1, 365 * DAY_SECS, "seconds"
     )
 
 
 class Api(Group):
-    """REST and gRPC, and TLS on the ports that clients use."""
+    """The REST and gRPC APIs, and TLS for clients."""
 
-    enable_rest: Flag = flag(True, "Serve REST, in a process of its own beside the node.")
-    enable_grpc: Flag = flag(True, "Serve gRPC, in the same process.")
+    enable_rest: Flag = flag(True, "Serve the REST API from the gateway process.")
+    enable_grpc: Flag = flag(True, "Serve the gRPC API from the gateway process.")
     host: Host | None = text(
-        None, "Address that the ports below listen on, if it is not broker.host.", A_HOST
+        None, "Address that the REST and gRPC ports listen on. Defaults to broker.host.", A_HOST
     )
-    rest_port: Whole = port(8080, "Port of the REST interface.")
-    grpc_port: Whole = port(9090, "Port of the gRPC interface.")
+    rest_port: Whole = port(8080, "Port of the REST API.")
+    grpc_port: Whole = port(9090, "Port of the gRPC API.")
     host_names: HostNames = text(
         (),
-        "Names under which clients reach the REST port, if auth.enabled is false. Addresses, names"
-        " without a dot and names of private networks need not be listed.",
+        "Host names that the REST port accepts if auth.enabled is false. IP addresses, names"
+        " without a dot and private domain names are always accepted.",
         "a list of host names, such as tasks.example.com",
     )
     cors_origins: Origins = text(
         (),
-        "Web sites whose pages may call the REST port from a browser.",
+        "Origins that may call the REST API from a browser (CORS).",
         "a list of origins, such as https://example.com",
     )
     max_connections: Whole = count(
-        1000, "Open connections of the REST port; one more is refused with 503.", 1, 100_000
+        1000,
+        "Maximum number of connections to the REST port. Further connections are refused with"
+        " status 503.",
+        1,
+        100_000,
     )
     header_size_max: Size = size(
-        32 * KIB, "Largest header of an HTTP request; a larger one is refused.", KIB, MIB
+        32 * KIB, "Maximum size of the headers of an HTTP request.", KIB, MIB
     )
     body_size_max: Size = size(
-        16 * MIB, "Largest body of an HTTP request; a larger one is refused.", KIB, 64 * MIB
+        16 * MIB, "Maximum size of the body of an HTTP request.", KIB, 64 * MIB
     )
     request_timeout_secs: Number = span(
         30,
-        "Time in which an HTTP request has to arrive whole, and in which its answer is read.",
+        "Time-out for receiving an HTTP request, and for sending its response.",
         0.1,
         3600,
         "seconds",
     )
-    enable_tls: Flag = flag(
-        False, "TLS (1.2 or 1.3) on the ports that clients use; nothing in the clear is answered."
-    )
+    enable_tls: Flag = flag(False, "Require TLS 1.2 or 1.3 on the client, REST and gRPC ports.")
     cert_file: FilePath | None = text(
         None,
-        "Certificate shown to clients, with what leads to its authority behind it. Files of this"
-        " group are taken over without a restart when they change.",
+        "Server certificate, followed by any intermediate certificates. The files of this group"
+        " are reloaded when they change.",
         A_FILE,
     )
     key_file: FilePath | None = text(
-        None, "Private key of that certificate, not encrypted.", A_FILE
+        None, "Unencrypted private key of the server certificate.", A_FILE
     )
     client_ca_file: FilePath | None = text(
         None,
-        "Authority that must have signed a client's certificate; without it no client needs one.",
+        "CA certificate that verifies client certificates. If it is not set, clients need no"
+        " certificate.",
         A_FILE,
     )
 
@@ -238,15 +279,17 @@ class ApiKey(Group):
     and `[...]`; case counts). `name` is for logs."""
 
     hash: Annotated[str, Word, Field(pattern=r"^sha256:[0-9a-f]{64}$", repr=False)] = text(
-        ..., "What is kept of the key.", "sha256: and 64 hex digits"
+        ..., "Hash of the key.", "sha256: and 64 hex digits"
     )
     role: Annotated[Literal["producer", "worker", "admin"], Word] = text(
-        ..., "What it may do.", "producer, worker or admin"
+        ..., "Role of the key.", "producer, worker or admin"
     )
     queues: Annotated[str, BeforeValidator(plain_text), Field(min_length=1, max_length=200)] = text(
-        "*", "On which queues.", "a pattern of 1 to 200 characters"
+        "*", "Queues that the key may access.", "a pattern of 1 to 200 characters"
     )
-    name: Name | None = text(None, "What logs call it.", "1 to 64 of A-Z a-z 0-9 . _ -")
+    name: Name | None = text(
+        None, "Name of the key in logs.", "1 to 64 characters from A-Z a-z 0-9 . _ -"
+    )
 
     @property
     def label(self) -> str:
@@ -259,56 +302,61 @@ class ApiKey(Group):
 
 
 class Auth(Group):
-    """Who may do what."""
+    """Authentication and permissions."""
 
-    enabled: Flag = flag(False, "Demand an API key from every client.")
+    enabled: Flag = flag(False, "Require an API key from every client.")
     api_keys: tuple[ApiKey, ...] = text(
         (),
-        "The keys: hash (sha256: and 64 hex digits), role (producer, worker, admin), queues"
-        " (a pattern, default *), name (for logs). `taskq keys create` makes one. Taken over"
-        " without a restart when the file changes.",
+        "Accepted API keys. `taskq keys create` generates a key and its entry. The queues pattern"
+        " defaults to *. The list is reloaded when the file changes.",
         "a list of keys, each with hash (sha256: and 64 hex digits), role (producer, worker or"
-        " admin), queues (a pattern) and name (for logs; 1 to 64 of A-Z a-z 0-9 . _ -)",
+        " admin), queues (a pattern) and name (for logs; 1 to 64 characters from A-Z a-z 0-9 . _"
+        " -)",
     )
 
 
 class Monitoring(Group):
-    """What the node says about itself."""
+    """Metrics, health probes and logging."""
 
     host: Host | None = text(
-        None, "Address that the port below listens on, where it is not broker.host.", A_HOST
+        None, "Address that the monitoring port listens on. Defaults to broker.host.", A_HOST
     )
-    prometheus_port: Whole = port(9091, "Port of the metrics, at /metrics, and of the probes.")
+    prometheus_port: Whole = port(9091, "Port for metrics (/metrics) and health probes.")
     enable_tls: Flag = flag(
-        False, "HTTPS on that port, with the certificate of api; probes need none of their own."
+        False,
+        "Use HTTPS on the monitoring port, with api.cert_file. No client certificate is required.",
     )
     log_level: Annotated[Literal["debug", "info", "warning", "error"], Word] = text(
-        "info", "The least important lines that are logged.", "debug, info, warning or error"
+        "info", "Minimum level of logged messages.", "debug, info, warning or error"
     )
     stall_limit_secs: Number = span(
         30,
-        "A node whose disk or applied entries stand still for so long, though they could move,"
-        " fails /livez.",
+        "/livez fails if disk writes or applied entries make no progress for this long while work"
+        " waits.",
         1,
         DAY_SECS,
         "seconds",
     )
-    json_logging: Flag = flag(True, "One JSON object per log line; else text for people.")
+    json_logging: Flag = flag(True, "Log one JSON object per line instead of plain text.")
 
 
 class Worker(Group):
-    """What `taskq worker` does where nothing else is said."""
+    """Defaults of `taskq worker`."""
 
-    concurrency: Whole = count(4, "Tasks run at once.", 1, 10_000)
+    concurrency: Whole = count(4, "Maximum number of tasks that run at the same time.", 1, 10_000)
     heartbeat_interval_secs: Number = span(
-        15, "Time between heartbeats; less when a lease is short.", 0.1, 3600, "seconds"
+        15,
+        "Time between heartbeats. The worker sends them more often if a lease is short.",
+        0.1,
+        3600,
+        "seconds",
     )
     graceful_shutdown_timeout_secs: Number = span(
-        60, "Time for running tasks to end after a stop signal.", 0, DAY_SECS, "seconds"
+        60, "How long running tasks may take to finish after a stop signal.", 0, DAY_SECS, "seconds"
     )
     max_inactivity_secs: Number = span(
         60,
-        "A worker without contact for that long stops its tasks and exits.",
+        "A worker that cannot reach the cluster for this long stops its tasks and exits.",
         1,
         DAY_SECS,
         "seconds",

@@ -48,7 +48,7 @@ def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[st
     file = read_file(path)
     config = load_layers(file, env, overrides)
     if not file.values:
-        config.warn(f"{path} sets nothing: it is empty, or all of it is comments.")
+        config.warn(f"{path} contains no settings: it is empty or has only comments.")
     config.remember_file(path, partial(load_config, path, dict(env), dict(overrides)))
     return config
 
@@ -149,10 +149,10 @@ def _mistake(
         if path == API_KEYS and len(rest) > 1 and isinstance(value, dict):
             return _mistake_in_key(place, str(rest[1]), value, source)
     if value is None or value == "":
-        reason = "is empty; leave it out to get the default"
+        reason = "is empty; remove it to use the default"
     elif not reason and path not in SECRET_PATHS and (sign := strange_signs(str(value))):
-        reason = f"holds {sign}"
-    text = "; ".join(filter(None, (reason, f"allowed is {allowed(field)}")))
+        reason = f"contains {sign}"
+    text = "; ".join(filter(None, (reason, f"must be {allowed(field)}")))
     return Mistake(place, text, "" if value is None else shown(path, value), source)
 
 
@@ -166,12 +166,12 @@ def _mistake_in_key(place: str, part: str, key: Mapping[str, Any], source: str) 
         path = (
             f"{place}.{part}" if len(part) <= _PART_LENGTH_SHOWN and part.isidentifier() else place
         )
-        return Mistake(path, f"unknown part; allowed is {_or(ApiKey.model_fields)}", "", where)
+        return Mistake(path, f"unknown field; expected {_or(ApiKey.model_fields)}", "", where)
     if part not in key:
-        return Mistake(f"{place}.{part}", f"is missing; allowed is {allowed(field)}", "", where)
+        return Mistake(f"{place}.{part}", f"is missing; must be {allowed(field)}", "", where)
     plain = part in _PARTS_SHOWN and len(repr(value)) <= _PART_LENGTH_SHOWN
     text = shown(f"{place}.{part}", value) if plain else "(hidden)"
-    return Mistake(f"{place}.{part}", f"allowed is {allowed(field)}", text, where)
+    return Mistake(f"{place}.{part}", f"must be {allowed(field)}", text, where)
 
 
 def _named(key: Mapping[str, Any]) -> str:
@@ -194,8 +194,8 @@ def _other_folder(config: Config, given: Mapping[str, Given]) -> list[Mistake]:
     if literal == folder or not os.path.lexists(literal):
         return []
     reason = (
-        f"means {folder}, but a folder of that very name is in {Path.cwd()}, made by an earlier"
-        f" version: move it to {folder}, or write ./{literal} to stay with it"
+        f"expands to {folder}, but an earlier version created a folder with this literal name in"
+        f" {Path.cwd()}: move it to {folder}, or write ./{literal} to keep using it"
     )
     return [Mistake(DATA_DIR, reason, shown(DATA_DIR, entry.value), entry.source)]
 
@@ -213,7 +213,7 @@ def _with_origin(mistake: Mistake, given: Mapping[str, Given]) -> Mistake:
 def _unknown(path: str, entry: Given) -> Mistake:
     group, dot, key = path.partition(".")
     if not dot and group in groups():
-        reason = "is a group: its keys belong on lines of their own below it"
+        reason = "is a group: put its keys on separate lines below it"
         return Mistake(path, reason, shown(path, entry.value), entry.source)
     likely = _likely(path, key)
     hint = f"; did you mean {' or '.join(likely)}?" if likely else ""

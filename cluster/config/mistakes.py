@@ -33,9 +33,9 @@ class ConfigError(TaskqError):
     """The configuration cannot be used; the message lists every mistake, one per line."""
 
     def __init__(self, mistakes: Sequence[Mistake]) -> None:
-        assert mistakes, "an error without a mistake explains nothing"
+        assert mistakes, "at least one is required"
         count = len(mistakes)
-        head = "The configuration has " + ("a mistake:" if count == 1 else f"{count} mistakes:")
+        head = "The configuration has " + ("1 error:" if count == 1 else f"{count} errors:")
         super().__init__("\n".join([head, *(f"  {mistake}" for mistake in mistakes)]))
         self.mistakes = tuple(mistakes)
 

@@ -36,7 +36,7 @@ def parse_number(text: str) -> Fraction:
     """The number, exactly. Raises Misspelt, and ValueError for what is no number."""
     text = plain(text)
     if len(text) > LENGTH_MAX:
-        raise ValueError("too long for a number")
+        raise ValueError("the number is too long")
     if _WITH_BASE.fullmatch(text):
         return Fraction(int(text, 0))
     if _NUMBER.fullmatch(text):
@@ -44,7 +44,7 @@ def parse_number(text: str) -> Fraction:
     if _IN_GROUPS.fullmatch(text):
         raise misspelt("write the number without separators")
     if re.fullmatch(r"[0-9]+,[0-9]+", text):
-        raise misspelt("write the fraction with a point")
+        raise misspelt("use a decimal point, not a comma")
     raise ValueError("not a number")
 
 
@@ -54,7 +54,7 @@ def parse_whole(text: str) -> int:
         raise misspelt("write the number without separators")
     number = parse_number(text)
     if number.denominator != 1:
-        raise ValueError("not a whole number")
+        raise ValueError("not an integer")
     return int(number)
 
 

@@ -26,7 +26,7 @@ def parse_host(text: str) -> str:
     if ":" in host:
         _check_ipv6(host)
     elif host == "*":
-        raise misspelt('every address is "::"')
+        raise misspelt('use "::" for all addresses')
     elif flaw := flaw_of(host):
         raise misspelt(flaw)
     return host
@@ -37,7 +37,7 @@ def _check_ipv6(host: str) -> None:
         ipaddress.IPv6Address(host)
     except ValueError:
         if re.fullmatch(r"[^:]+:[0-9]+", host):
-            raise misspelt("the port has a key of its own") from None
+            raise misspelt("the port is a separate setting") from None
         raise misspelt("not an IPv6 address") from None
 
 
@@ -45,7 +45,7 @@ def split_address(text: str) -> tuple[str, int]:
     """Host and port of `HOST:PORT` or `[IPV6]:PORT`. Raises Misspelt, and ValueError for else."""
     host, colon, port = plain(text).rpartition(":")
     if ":" in host and not host.startswith("["):
-        raise misspelt("an IPv6 address belongs in brackets: [::1]:6379")
+        raise misspelt("an IPv6 address must be in brackets: [::1]:6379")
     if not (host and colon and re.fullmatch("[0-9]{1,5}", port)):
         raise ValueError("not an address")
     if not 1 <= int(port) <= PORT_MAX:
@@ -76,15 +76,17 @@ def parse_path(text: str) -> Path:
         # Path("") is the working folder: an empty text must not become that silently.
         raise ValueError("empty")
     if "\0" in path:
-        raise ValueError("no path of any system")
+        raise ValueError("not a valid path")
     try:
         os.fsencode(path)
     except UnicodeEncodeError:
-        raise misspelt("the locale lacks one of its letters: set LC_ALL=C.UTF-8") from None
+        raise misspelt("the locale cannot encode this path: set LC_ALL=C.UTF-8") from None
     if path.startswith("~"):
         home = os.path.expanduser(path)
         if home == path:
-            raise misspelt("the home folder that ~ stands for is not known: write it out")
+            raise misspelt(
+                "cannot expand ~, because the home folder is unknown: write the full path"
+            )
         return Path(home)
     reason = "" if os.path.lexists(path) else _doubt(path)
     if reason:
@@ -95,11 +97,11 @@ def parse_path(text: str) -> Path:
 def _doubt(path: str) -> str:
     """Why the path is hardly what was meant; empty for nothing."""
     if _VARIABLE.search(path):
-        return "variables such as $HOME are not filled in here: write the path out"
+        return "variables such as $HOME are not expanded: write the full path"
     if " #" in path:
-        return "a comment in the environment belongs on a line of its own"
+        return "a comment in an environment file must be on its own line"
     if path.lower() in ("true", "false", "yes", "no", "on", "off"):
-        return f"a switch, not a path; a file of that name is ./{path}"
+        return f"a boolean, not a path; for a file with this name, write ./{path}"
     return ""
 
 
@@ -133,7 +135,7 @@ def parse_origin(text: str) -> str:
     ValueError for else."""
     origin = plain(text).lower()
     if origin == "*":
-        raise misspelt("every site would be allowed: list those that are meant")
+        raise misspelt("this would allow every site: list the origins instead")
     scheme, separator, place = origin.partition("://")
     if not separator or scheme not in ("http", "https"):
         raise ValueError("not an origin")
@@ -141,7 +143,7 @@ def parse_origin(text: str) -> str:
     if found := re.fullmatch(r"(.+):([0-9]{1,5})", place):
         host, port = found[1], found[2]
     if "/" in place:
-        raise misspelt("an origin has no path, not even a slash at its end")
+        raise misspelt("an origin must not have a path or a trailing slash")
     name = parse_host(host)
     # Browsers leave the usual port out.
     usual = {"http": "80", "https": "443"}[scheme]

@@ -44,42 +44,59 @@ def _as_peer(value: Any) -> Any:
 
 
 class Raft(Group):
-    """The group of brokers that agree. Without it a broker is a group of one."""
+    """Replication between the nodes of a cluster."""
 
     enabled: Flag = flag(
-        False, "Be a member of the cluster of peers; without it a durable group of one."
+        False, "Run as a member of the cluster in peers. If false, the node is a single broker."
     )
     node_id: Name = text(
-        "node1", "Name of this node; never given to another.", "1 to 64 of A-Z a-z 0-9 . _ -"
+        "node1",
+        "Unique name of this node. Never reuse it for another node.",
+        "1 to 64 characters from A-Z a-z 0-9 . _ -",
     )
-    port: Whole = port(6380, "Port for the other nodes.")
+    port: Whole = port(6380, "Port for connections from other nodes.")
     advertise: Address | None = text(
-        None, "Address told to the other nodes, where it differs from host and port.", AN_ADDRESS
+        None,
+        "Address advertised to other nodes, if it differs from broker.host and port.",
+        AN_ADDRESS,
     )
     peers: Annotated[
         tuple[Annotated[Peer, BeforeValidator(_as_peer)], ...], BeforeValidator(as_list)
     ] = text(
         (),
-        "All members, or those that found the cluster; this node may be listed, too.",
+        "All members of the cluster; at the first start, its founding members. The list may"
+        " include this node.",
         f"a list of {A_PEER}, such as node2=10.0.0.2:6380",
     )
     secret: Annotated[SecretStr, Field(min_length=16)] | None = text(
-        None, "Shared by all nodes, where there are no certificates.", "at least 16 characters"
+        None,
+        "Shared secret that authenticates nodes if no certificates are set.",
+        "at least 16 characters",
     )
     previous_secret: Annotated[SecretStr, Field(min_length=16)] | None = text(
-        None, "Accepted beside the secret, while that is being changed.", "at least 16 characters"
+        None, "A second secret that is accepted during a rotation.", "at least 16 characters"
     )
     cert_file: FilePath | None = text(None, "Certificate of this node for the Raft port.", A_FILE)
-    key_file: FilePath | None = text(None, "Private key of that certificate.", A_FILE)
-    ca_file: FilePath | None = text(None, "Authority that signed all nodes' certificates.", A_FILE)
+    key_file: FilePath | None = text(None, "Private key of the node certificate.", A_FILE)
+    ca_file: FilePath | None = text(
+        None, "CA certificate that verifies the certificates of all nodes.", A_FILE
+    )
     election_timeout_ms: Whole = count(
-        1000, "Silence of the leader after which another is elected.", 100, 60_000, "milliseconds"
+        1000,
+        "Time without a message from the leader after which an election starts.",
+        100,
+        60_000,
+        "milliseconds",
     )
     heartbeat_interval_ms: Whole = count(
-        300, "Time between two signs of life of the leader.", 10, 30_000, "milliseconds"
+        300, "Time between heartbeats from the leader.", 10, 30_000, "milliseconds"
     )
     snapshot_interval_secs: Number = span(
-        300, "Time between two checkpoints, if the log was written.", 1, DAY_SECS, "seconds"
+        300,
+        "Time between checkpoints. A checkpoint is skipped if the log has not changed.",
+        1,
+        DAY_SECS,
+        "seconds",
     )
 
     @property

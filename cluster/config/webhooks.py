@@ -19,7 +19,10 @@ USUAL_PORTS = {"https": 443, "http": 80}
 # Libraries for Standard Webhooks write a key as this prefix and base64.
 KEY_PREFIX = "whsec_"
 SECRET_SIZE_MIN = 16
-A_SECRET = f"at least {SECRET_SIZE_MIN} characters, or {KEY_PREFIX} and as many bytes in base64"
+A_SECRET = (
+    f"at least {SECRET_SIZE_MIN} characters, or {KEY_PREFIX} followed by at least that many bytes"
+    " in base64"
+)
 
 _ORIGIN = re.compile(r"(https?)://(?:\[([0-9a-f:.]+)\]|([^:/]+?)\.?)(?::([0-9]{1,5}))?")
 _NAME = re.compile(r"\*|(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
@@ -43,7 +46,7 @@ class Origin(NamedTuple):
         scheme, ipv6, name, port = found.groups()
         number = int(port) if port else USUAL_PORTS[scheme]
         if not 1 <= number <= PORT_MAX:
-            raise ValueError(f"a port is from 1 to {PORT_MAX}")
+            raise ValueError(f"the port must be from 1 to {PORT_MAX}")
         return cls(scheme, str(ipaddress.IPv6Address(ipv6)) if ipv6 else _host(name), number)
 
     @property
@@ -66,9 +69,9 @@ class Origin(NamedTuple):
 def _host(name: str) -> str:
     if not name.isascii():
         # The two standards for such names disagree on which host some of them mean.
-        raise ValueError("write an international host name in its form with xn--")
+        raise ValueError("write an international host name in Punycode (xn--)")
     if not _NAME.fullmatch(name):
-        raise ValueError("the host is neither a name nor an address")
+        raise ValueError("the host is not a valid name or address")
     return str(ipaddress.IPv4Address(name)) if _ENDS_AS_NUMBER.fullmatch(name) else name
 
 
@@ -105,24 +108,33 @@ Networks = Annotated[
 
 
 class Webhooks(Group):
-    """HTTP requests that tell other programs that a task has ended."""
+    """HTTP requests that notify other programs when a task finishes."""
 
     allowed_hosts: Hosts = text(
         (),
-        "Hosts that the option notify of a task may name. Without any, webhooks are off.",
-        "a list such as hooks.example.com, *.example.com:8443 or http://example.com; HTTPS on port"
-        " 443 unless it says otherwise",
+        "Hosts that a task's notify option may refer to. If the list is empty, webhooks are"
+        " disabled.",
+        "a list such as hooks.example.com, *.example.com:8443 or http://example.com; the default"
+        " is HTTPS on port 443",
     )
-    secret: Secret | None = text(None, "Signs each request; receivers have it, too.", A_SECRET)
+    secret: Secret | None = text(
+        None, "Secret that signs each request. Receivers use it to verify the signature.", A_SECRET
+    )
     previous_secret: Secret | None = text(
-        None, "Adds a second signature, while the secret is being changed.", A_SECRET
+        None, "A second secret that adds a second signature during a rotation.", A_SECRET
     )
     own_networks: Networks = text(
         (),
-        "Networks of your own receivers. No other address that is not public is ever called.",
+        "Private networks that webhooks may call. All other non-public addresses are refused.",
         "a list of networks or addresses, such as 10.20.0.0/24",
     )
     timeout_secs: Number = span(
-        10, "Time for one attempt, from looking the host up to its answer.", 0.1, 300, "seconds"
+        10,
+        "Time-out for one delivery attempt, from the DNS lookup to the response.",
+        0.1,
+        300,
+        "seconds",
     )
-    concurrency: Whole = count(16, "Requests that this node has under way at once.", 1, 1000)
+    concurrency: Whole = count(
+        16, "Maximum number of concurrent webhook requests from this node.", 1, 1000
+    )

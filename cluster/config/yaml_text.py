@@ -56,7 +56,7 @@ def parse_yaml(content: str, name: str) -> Layer:
         layer.mistakes.append(_broken(error, content, name))
     except (ValueError, RecursionError) as error:
         # Dates and numbers with a tag, such as !!int, are built with Python's own types.
-        layer.mistakes.append(Mistake(f"file {name}", f"holds a value that is none: {error}"))
+        layer.mistakes.append(Mistake(f"file {name}", f"has an invalid value: {error}"))
     return layer
 
 
@@ -77,9 +77,9 @@ _NEEDS_QUOTES = re.compile(
     r"""^[@`%!&|>]|^[^\[{"'].*:(\s|$)|(^|[\s,\[{])\*([\s,\]}]|$)|\[[0-9A-Fa-f]*:[0-9A-Fa-f:.]*\]|::"""
 )
 _HINTS = {
-    "could not find expected ':'": "a colon and a space belong between a key and its value",
-    "mapping values are not allowed": "is the line indented like those beside it?",
-    "expected <block end>": "is the line indented like those beside it?",
+    "could not find expected ':'": "put a colon and a space between a key and its value",
+    "mapping values are not allowed": "check the indentation of this line",
+    "expected <block end>": "check the indentation of this line",
 }
 
 
@@ -101,7 +101,7 @@ def _hint(problem: str, lines: list[str], numbers: list[int]) -> str:
     if any(value and _NEEDS_QUOTES.search(value[1]) for value in values):
         return 'put the value in quotes, such as queues: "*"'
     if any("\t" in line[: -len(line.lstrip())] for line in lines[: max(numbers, default=0) + 1]):
-        return "indent all lines with spaces, and none with tabs"
+        return "indent with spaces, not tabs"
     return next((hint for start, hint in _HINTS.items() if problem.startswith(start)), "")
 
 
@@ -147,7 +147,7 @@ class _Reading:
     def groups(self, root: yaml.Node) -> None:
         """Takes every group of the file."""
         if not isinstance(root, yaml.MappingNode) or root.tag != _MAPPING:
-            reason = "must hold groups of keys, such as broker:"
+            reason = "must contain groups of keys, such as broker:"
             self._layer.mistakes.append(Mistake(f"file {self._name}", reason))
             return
         for group, node in self._pairs(root, ""):
@@ -173,10 +173,10 @@ class _Reading:
         first: dict[str, int] = {}
         for key, _ in node.value:
             if not isinstance(key, yaml.ScalarNode):
-                mistake = Mistake(prefix.rstrip(".") or "file", "has a key that is not a word")
+                mistake = Mistake(prefix.rstrip(".") or "file", "has a key that is not a string")
                 self._layer.mistakes.append(mistake)
             elif key.value in first:
-                path, reason = f"{prefix}{key.value}", f"set before in line {first[key.value]}"
+                path, reason = f"{prefix}{key.value}", f"already set in line {first[key.value]}"
                 self._layer.mistakes.append(Mistake(path, reason, source=self._place(key)))
             else:
                 first[key.value] = key.start_mark.line + 1

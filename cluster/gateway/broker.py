@@ -141,7 +141,7 @@ class Broker:
                 continue
             idle = next((name for name, shared in crowd.items() if not shared.calls), None)
             if idle is None:
-                text = f"clients with {most} different keys wait for answers"
+                text = f"clients with {most} different keys are waiting for responses"
                 raise Unavailable(ErrorCode.TOO_MANY_CONNECTIONS, text, 1.0)
             self._links.pop(idle).link.end()
 

@@ -66,7 +66,7 @@ def take_record(channel: socket.socket) -> Received | None:
     if len(data) != RECORD_SIZE:
         for one in descriptors:
             socket.close(one)
-        raise ChannelClosed("the gateway has ended")
+        raise ChannelClosed("the gateway has exited")
     connection = socket.socket(fileno=descriptors[0]) if descriptors else None
     if connection is not None:
         connection.setblocking(False)
@@ -79,7 +79,7 @@ def read_settings(channel: socket.socket) -> str:
     while not data.endswith(b"\n") and len(data) < SETTINGS_SIZE_MAX:
         part = channel.recv(65_536)
         if not part:
-            raise ChannelClosed("the node ended before it said what to serve")
+            raise ChannelClosed("the node exited before it sent the gateway's settings")
         data += part
     return data.decode()
 

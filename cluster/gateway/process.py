@@ -91,7 +91,7 @@ class Gateway:
             self._channel.shutdown(socket.SHUT_WR)
             await asyncio.wait({watching}, timeout=STOP_SECS)
             if not watching.done():
-                log.warning("the gateway was killed", why=f"it did not end within {STOP_SECS:g} s")
+                log.warning("the gateway was killed", why=f"it did not exit within {STOP_SECS:g} s")
                 self._process.kill()
         await asyncio.gather(watching, return_exceptions=True)
 
@@ -105,7 +105,7 @@ class Gateway:
                 return
             short_lives = 1 if loop.time() - began > LIVED_SECS else short_lives + 1
             pause = PAUSES_SECS[min(short_lives, len(PAUSES_SECS)) - 1]
-            log.error("the gateway ended and is started again", status=status, pause_secs=pause)
+            log.error("the gateway exited and is being restarted", status=status, pause_secs=pause)
             await asyncio.sleep(pause)
 
     async def _run(self, admit: Admit) -> int:
@@ -164,7 +164,7 @@ class Gateway:
         try:
             while received := take_record(channel):
                 if received.connection is None:
-                    log.info("the gateway serves", rest=self.rest, grpc=self.grpc)
+                    log.info("the gateway is ready", rest=self.rest, grpc=self.grpc)
                 else:
                     protocol = admit(received.caller)
                     loop.create_task(_adopt(protocol, received.connection))  # noqa: RUF006
@@ -200,4 +200,4 @@ async def _adopt(protocol: asyncio.BaseProtocol, connection: socket.socket) -> N
         await loop.connect_accepted_socket(lambda: protocol, connection)
     except OSError as error:
         connection.close()
-        log.warning("a connection of the gateway failed", why=str(error))
+        log.warning("a gateway connection failed", why=str(error))

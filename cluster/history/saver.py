@@ -48,6 +48,6 @@ class Saver:
         self._writing = None
         error = writing.exception()
         if error is not None and not self._failed:
-            log.warning("the history of the queues could not be saved", why=str(error))
+            log.warning("the queue history could not be saved", why=str(error))
         self._failed = error is not None
         self._begin()

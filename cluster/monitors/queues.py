@@ -29,7 +29,7 @@ def warning(machine: Machine) -> str:
     if machine.makes_room_for_queues:
         return f"{text}. At the maximum, submits to new queues are refused"
     return (
-        f"{text}, with the empty ones. At the maximum, submits to new queues are refused. Delete"
+        f"{text}, including empty ones. At the maximum, submits to new queues are refused. Delete"
         " empty queues with `taskq queues delete`. After `taskq cluster upgrade` they are replaced"
-        " by themselves"
+        " automatically"
     )

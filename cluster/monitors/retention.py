@@ -49,7 +49,7 @@ def warning(machine: Machine) -> str:
     now_ms = machine.age_ms(machine.elapsed_ms, machine.wall_ms)
     if machine.next_dead_drop_ms() - now_ms <= WARN_MS:
         return (
-            "the oldest dead letters reach dead_letter_retention_days within a day, and are deleted"
-            " then. Redrive them if they are still needed (`taskq dead redrive`)"
+            "the oldest dead letters will reach dead_letter_retention_days within a day and be"
+            " deleted. Redrive them if they are still needed (`taskq dead redrive`)"
         )
     return ""

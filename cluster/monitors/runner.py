@@ -127,7 +127,7 @@ class Runner:
         for lost in applied.lost:
             self.lost_leases += 1
             log.warning(
-                "a worker lost its lease of a task; the task is retried, or becomes a dead letter",
+                "a worker lost its lease on a task; the task is retried or becomes a dead letter",
                 task=lost.task_id.hex(),
                 queue=lost.queue,
                 worker=lost.worker_id.hex(),
@@ -188,8 +188,8 @@ class Runner:
             self._arm(self._next_ms())
         except Exception as error:
             log.exception(
-                "the leader's regular duties failed: leases do not end on this node. The node opens"
-                " its data folder again, or stops"
+                "the leader's periodic maintenance failed: leases do not expire on this node. The"
+                " node reopens its data folder or stops"
             )
             self._on_failure(error)
 
@@ -222,7 +222,7 @@ class Runner:
         refused = type(value) is Refusal
         if refused and self._refusals.get(name) != value.code:
             log.warning(
-                "a regular duty of the leader was refused; it is tried again",
+                "a maintenance command of the leader was refused and will be retried",
                 duty=name,
                 code=value.code,
                 reason=value.message,

@@ -25,8 +25,8 @@ class ScheduleMonitor:
             zone_of("Europe/London")
         except ValueError:
             log.warning(
-                "this machine has no tables of time zones: while this node leads, only schedules in"
-                " UTC run. Install the package tzdata"
+                "this machine has no time zone database: while this node is the leader, only"
+                " schedules in UTC run. Install the package tzdata"
             )
 
     def begin(self, machine: Machine) -> None:

@@ -73,7 +73,9 @@ class Exports:
             size = core.state.size()
             self._run(core.export, lambda state: Export(state, size), done)
         elif self._loop.time() >= deadline:
-            text = f"the disk of this node has entry {index}, and the backup needs {least_index}"
+            text = (
+                f"this node has written up to entry {index}, and the backup requires {least_index}"
+            )
             done(_unavailable(text))
         else:
             self._later(LOOK_SECS, partial(self.begin, least_index, deadline, done))
@@ -147,7 +149,7 @@ class Exports:
         if error is None:
             done(convert(call.result()))
             return
-        done(_unavailable(f"the state cannot be read any more: {error}"))
+        done(_unavailable(f"the state is no longer readable: {error}"))
         if isinstance(error, DataDamaged) or not isinstance(error, StorageError):
             self._on_damage(error)
 

@@ -64,8 +64,8 @@ class Founder:
                     # The decision is not on disk, so it does not count. Founding tries it again.
                     self.founding = self._from_disk()
                     log.error(
-                        "the founding of the cluster could not be written to disk; it is tried"
-                        " again. Check free space and the disk",
+                        "the founding of the cluster could not be written to disk and will be"
+                        " retried. Check free space and the disk",
                         error=str(error),
                     )
                     return

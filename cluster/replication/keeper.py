@@ -130,15 +130,15 @@ class Keeper:
         if self._is_of_state(damage) and self._reads_state:
             # The other members are not connected yet: `look` decides when they are.
             log.error(
-                "the state on disk is damaged. This node votes with its log until the other members"
-                " can replace the state. No action is needed; check the disk",
+                "the state on disk is damaged. This node keeps voting until the other members can"
+                " replace the state. Recovery is automatic; check the disk",
                 error=str(damage),
             )
             self._damage, self._reads_state = damage, False
             return
         log.error(
-            "data on disk is damaged. It was set aside, and the other members replace it. No action"
-            " is needed; check the disk",
+            "data on disk is damaged. It was set aside, and the other members will replace it."
+            " Recovery is automatic; check the disk",
             error=str(damage),
         )
         self._set_aside(damage)
@@ -158,8 +158,8 @@ class Keeper:
         self._note_unsynced(found.log, found.state)
         if found.loss:
             log.error(
-                "this node lost data: it has no vote until the other members have sent the data"
-                " again. Do not stop another member before that",
+                "this node lost data: it has no vote until the other members have resent the data."
+                " Do not stop another member until then",
                 lost=found.loss,
             )
         return found.log, found.state
@@ -198,7 +198,7 @@ class Keeper:
             if mark.is_there:
                 log.warning(
                     "the node was not stopped cleanly with durability: interval, so it may have"
-                    " lost the entries that it acknowledged last. The other members send them again"
+                    " lost its last acknowledged entries. The other members will resend them"
                 )
                 which = NON_VOTING_FLAG if NON_VOTING_FLAG in store.flags else UNCERTAIN_FLAG
                 store.write(LogBatch(flags={**store.flags, which: new_flag_id()}))
@@ -273,29 +273,29 @@ class Keeper:
             return
         elif isinstance(error, StorageFailed):
             log.error(
-                "a write to the disk failed. The node opens its data folder again until the disk"
-                " takes writes. Check free space and the disk",
+                "a write to the disk failed. The node reopens its data folder until writes"
+                " succeed. Check free space and the disk",
                 error=str(error),
             )
             self._open_again(self._after_a_failure)
         elif isinstance(error, DataDamaged) and self._is_of_state(error) and self._is_needed(error):
             log.error(
-                "the state on disk is damaged, and the other members still need this node's log. It"
-                " votes, and serves no clients. Bring back the members that are missing",
+                "the state on disk is damaged, and the other members still need this node's log."
+                " It votes but serves no clients. Restart the missing members",
                 error=str(error),
             )
             self._open_again(lambda: self._without_state(error))
         elif isinstance(error, DataDamaged) and self.membership is not None:
             log.error(
-                "data on disk is damaged. It is set aside, and the other members replace it. No"
-                " action is needed; check the disk",
+                "data on disk is damaged. It is being set aside, and the other members will"
+                " replace it. Recovery is automatic; check the disk",
                 error=str(error),
             )
             self._open_again(lambda: self._without(error))
         elif isinstance(error, StateDiverged):
             log.critical(
-                "the state of this node differs from the other members' state. The node stops."
-                " Start it again: the other members replace its data. Check memory and disk",
+                "the state of this node differs from that of the other members. The node stops."
+                " Restart it: the other members will replace its data. Check memory and disk",
                 error=str(error),
             )
             self._open_again(lambda: self._give_up(error))
@@ -312,8 +312,8 @@ class Keeper:
             self.fail(error)
         elif self._damage is None:
             log.error(
-                "data on disk is damaged. It is set aside as soon as the other members can go on"
-                " without this node. Bring back the members that are missing",
+                "data on disk is damaged. It will be set aside once the other members have a"
+                " majority without this node. Restart the missing members",
                 error=str(error),
             )
             self._damage = error
@@ -351,7 +351,7 @@ class Keeper:
         if self.fatal is not None:
             return  # it was logged
         trace = None if isinstance(error, OtherVersionNeeded | StorageError) else error
-        log.critical("the node cannot go on and stops", error=str(error), exc_info=trace)
+        log.critical("the node stops because of a fatal error", error=str(error), exc_info=trace)
         self.fatal = error
         self.stopped.set()
 
@@ -372,7 +372,7 @@ class Keeper:
             await how()
             self.reopened += 1
             self._tell()
-            log.warning("the data folder is open again", index=self._applied_index())
+            log.warning("the data folder was reopened", index=self._applied_index())
         except Exception as error:  # noqa: BLE001  # any error is logged and ends the node
             self._end(error)
         finally:
@@ -419,8 +419,8 @@ class Keeper:
                 if str(error) != said or now - said_at >= SAY_AGAIN_SECS:
                     said, said_at = str(error), now
                     log.warning(
-                        "the disk still does not take writes: the node tries again. Check free"
-                        " space and the disk",
+                        "writes to the disk still fail; the node will retry. Check free space and"
+                        " the disk",
                         error=said,
                     )
             await self._pause()

@@ -15,7 +15,7 @@ log = structlog.get_logger(__name__)
 PATIENCE_SECS = 5.0
 AGAIN_SECS = 60.0
 # This node may be the one that is cut off, while the others serve.
-REMEDY = "run `taskq cluster status`: it asks all nodes and tells what to do"
+REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
 
 
 class LeaderWatch:
@@ -43,7 +43,7 @@ class LeaderWatch:
         members = [MemberView(*one) for one in status.members]
         if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
             return  # not a member: it hears no leader, and has logged that it is none
-        gone = missing(members) or "none: an election is under way"
+        gone = missing(members) or "none: an election is in progress"
         if self._said_at is not None and gone == self._missing and now - self._said_at < AGAIN_SECS:
             return
         self._said_at, self._missing = now, gone

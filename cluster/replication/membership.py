@@ -36,8 +36,8 @@ _OUTSIDE: dict[str, str] = {
     Outside.REMOVED: "this node was removed from the cluster and serves no clients: stop it",
     Outside.JOINING: "this node is not a member yet: it has no vote until it is added",
     Condition.SUPERSEDED: (
-        "this node has no vote, because its name was given to another disk: empty its data folder,"
-        " or put the newer disk back"
+        "this node has no vote, because its id now belongs to another disk: empty its data folder,"
+        " or reattach the newer disk"
     ),
 }
 
@@ -256,8 +256,8 @@ class Membership:
         given, members = sorted(self._group.members), list(voters.members)
         if given == [self._group.node_id] and len(members) > 1:
             log.warning(
-                "raft.peers names only this node, but the cluster has other members. Add them to"
-                " raft.peers: otherwise this node founds a second cluster if it loses its disk",
+                "raft.peers lists only this node, but the cluster has other members. Add them to"
+                " raft.peers: otherwise this node will found a second cluster if it loses its disk",
                 members=", ".join(members),
             )
         elif voters.entry and given != members:
@@ -278,7 +278,7 @@ class Membership:
             message = member_messages.decode(payload)
         except ValueError as error:
             log.warning(
-                "an invalid message about members was ignored: check the version of that node",
+                "an invalid membership message was ignored: check the version of that node",
                 peer=peer_id,
                 reason=str(error),
             )

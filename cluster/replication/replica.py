@@ -149,8 +149,8 @@ class Replica:
         refusal = await handed
         if refusal is not None:
             log.warning(
-                "this leader stops, and no other member took over first. An election follows, and"
-                " requests wait for it",
+                "this leader is stopping, and no other member took over. Requests wait until a new"
+                " leader is elected",
                 reason=refusal.message,
             )
 
@@ -232,9 +232,9 @@ class Replica:
         core = self._core
         if core is not None and not core.driver.stopped and core.raft.applies:
             return self.removed()
-        text = "the node's disk failed and is being opened again"
+        text = "the node's disk failed and its data folder is being reopened"
         if self._keeper.folder_gone:
-            text = "the node's data folder is gone: it was deleted, moved or unmounted"
+            text = "the node's data folder is missing: it was deleted, moved or unmounted"
         if core is None and self._membership is not None and not self._membership.formed:
             text = self._membership.obstacle
         return refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS)

@@ -60,8 +60,8 @@ class Configured:
     def deliver(self, tag: Any, value: Any) -> None:
         if isinstance(value, Refusal):
             log.warning(
-                "the limits of this node's configuration were refused; the cluster keeps the"
-                " earlier ones",
+                "the limits in this node's configuration were refused; the cluster keeps the"
+                " previous ones",
                 error=value.message,
             )
         self._done()

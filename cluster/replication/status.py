@@ -39,27 +39,29 @@ _VOTELESS = (Condition.LOST_LOG, Condition.SUPERSEDED)
 _WORDS: dict[str, str] = {
     Condition.LOST_LOG: "lost its log: it has no vote until it has caught up",
     Condition.SUPERSEDED: (
-        "has no vote, because its name was given to another disk: empty its data folder, or put the"
-        " newer disk back"
+        "has no vote, because its id now belongs to another disk: empty its data folder, or"
+        " reattach the newer disk"
     ),
-    Condition.DISK_FAILED: "is opening its data folder again after its disk failed",
-    Condition.DISK_STUCK: "its disk does not answer",
-    Condition.DISK_FULL: "its disk is full: while it leads, new tasks are refused",
+    Condition.DISK_FAILED: "is reopening its data folder after a disk failure",
+    Condition.DISK_STUCK: "its disk is not responding",
+    Condition.DISK_FULL: "its disk is full: while it is the leader, new tasks are refused",
     Condition.DIFFERS: "its state differs from that of {detail}: only a third member can show which"
     " one is right",
-    Condition.SILENT: "not heard for {detail} s, though its connection is open: it may be frozen",
-    Condition.ONE_WAY: "can be reached, but does not reach {own}: check its raft.peers and its log",
+    Condition.SILENT: "silent for {detail} s, although its connection is open: it may be frozen",
+    Condition.ONE_WAY: "is reachable, but cannot reach {own}: check its raft.peers and its log",
     Condition.RECEIVING: "is being given the state",
     Condition.BEHIND: "has not applied what the others committed {detail} s ago",
-    Condition.OTHER_SECRET: "it has another raft.secret than {own}: set the same on all nodes",
+    Condition.OTHER_SECRET: "it has a different raft.secret than {own}: set the same secret on"
+    " all nodes",
     Condition.OTHER_CERTIFICATE: "certificates are refused in connections with {own}: {detail}",
-    Condition.OTHER_CLUSTER: "it belongs to another cluster than {own}",
+    Condition.OTHER_CLUSTER: "it belongs to a different cluster than {own}",
     Condition.WRONG_NODE: "another node is at its address",
     Condition.UNKNOWN_NODE: "it does not know {own} as a member",
     Condition.TWICE: (
-        "it runs twice: stop the copy, which connects from {detail} and is turned away"
+        "it is running twice: stop the duplicate, which connects from {detail} and is refused"
     ),
-    Condition.COPY: "{own} is turned away: it runs twice, and this process is the copy; stop it",
+    Condition.COPY: "{own} is refused: it is running twice, and this process is the duplicate;"
+    " stop it",
 }
 _UNREACHED = "cannot be reached"
 _COMPARED = "its log is being compared with the leader's"

@@ -107,8 +107,7 @@ class Upkeep:
                 raise
             except StorageError as error:
                 log.warning(
-                    "the data folder could not be compacted; it is tried again later. Check the"
-                    " disk",
+                    "the data folder could not be compacted; this will be retried. Check the disk",
                     error=str(error),
                 )
                 continue
@@ -126,8 +125,8 @@ class Upkeep:
                 raise
             except StorageError as error:
                 log.warning(
-                    "the search for deleted keys stopped, because the disk could not be read. It is"
-                    " repeated in a minute. Check the disk",
+                    "the scan for deleted keys stopped, because the disk could not be read. It"
+                    " will be retried in a minute. Check the disk",
                     error=str(error),
                 )
                 await asyncio.sleep(SEARCH_RETRY_SECS)
@@ -150,8 +149,8 @@ class Upkeep:
             except StorageError as error:
                 # The data could not be read, which does not show that it is damaged.
                 log.warning(
-                    "the daily check of all data stopped, because the disk could not be read. It is"
-                    " repeated in an hour. Check the disk",
+                    "the daily check of all data stopped, because the disk could not be read. It"
+                    " will be retried in an hour. Check the disk",
                     error=str(error),
                 )
                 pause_secs = SCRUB_FIRST_SECS

@@ -230,7 +230,7 @@ class DataDirectory:
         try:
             put_received(self.state)
         except OSError as error:
-            raise StorageFailed(f"putting {self.state} in place failed: {error}") from error
+            raise StorageFailed(f"installing {self.state} failed: {error}") from error
 
     def update_identity(self, identity: Identity) -> None:
         """Replace the identity file, durably. Raises StorageFailed."""
@@ -275,7 +275,7 @@ class DataDirectory:
             if not self._lock.is_at(self.path):
                 raise StorageFailed(f"the lock of {self.path} was deleted while it was held")
         except OSError as error:  # no permission, for instance
-            raise StorageFailed(f"looking at {self.path} failed: {error}") from error
+            raise StorageFailed(f"accessing {self.path} failed: {error}") from error
 
     def put_gone_mark(self) -> Path | None:
         """The folder is gone, and no other node has its data: the next start must not begin with an

@@ -37,7 +37,7 @@ class FolderGone(StorageFailed):
     """A folder that was in use is not at its path any more. `path`: that path."""
 
     def __init__(self, path: Path, why: str) -> None:
-        super().__init__(f"the folder {path} is gone: {why}")
+        super().__init__(f"the folder {path} is missing: {why}")
         self.path = path
 
 
@@ -83,9 +83,9 @@ class DataMissing(FolderRefused):
 
     def __init__(self, path: Path, moment: str, mark: Path) -> None:
         super().__init__(
-            f"the data in {path} was deleted, moved or unmounted while the node ran, at {moment},"
-            " and is not back. Put the folder back, or mount its disk. To start with the present"
-            f" content instead, delete {mark}"
+            f"the data in {path} was deleted, moved or unmounted at {moment}, while the node was"
+            " running, and is still missing. Restore the folder, or mount its disk. To start with"
+            f" the current contents instead, delete {mark}"
         )
         self.mark = mark
 

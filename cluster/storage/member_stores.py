@@ -85,7 +85,7 @@ def open_members(directory: DataDirectory, *, listed: bool) -> MemberStores:
     follows = (
         "the node has no vote until it has caught up"
         if plan.log is Step.RENEW
-        else "the log builds the state again"
+        else "the state is rebuilt from the log"
     )
     return MemberStores(log, state, f"{'; '.join(losses)}{places}; {follows}" if losses else "")
 
@@ -101,7 +101,7 @@ def _look(directory: DataDirectory) -> _Look:
         if created or not never_written(directory.log, directory.witness):
             log = _check_log(directory)
     except OSError as error:
-        raise StorageFailed(f"looking at {directory.path} failed: {error}") from error
+        raise StorageFailed(f"accessing {directory.path} failed: {error}") from error
     return _Look(log, state)
 
 
@@ -142,5 +142,5 @@ def _losses(directory: DataDirectory, look: _Look, found: Found, log: Step) -> l
             f"{found.first}"
         )
     elif found.gap:
-        losses.append(f"the log starts at {found.first} and cannot build it again")
+        losses.append(f"the log starts at {found.first} and cannot rebuild it")
     return losses

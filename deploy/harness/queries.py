@@ -33,14 +33,13 @@ class Query:
 
     where: str
     text: str
-    legend: str = ""
     selectors: tuple[Selector, ...] = field(default=(), compare=False)
 
 
 def queries(objects: Objects) -> list[Query]:
     """All of them, in the order of the manifests."""
     found = [*_alerts(objects), *_panels(objects), *_triggers(objects)]
-    return [Query(one.where, one.text, one.legend, tuple(selectors(one.text))) for one in found]
+    return [Query(one.where, one.text, tuple(selectors(one.text))) for one in found]
 
 
 def runnable(text: str, namespace: str) -> str:
@@ -75,7 +74,7 @@ def _panels(objects: Objects) -> Iterator[Query]:
         for text in found["data"].values():
             for panel in json.loads(text)["panels"]:
                 for target in panel.get("targets", ()):
-                    yield Query(f"panel {panel['title']}", target["expr"], target["legendFormat"])
+                    yield Query(f"panel {panel['title']}", target["expr"])
 
 
 def _triggers(objects: Objects) -> Iterator[Query]:

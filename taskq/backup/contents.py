@@ -32,7 +32,7 @@ class Contents:
         except NotWhole:
             raise
         except (ValueError, LookupError, TypeError, AssertionError) as error:
-            raise NotWhole(f"the content is not a state that can be read: {error}") from error
+            raise NotWhole(f"the content is not a readable state: {error}") from error
         self._last = pairs[-1][0]
         self.pairs += len(pairs)
 
@@ -82,4 +82,4 @@ class Contents:
         """Raises NotWhole if the counts differ from those that the state itself holds."""
         mistakes = list(self._account.mistakes())
         if mistakes:
-            raise NotWhole(f"the state is not whole: {'; '.join(mistakes)}")
+            raise NotWhole(f"the state is inconsistent: {'; '.join(mistakes)}")

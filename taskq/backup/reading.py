@@ -89,6 +89,6 @@ class BackupReader:
         data = self._file.read(size)
         self.size += len(data)
         if len(data) < size:
-            raise NotWhole(f"the file ends at byte {self.size}, in the middle")
+            raise NotWhole(f"the file is truncated at byte {self.size}")
         self._sha.update(data)
         return data

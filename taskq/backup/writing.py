@@ -30,7 +30,7 @@ from taskq.backup.file_format import (
 SYNC_SIZE = 32 * 1024 * 1024
 # Only its owner may read it, because it holds all payloads.
 MODE = 0o600
-_TAKEN = (errno.EEXIST, "there is already a file of this name")
+_TAKEN = (errno.EEXIST, "the file already exists")
 
 
 class BackupWriter:

@@ -154,13 +154,13 @@ def sentence(error: BaseException) -> str:
         return text
     if isinstance(error, ConnectionFailed):
         return (
-            f"Cannot reach the cluster: {text}. Is it running? --url or {URL_VARIABLE} names its"
-            " address."
+            f"Cannot reach the cluster: {text}. Is it running? Set its address with --url or"
+            f" {URL_VARIABLE}."
         )
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:
-            hint = f" Set the key in {KEY_VARIABLE}, or in the url: taskq://KEY@host:port."
+            hint = f" Set the key in {KEY_VARIABLE}, or in the URL: taskq://KEY@host:port."
         return f"Not allowed: {text}.{hint}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
         return f"{text[:1].upper()}{text[1:]}" + ("" if text.endswith((".", "]", "\n")) else ".")
@@ -212,7 +212,7 @@ def url_option(function: Function) -> Function:
         envvar=URL_VARIABLE,
         show_envvar=True,
         metavar="URL",
-        help="The cluster: taskq://KEY@host1:6379,host2. Default: taskq://127.0.0.1:6379.",
+        help="Cluster URL: taskq://KEY@host1:6379,host2. Default: taskq://127.0.0.1:6379.",
     )(function)
 
 

@@ -25,7 +25,7 @@ QUEUE_COUNT_MAX = 500
 @click.argument("shell", type=click.Choice(SHELLS))
 @json_option
 def completion_command(shell: str, as_json: bool) -> None:
-    """Print a script that makes a shell complete commands.
+    """Print a shell completion script.
 
     It completes options, states and names of queues, too.
 

@@ -24,11 +24,11 @@ INTERRUPTED = 130
 
 ABOUT = (
     (OK, "done"),
-    (FAILED, "the task failed, the request was refused, or a check found a mistake"),
-    (USAGE, "the command line is wrong"),
+    (FAILED, "the task failed, the request was refused, or a check found an error"),
+    (USAGE, "invalid command line"),
     (UNREACHABLE, "no node could be reached"),
     (UNKNOWN, "unknown: the request may or may not have been carried out"),
-    (TIMED_OUT, "timed out: the task has not ended"),
+    (TIMED_OUT, "timed out: the task has not finished"),
     (INTERRUPTED, "Ctrl-C"),
 )
 

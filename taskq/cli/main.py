@@ -106,17 +106,17 @@ class TaskqGroup(click.Group):
                 [
                     (
                         "TASKQ_URL",
-                        "address of the cluster; keeps the key out of the list of processes",
+                        "cluster URL; unlike --url, it keeps the key out of the process list",
                     ),
-                    ("TASKQ_API_KEY", "the key, if the url has none; @FILE reads it from FILE"),
-                    ("TASKQ_CA_FILE", "for taskqs://, the authority of the nodes' certificates"),
+                    ("TASKQ_API_KEY", "API key, if the URL has none; @FILE reads it from FILE"),
+                    ("TASKQ_CA_FILE", "CA certificate that verifies the nodes, for taskqs://"),
                     (
                         "TASKQ_CERT_FILE, TASKQ_KEY_FILE",
-                        "the client's own certificate and key, if nodes require one",
+                        "client certificate and key, if the nodes require one",
                     ),
-                    ("TASKQ_BUILD", "pure or compiled; default: compiled if it is there"),
+                    ("TASKQ_BUILD", "pure or compiled; default: compiled if available"),
                     ("TASKQ_DEBUG", "1 shows tracebacks of errors"),
-                    ("NO_COLOR", "1 switches colours off"),
+                    ("NO_COLOR", "1 disables colours"),
                 ]
             )
 

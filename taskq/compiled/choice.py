@@ -67,7 +67,7 @@ def wanted_build() -> str:
     """The value of `TASKQ_BUILD`. Raises ImportError."""
     wanted = os.environ.get(VARIABLE, "").strip().lower()
     if wanted not in ("", PURE, COMPILED):
-        raise ImportError(f"{VARIABLE}: {PURE}, {COMPILED} or nothing, not {wanted!r}")
+        raise ImportError(f"{VARIABLE}: must be {PURE}, {COMPILED} or empty, not {wanted!r}")
     return wanted
 
 

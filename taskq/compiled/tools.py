@@ -32,7 +32,7 @@ def check_system() -> None:
     missing = []
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "")
     if compiler and shutil.which(compiler[0]) is None:
-        missing.append(f"a C compiler ({compiler[0]}; the variable CC names another one)")
+        missing.append(f"a C compiler ({compiler[0]}; set CC to use another one)")
     if not Path(sysconfig.get_path("include"), "Python.h").exists():
         missing.append(f"the headers of Python {sysconfig.get_python_version()}")
     if missing:
@@ -56,7 +56,7 @@ def packages_in(work: Path) -> list[str]:
             failures.append(f"\n{name}: {error}")
         else:
             return [target]
-    why = "".join(failures) or " There is neither pip nor uv nor the module ensurepip."
+    why = "".join(failures) or " None of pip, uv and the module ensurepip is available."
     raise CannotCompile(
         f"{' and '.join(wanted)} could not be installed. Install them into this environment, and"
         f" try again.{why}"

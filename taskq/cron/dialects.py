@@ -161,7 +161,7 @@ def _without_year(fields: list[str]) -> list[str]:
     if fields[-1] in ("*", "?"):
         return fields[:-1]
     if re.match("[0-9]{4}", fields[-1]):
-        raise ValueError("names a year. Write * in its place, and give the schedule start and end")
+        raise ValueError("includes a year. Write * instead, and give the schedule start and end")
     return fields
 
 
@@ -182,8 +182,8 @@ def _term(field: Field, term: str) -> str:
         return "*"
     if re.fullmatch(r"H(\(.*\))?(/[0-9]+)?|[0-9]*~[0-9]*(/[0-9]+)?", term, re.IGNORECASE):
         raise ValueError(
-            f"leaves the {field.unit} to chance. Write a number or * for {term}, and spread the"
-            " runs with jitter"
+            f"has a random {field.unit}. Write a number or * for {term}, and spread the runs with"
+            " jitter"
         )
     if field.unit == "day" and re.fullmatch("[0-9]+W|L-[0-9]+", term, re.IGNORECASE):
         raise ValueError(f"has the day {term}, which is not supported. Write a number, L or LW")

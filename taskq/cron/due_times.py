@@ -113,8 +113,8 @@ def zone_of(name: str) -> tzinfo:
     from zoneinfo import ZoneInfo
 
     unknown = ValueError(
-        f"timezone: {name!r} is unknown. Write a name such as Europe/Berlin. If it is one, install"
-        " or update the package tzdata"
+        f"timezone: {name!r} is unknown. Write a name such as Europe/Berlin. If the name is"
+        " correct, install or update the package tzdata"
     )
     if not re.fullmatch(_ZONE_NAME, name):
         raise unknown

@@ -16,9 +16,12 @@ def canonical(put: PutSchedule) -> PutSchedule:
     if line.cron.split() == put.cron.split():
         return put
     if line.every and put.every_ms is not None:
-        raise ValueError("cron, every: give exactly one of them")
+        raise ValueError("cron, every: specify exactly one of them")
     if line.timezone and put.timezone.lower() not in ("utc", line.timezone.lower()):
-        text = f"cron names {line.timezone}, and timezone is {put.timezone}. Give only one of them"
+        text = (
+            f"cron specifies {line.timezone}, and timezone is {put.timezone}. Specify only one of"
+            " them"
+        )
         raise ValueError(f"timezone: {text}")
     translated: PutSchedule = MESSAGE_OF[PutSchedule].parse(
         list(

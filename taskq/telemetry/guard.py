@@ -24,7 +24,9 @@ def harmless() -> Iterator[None]:
     except Exception:  # noqa: BLE001 - see the module
         if not _logged:
             _logged = True
-            _log.exception("OpenTelemetry failed; tasks go on. Further errors are not logged.")
+            _log.exception(
+                "OpenTelemetry failed; tasks are not affected. Further errors are not logged."
+            )
 
 
 class Guarded(Told):

@@ -15,7 +15,7 @@ _meter = metrics.get_meter(*SCOPE)
 _operations = _meter.create_histogram(
     "messaging.client.operation.duration",
     "s",
-    "Duration of submits, claims and reports of outcomes.",
+    "Duration of submits, claims and outcome reports.",
     explicit_bucket_boundaries_advisory=_BOUNDS,
 )
 _runs = _meter.create_histogram(

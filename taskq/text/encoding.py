@@ -65,7 +65,7 @@ def _encoding_of(raw: bytes) -> str:
 
 def _reason(raw: bytes, encoding: str, start: int) -> str:
     if encoding != "utf-8":
-        return f"begins as {encoding[:6].upper()} text, and ends in the middle of a character"
+        return f"begins as {encoding[:6].upper()} text, but ends in the middle of a character"
     if b"\0" in raw:
         return "is not text"
     line = raw[:start].replace(b"\r\n", b"\n").replace(b"\r", b"\n").count(b"\n") + 1

@@ -35,15 +35,15 @@ def pem_of(raw: bytes, wanted: str) -> bytes:
     try:
         text = decode(raw, ascii_counts=True)
     except NotText:
-        raise NotPem(f"holds no {wanted} (PEM)") from None
+        raise NotPem(f"contains no {wanted} (PEM)") from None
     if text.lstrip().startswith(_TWICE):
-        raise NotPem("is PEM in base64 once more: `base64 -d FILE` decodes it")
+        raise NotPem("is base64-encoded PEM: `base64 -d FILE` decodes it")
     if "\\n" in text:  # in one line, as in JSON
         text = text.replace("\\r", "").replace("\\n", "\n")
     found = _BLOCK.findall(text)
     if not any(name.endswith(wanted.upper()) for name in found):
         others = f", but {' and '.join(dict.fromkeys(found))}" if found else ""
-        raise NotPem(f"holds no {wanted} (PEM){others}")
+        raise NotPem(f"contains no {wanted} (PEM){others}")
     return "\n".join(line.strip() for line in text.split("\n")).encode()
 
 

@@ -28,7 +28,9 @@ def parse_rate(text: str) -> tuple[int, int]:
     if count.denominator != 1:
         count, period = Fraction(1), period / count
     if not (0 < count <= RATE_MAX and 0 < period <= DURATION_MS_MAX):
-        raise ValueError(f"rate: 1 to {RATE_MAX:,} starts in 1 ms to ten years, not {text!r}")
+        raise ValueError(
+            f"rate: must be 1 to {RATE_MAX:,} starts in 1 ms to ten years, not {text!r}"
+        )
     return int(count), math.ceil(period)
 
 

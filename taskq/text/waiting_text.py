@@ -13,8 +13,8 @@ from taskq.text.duration import duration_text
 _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
-_DEADLOCK = " This is a deadlock: the runs that hold it up wait for other tasks in a circle."
-_UNHEARD = " Some workers have not said yet which queues they serve."
+_DEADLOCK = " This is a deadlock: the runs that block it are waiting for each other's tasks."
+_UNHEARD = " Some workers have not yet reported which queues they serve."
 
 
 def waiting_text(cause: Cause, now_wall_ms: int) -> str:
@@ -31,13 +31,14 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
         case WaitCode.SCHEDULED:
             return f"It is scheduled, and can start {until}."
         case WaitCode.RETRYING:
-            return f"It failed, and is tried again {until}. The error: {cause.error}"
+            return f"It failed and will be retried {until}. Error: {cause.error}"
         case WaitCode.RELEASED:
-            return f"A worker gave it back; it can start again {until}."
+            return f"A worker released it; it can start again {until}."
         case WaitCode.UNKNOWN_NAME:
             return (
-                f"No worker that got it knows a task of its name ({_times(cause.unknown_releases)}"
-                f" so far; after {UNKNOWN_RELEASES_MAX} it is dead). The next try is {until}."
+                "No worker that claimed it has a task with this name"
+                f" ({_times(cause.unknown_releases)} so far; after {UNKNOWN_RELEASES_MAX} it is"
+                f" dead). The next attempt is {until}."
             )
         case WaitCode.PAUSED:
             return f"Queue {cause.queue} is paused."
@@ -49,9 +50,9 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             return _queued(cause) + _DISK_FULL
         case WaitCode.RUNNING:
             ran = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
-            return f"It has been running for {ran} at worker {cause.worker_name or cause.worker}."
+            return f"It has been running for {ran} on worker {cause.worker_name or cause.worker}."
         case WaitCode.NO_LEADER:
-            return "No node leads the cluster, so no task is handed out."
+            return "The cluster has no leader, so no task can be claimed."
     return _held_text(cause, until)
 
 
@@ -64,22 +65,22 @@ def _held_text(cause: Cause, until: str) -> str:
             end = f"; that ends {until}" if cause.until_wall_ms else ""
             return f"Tasks of {by} are blocked{note}{end}."
         case WaitCode.LANE_FULL:
-            return f"It waits for its lane {by} ({used} running)."
+            return f"It is waiting for its lane {by} ({used} running)."
         case WaitCode.LIMIT_FULL:
-            return f"It waits for its limit {by} ({used} running)."
+            return f"It is waiting for its limit {by} ({used} running)."
         case WaitCode.RATE_USED:
             started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
-            return f"It waits for its limit {by} ({started}); the next can start {until}."
+            return f"It is waiting for its limit {by} ({started}); the next task can start {until}."
         case WaitCode.LIMIT_CLOSED:
             return f"Its limit {by} is closed{note}, and opens {until}."
         case WaitCode.KEY_HELD:
-            return f"It waits for the end of task {by}, which has the same unique key."
+            return f"It is waiting for task {by}, which has the same unique key, to finish."
         case WaitCode.RESERVED:
             return (
-                f"The last room in its {by} is reserved for a task that was overtaken before;"
-                f" that ends {until} at the latest."
+                f"The last slot in its {by} is reserved for a task that has waited longer; the"
+                f" reservation ends {until} at the latest."
             )
-    return f"It waits: {cause.code}."
+    return f"It is waiting: {cause.code}."
 
 
 def block_words(name: str, lane: str) -> str:
@@ -106,13 +107,13 @@ def waiting_words(cause: Cause) -> str:
 
 def _queued(cause: Cause) -> str:
     if cause.ahead is None:
-        place = "It waits for a worker"
+        place = "It is waiting for a worker"
     elif cause.ahead == 0:
         place = "It is next"
     else:
         least = "More than " if cause.more_ahead else ""
         tasks = "1 task is" if cause.ahead == 1 else f"{cause.ahead:,} tasks are"
-        place = f"{least}{tasks} before it"
+        place = f"{least}{tasks} ahead of it"
     if cause.held_by:
         place += f" in its lane {cause.held_by}"
     busy = _busy(cause)

@@ -25,7 +25,7 @@ def test_a_file_with_its_line_numbers(tmp_path: Path) -> None:
     [
         (b"broker:\n  host: caf\xe9\n", "not UTF-8 text .byte 0xe9 in line 2.: save it as"),
         (b"#" * (1024 * 1024 + 1), "larger than 1 MiB"),
-        (b"broker:\n\tport: 1\n  host: a\n", "line 3: is not valid YAML.*none with tabs"),
+        (b"broker:\n\tport: 1\n  host: a\n", "line 3: is not valid YAML.*not tabs"),
     ],
 )
 def test_files_that_cannot_be_read(tmp_path: Path, content: bytes, words: str) -> None:

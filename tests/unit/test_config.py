@@ -136,18 +136,18 @@ def test_all_mistakes_in_one_message() -> None:
     with pytest.raises(ConfigError) as raised:
         load(text, env, {"worker.concurrency": 0, "api.data_dir": "x"})
     assert str(raised.value).splitlines() == [
-        "The configuration has 7 mistakes:",
+        "The configuration has 7 errors:",
         "  broker.prot (taskq.yaml line 3): unknown key; did you mean broker.port?",
         "  peristence.data_dir (taskq.yaml line 5): unknown group; did you mean"
         " persistence.data_dir?",
         "  api.data_dir (command line): unknown key; did you mean persistence.data_dir?",
-        "  broker.port = 99999 (taskq.yaml line 2): allowed is a port from 1 to 65535, or 0 for"
-        " any free one",
-        "  raft.node_id = a b (environment variable TASKQ_RAFT__NODE_ID): allowed is 1 to 64 of"
+        "  broker.port = 99999 (taskq.yaml line 2): must be a port from 1 to 65535, or 0 for"
+        " any free port",
+        "  raft.node_id = a b (environment variable TASKQ_RAFT__NODE_ID): must be 1 to 64 of"
         " A-Z a-z 0-9 . _ -",
         "  monitoring.log_level = loud (environment variable TASKQ_MONITORING__LOG_LEVEL): allowed"
         " is debug, info, warning or error",
-        "  worker.concurrency = 0 (command line): allowed is a whole number from 1 to 10000",
+        "  worker.concurrency = 0 (command line): must be an integer from 1 to 10000",
     ]
 
 
@@ -203,7 +203,7 @@ def test_what_a_key_does_not_allow_is_refused_by_its_name() -> None:
         group, _, key = path.partition(".")
         (found,) = mistakes(yaml.safe_dump({group: {key: value}}))
         assert found.startswith(path), value
-        assert "allowed is" in found, value
+        assert "must be" in found or "unknown field; expected" in found, value
 
 
 def test_every_key_says_what_is_allowed_and_refuses_something() -> None:
@@ -215,20 +215,20 @@ def test_every_key_says_what_is_allowed_and_refuses_something() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("- a\n", "must hold groups"),
+        ("- a\n", "must contain groups"),
         ("broker: 5\n", "broker = 5 (taskq.yaml line 1): is a group"),
         ("brokr: 5\n", "unknown group; did you mean broker?"),
         (
             "broker:\n  port: 1\n  port: 2\n",
-            "(taskq.yaml line 3): set before in line 2",
+            "(taskq.yaml line 3): already set in line 2",
         ),
-        ("broker: {port: 1}\nbroker: {host: a}\n", "set before in line 1"),
+        ("broker: {port: 1}\nbroker: {host: a}\n", "already set in line 1"),
         ("broker: [\n", "file taskq.yaml line 2: is not valid YAML"),
         ("a: &a [*a]\n", "recursive"),
-        ("broker:\n  ? [x]\n  : 1\n", "has a key that is not a word"),
+        ("broker:\n  ? [x]\n  : 1\n", "has a key that is not a string"),
         ("broker: !!python/object:os.system {}\n", "is not valid YAML"),
         ("broker:\n  port: !!python/name:os.system\n", "is not valid YAML"),
-        ("broker:\n  host: !!timestamp 2026-13-45\n", "holds a value that is none"),
+        ("broker:\n  host: !!timestamp 2026-13-45\n", "has an invalid value"),
         ("broker:\n  host: \x00\n", "is not valid YAML"),
         ("[" * 2000, "taskq.yaml"),
     ],
@@ -301,20 +301,20 @@ GROUP = {"raft.enabled": True, "raft.peers": "b=h:1"}
 
 CONTRADICTIONS: list[tuple[dict[str, Any], str, str]] = [
     ({"broker.port": 9091}, "monitoring.prometheus_port", "the same port as broker.port"),
-    ({"persistence.expect_mount": "/elsewhere"}, "persistence.expect_mount", "a folder above it"),
+    ({"persistence.expect_mount": "/elsewhere"}, "persistence.expect_mount", "one of its parents"),
     ({"raft.peers": "b=h:1"}, "raft.peers", "raft.enabled: true"),
-    ({"raft.enabled": True, **LOCAL}, "raft.peers", "needed with raft.enabled: true"),
-    ({**GROUP}, "raft.enabled", "open to strangers"),
+    ({"raft.enabled": True, **LOCAL}, "raft.peers", "required with raft.enabled: true"),
+    ({**GROUP}, "raft.enabled", "would accept unauthenticated connections"),
     ({**GROUP, "raft.port": 6379, **LOCAL}, "raft.port", "the same port"),
-    ({**GROUP, "raft.port": 0, **LOCAL}, "raft.port", "one that the peers can know"),
+    ({**GROUP, "raft.port": 0, **LOCAL}, "raft.port", "must be a fixed port"),
     ({"raft.enabled": True, "raft.peers": "b=h:1,b=g:1", **LOCAL}, "raft.peers", "twice"),
     ({"raft.enabled": True, "raft.peers": "b=h:1,c=h:1", **LOCAL}, "raft.peers", "two nodes"),
     ({"raft.heartbeat_interval_ms": 501}, "raft.heartbeat_interval_ms", "at most half"),
     ({"raft.election_timeout_ms": 500}, "raft.heartbeat_interval_ms", "at most half"),
-    ({"raft.cert_file": "a", "raft.ca_file": "b"}, "raft.key_file", "needed"),
-    ({"api.enable_tls": True, "api.cert_file": "a"}, "api.key_file", "needed"),
+    ({"raft.cert_file": "a", "raft.ca_file": "b"}, "raft.key_file", "required"),
+    ({"api.enable_tls": True, "api.cert_file": "a"}, "api.key_file", "required"),
     ({"api.client_ca_file": "a"}, "api.enable_tls", "must be true"),
-    ({"monitoring.enable_tls": True}, "monitoring.enable_tls", "needs api.enable_tls: true"),
+    ({"monitoring.enable_tls": True}, "monitoring.enable_tls", "requires api.enable_tls: true"),
     ({"auth.enabled": True}, "auth.api_keys", "at least one"),
     (
         {"auth.enabled": True, "auth.api_keys": [{"hash": A_HASH, "role": "admin"}] * 2},
@@ -389,10 +389,10 @@ def auth_on() -> dict[str, Any]:
 
 def test_warnings() -> None:
     (warning,) = load().warnings()
-    assert warning.startswith("Anyone who reaches 0.0.0.0:6379")
+    assert warning.startswith("Anyone who can reach 0.0.0.0:6379")
     assert "auth.enabled" in warning
     assert load(overrides=LOCAL).warnings() == []
-    assert "clear text" in "".join(load(overrides=auth_on()).warnings())
+    assert "unencrypted" in "".join(load(overrides=auth_on()).warnings())
     assert "two nodes" in "".join(load(overrides={**GROUP, **LOCAL}).warnings())
     three = {**GROUP, "raft.peers": "b=h:1,c=h:2", **LOCAL}
     assert load(overrides=three).warnings() == []
@@ -431,30 +431,28 @@ IN_MAILER = "taskq.yaml line 5, key mailer-2"
     [
         (
             "role: producr",
-            f"auth.api_keys[1].role = producr ({IN_MAILER}): allowed is producer, worker or admin",
+            f"auth.api_keys[1].role = producr ({IN_MAILER}): must be producer, worker or admin",
         ),
         (
             "queues: mail.*",
-            f"auth.api_keys[1].role ({IN_MAILER}): is missing; allowed is producer, worker or"
-            " admin",
+            f"auth.api_keys[1].role ({IN_MAILER}): is missing; must be producer, worker or admin",
         ),
         (
             "role: worker, queue: tq_do-not-show",
-            f"auth.api_keys[1].queue ({IN_MAILER}): unknown part; allowed is hash, role, queues or"
+            f"auth.api_keys[1].queue ({IN_MAILER}): unknown field; expected hash, role, queues or"
             " name",
         ),
         (
             f"role: worker, '{A_HASH}': x",
-            f"auth.api_keys[1] ({IN_MAILER}): unknown part; allowed is hash, role, queues or name",
+            f"auth.api_keys[1] ({IN_MAILER}): unknown field; expected hash, role, queues or name",
         ),
         (
             f"role: '{A_HASH}'",
-            f"auth.api_keys[1].role = (hidden) ({IN_MAILER}): allowed is producer, worker or admin",
+            f"auth.api_keys[1].role = (hidden) ({IN_MAILER}): must be producer, worker or admin",
         ),
         (
             "role: worker, queues: ''",
-            f"auth.api_keys[1].queues = '' ({IN_MAILER}): allowed is a pattern of 1 to 200"
-            " characters",
+            f"auth.api_keys[1].queues = '' ({IN_MAILER}): must be a pattern of 1 to 200 characters",
         ),
     ],
 )
@@ -465,12 +463,12 @@ def test_a_mistake_in_a_key_names_line_key_and_part(part: str, expected: str) ->
 def test_hashes_of_keys_are_hidden_in_mistakes() -> None:
     (found,) = mistakes(TWO_KEYS.replace("ROLE", "role: worker").replace("cd", "x-no-hash", 1))
     assert found == (
-        f"auth.api_keys[1].hash = (hidden) ({IN_MAILER}): allowed is sha256: and 64 hex digits"
+        f"auth.api_keys[1].hash = (hidden) ({IN_MAILER}): must be sha256: and 64 hex digits"
     )
     same = TWO_KEYS.replace("ROLE", "role: worker").replace("cd", "ab")
     assert mistakes(same) == [
-        "auth.api_keys[1] = (hidden) (taskq.yaml line 5): the same key as [0], whose rights would"
-        " count"
+        "auth.api_keys[1] = (hidden) (taskq.yaml line 5): the same key as [0], whose permissions"
+        " would apply"
     ]
     assert "do-not-show" not in "".join(mistakes("auth: {api_keys: [do-not-show]}"))
 

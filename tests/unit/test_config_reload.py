@@ -139,4 +139,4 @@ def test_asked_for_without_a_change_nothing_happens(tmp_path: Path, said: list[A
     node = Node(tmp_path)
     node.files.reload()
     assert node.given == []
-    assert [line["event"] for line in said] == ["the configuration is read again"]
+    assert [line["event"] for line in said] == ["reloading the configuration"]

@@ -34,7 +34,7 @@ def test_line_ends_and_what_programs_leave_behind() -> None:
         (b"a\r\nb\nf\xfcr\n", "is not UTF-8 text .byte 0xfc in line 3.: save it as UTF-8"),
         (b"PK\x03\x04\xff\x00\x00", "is not text"),
         (b"a: b\0\n", "is not text"),
-        (codecs.BOM_UTF16_LE + b"a\0b", "UTF-16 text, and ends in the middle of a character"),
+        (codecs.BOM_UTF16_LE + b"a\0b", "UTF-16 text, but ends in the middle of a character"),
     ],
 )
 def test_what_is_no_text(raw: bytes, words: str) -> None:

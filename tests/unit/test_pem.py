@@ -70,11 +70,11 @@ OPEN = serialization.NoEncryption()
             CERTIFICATE,
             "is a PKCS#12 bundle, not PEM",
         ),
-        (base64.b64encode(PAIR.certificate), CERTIFICATE, "is PEM in base64 once more"),
-        (PAIR.key, CERTIFICATE, r"holds no certificate \(PEM\), but PRIVATE KEY"),
-        (PAIR.certificate, PRIVATE_KEY, r"holds no private key \(PEM\), but CERTIFICATE"),
-        (b"", PRIVATE_KEY, r"holds no private key \(PEM\)$"),
-        (b"\x00\x01\x02", CERTIFICATE, r"holds no certificate \(PEM\)$"),
+        (base64.b64encode(PAIR.certificate), CERTIFICATE, "is base64-encoded PEM"),
+        (PAIR.key, CERTIFICATE, r"contains no certificate \(PEM\), but PRIVATE KEY"),
+        (PAIR.certificate, PRIVATE_KEY, r"contains no private key \(PEM\), but CERTIFICATE"),
+        (b"", PRIVATE_KEY, r"contains no private key \(PEM\)$"),
+        (b"\x00\x01\x02", CERTIFICATE, r"contains no certificate \(PEM\)$"),
     ],
 )
 def test_other_files_are_named(raw: bytes, wanted: str, words: str) -> None:

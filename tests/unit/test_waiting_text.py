@@ -21,45 +21,45 @@ SENTENCES = [
     (Cause("scheduled", "q", until_wall_ms=NOW - 5), "It is scheduled, and can start now.", None),
     (
         Cause("retrying", "q", until_wall_ms=NOW + 3_000, error="ValueError: x"),
-        "It failed, and is tried again in 3 s. The error: ValueError: x",
+        "It failed and will be retried in 3 s. Error: ValueError: x",
         "retrying",
     ),
     (
         Cause("released", "q", until_wall_ms=NOW + 3_000),
-        "A worker gave it back; it can start again in 3 s.",
+        "A worker released it; it can start again in 3 s.",
         "released",
     ),
     (
         Cause("unknown_name", "q", until_wall_ms=NOW + 3_000, unknown_releases=2),
-        "No worker that got it knows a task of its name (2 times so far; after 10 it is dead)."
-        " The next try is in 3 s.",
+        "No worker that claimed it has a task with this name (2 times so far; after 10 it is dead)."
+        " The next attempt is in 3 s.",
         "unknown name",
     ),
     (Cause("paused", "q"), "Queue q is paused.", "paused"),
     (Cause("no_worker", "q"), "No worker serves queue q.", "no worker"),
     (
         Cause("no_worker", "q", unheard=True),
-        "No worker serves queue q. Some workers have not said yet which queues they serve.",
+        "No worker serves queue q. Some workers have not yet reported which queues they serve.",
         "no worker known yet",
     ),
-    (QUEUED, "12 tasks are before it; all 3 workers are busy.", "all 3 workers are busy"),
+    (QUEUED, "12 tasks are ahead of it; all 3 workers are busy.", "all 3 workers are busy"),
     (
         QUEUED._replace(ahead=1_000, more_ahead=True, busy=None, workers=20_000),
-        "More than 1,000 tasks are before it; 20,000 workers serve the queue.",
+        "More than 1,000 tasks are ahead of it; 20,000 workers serve the queue.",
         "20,000 workers serve the queue",
     ),
-    (QUEUED._replace(ahead=1, workers=1, busy=1), "1 task is before it; its worker is busy.", None),
+    (QUEUED._replace(ahead=1, workers=1, busy=1), "1 task is ahead of it; its worker is busy.", None),
     (QUEUED._replace(ahead=0, busy=2), "It is next; 2 of 3 workers busy.", "2 of 3 workers busy"),
-    (Cause("queued", "q"), "It waits for a worker.", ""),
+    (Cause("queued", "q"), "It is waiting for a worker.", ""),
     (
         QUEUED._replace(code="disk_full"),
-        "12 tasks are before it; all 3 workers are busy. The disk is nearly full: results over"
+        "12 tasks are ahead of it; all 3 workers are busy. The disk is nearly full: results over"
         " 4 KiB are refused, and their workers stay busy.",
         "disk full, workers busy",
     ),
     (
         Cause("running", "q", since_wall_ms=NOW - 7_000, worker="ab", worker_name="w1"),
-        "It has been running for 7 s at worker w1.",
+        "It has been running for 7 s on worker w1.",
         "running",
     ),
     (
@@ -69,17 +69,18 @@ SENTENCES = [
     ),
     (
         HELD._replace(code="lane_full"),
-        "It waits for its lane acme (2 of 2 running).",
+        "It is waiting for its lane acme (2 of 2 running).",
         "lane full: acme",
     ),
     (
         HELD._replace(code="limit_full"),
-        "It waits for its limit acme (2 of 2 running).",
+        "It is waiting for its limit acme (2 of 2 running).",
         "limit full: acme",
     ),
     (
         HELD._replace(code="rate_used"),
-        "It waits for its limit acme (2 of 2 started within 1 min); the next can start in 3 s.",
+        "It is waiting for its limit acme (2 of 2 started within 1 min); the next task can start"
+        " in 3 s.",
         "rate used: acme",
     ),
     (
@@ -89,17 +90,17 @@ SENTENCES = [
     ),
     (
         HELD._replace(code="key_held"),
-        "It waits for the end of task acme, which has the same unique key.",
+        "It is waiting for task acme, which has the same unique key, to finish.",
         "key held: acme",
     ),
     (
         HELD._replace(code="reserved", held_by="limit api"),
-        "The last room in its limit api is reserved for a task that was overtaken before;"
-        " that ends in 3 s at the latest.",
+        "The last slot in its limit api is reserved for a task that has waited longer;"
+        " the reservation ends in 3 s at the latest.",
         "reserved: limit api",
     ),
-    (Cause("no_leader", "q"), "No node leads the cluster, so no task is handed out.", "no leader"),
-    (Cause("of_a_later_version"), "It waits: of_a_later_version.", "of a later version"),
+    (Cause("no_leader", "q"), "The cluster has no leader, so no task can be claimed.", "no leader"),
+    (Cause("of_a_later_version"), "It is waiting: of_a_later_version.", "of a later version"),
 ]
 
 

@@ -39,18 +39,17 @@ class Admission:
         host = headers.get("host", "").lower()
         if not self._any_name and not self._is_ours(host):
             self._refuse(
-                "this name is not known to be of this node: add it to api.host_names, or use the"
-                " address"
+                "this host name is not allowed: add it to api.host_names, or use the IP address"
             )
         origin = headers.get("origin")
         if origin is not None:
             if origin != f"{scheme}://{host}" and origin not in self.origins:
-                self._refuse("pages of this origin may not call the node (api.cors_origins)")
+                self._refuse("this origin is not allowed (api.cors_origins)")
         elif (
             headers.get("sec-fetch-site") == "cross-site"
             and headers.get("sec-fetch-mode") != "navigate"
         ):
-            self._refuse("pages of other sites may not call the node")
+            self._refuse("cross-site requests are not allowed")
 
     def _refuse(self, text: str) -> None:
         raise Problem(403, ErrorCode.PERMISSION_DENIED, text)

@@ -43,7 +43,7 @@ class Resource:
         elif method == "OPTIONS":
             response = Response(status_code=204, headers={"Allow": self.allow})
         else:
-            text = f"this resource takes {self.allow}"
+            text = f"this resource supports only {self.allow}"
             raise Problem(405, ErrorCode.INVALID_REQUEST, text, headers={"Allow": self.allow})
         await response(scope, receive, send)
 
@@ -85,7 +85,7 @@ class Application:
             # The port ends what has not been answered when the node stops.
             if started:
                 raise
-            text = "the node is stopping; ask another one, or this one again"
+            text = "the node is stopping; retry later or use another node"
             problem = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
             await problem.response()(scope, receive, answer)
         except Exception as error:
@@ -101,7 +101,9 @@ class Application:
         size = len(scope["raw_path"]) + len(scope["query_string"])
         size += sum(len(name) + len(value) + 4 for name, value in scope["headers"])
         if size > self._header_size_max:
-            text = f"the header has more than {self._header_size_max} bytes (api.header_size_max)"
+            text = (
+                f"the headers are larger than {self._header_size_max} bytes (api.header_size_max)"
+            )
             raise Problem(431, ErrorCode.INVALID_REQUEST, text)
 
 
@@ -114,8 +116,8 @@ def _problem_of(error: Exception) -> Problem:
         return error
     if isinstance(error, TaskqError):
         return problem_from(error)
-    log.error("a request failed in an unexpected way", exc_info=error)
-    return Problem(500, "INTERNAL", "the request failed; the log of the node says why")
+    log.error("a request failed unexpectedly", exc_info=error)
+    return Problem(500, "INTERNAL", "the request failed; see the node's log for details")
 
 
 def _always(allowed: str | None) -> list[tuple[bytes, bytes]]:

@@ -28,7 +28,7 @@ class Bodies:
 
     def too_large(self) -> Problem:
         """What the client is told."""
-        text = f"the body has more than {self._size_max} bytes (api.body_size_max)"
+        text = f"the body is larger than {self._size_max} bytes (api.body_size_max)"
         return Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text, headers={"Connection": "close"})
 
     def check(self, size: int) -> None:
@@ -36,7 +36,7 @@ class Bodies:
         if size > self._size_max:
             raise self.too_large()
         if self.held > LARGEST_COUNT_MAX * self._size_max:
-            text = "the bodies of other requests take all room just now"
+            text = "too much memory is in use for the bodies of other requests; retry later"
             raise Problem(429, ErrorCode.TOO_MANY_REQUESTS, text, headers={"Connection": "close"})
 
 

@@ -36,7 +36,10 @@ class HttpConnection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         if len(self.connections) > self.count_max:
-            text = f"the port has {self.count_max} connections (api.max_connections)"
+            text = (
+                f"the port has reached its limit of {self.count_max} connections"
+                " (api.max_connections)"
+            )
             self._refuse(503, "TOO_MANY_CONNECTIONS", text)
             return
         self._arriving = self.loop.call_later(self.patience_secs, self._too_slow)
@@ -70,10 +73,10 @@ class HttpConnection(H11Protocol):
         """uvicorn calls it for what is not HTTP."""
         size_max = self.config.h11_max_incomplete_event_size or 0
         if len(self.conn.trailing_data[0]) > size_max:
-            text = f"the header has more than {size_max} bytes (api.header_size_max)"
+            text = f"the headers are larger than {size_max} bytes (api.header_size_max)"
             self._refuse(431, "INVALID_REQUEST", text)
         else:
-            self._refuse(400, "INVALID_REQUEST", "this is not valid HTTP")
+            self._refuse(400, "INVALID_REQUEST", "invalid HTTP request")
 
     def _awaits_request(self) -> bool:
         """Whether a part of a request has yet to arrive."""

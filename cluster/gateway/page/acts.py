@@ -166,7 +166,7 @@ async def _piece(asker: Asker, asked: Asked) -> tuple[list[bytes], str | None]:
     try:
         start = bytes.fromhex(after) if after else None
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "after is none of ours") from None
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None
     page = await asker.ask(ListDead(queue, start, PIECE_COUNT))
     views: list[TaskView] = [one for one in page.tasks if one.ended_wall_ms <= until]
     chosen = [one.task_id for one in views if [one.name, *split_error(one.reason)] == group]
@@ -177,7 +177,7 @@ async def _piece(asker: Asker, asked: Asked) -> tuple[list[bytes], str | None]:
 def _text(asked: Asked, name: str) -> str:
     value = asked.get(name)
     if not isinstance(value, str):
-        raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name} must be a text")
+        raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name} must be a string")
     return value
 
 
@@ -185,4 +185,4 @@ def _id(text: str) -> bytes:
     try:
         return UUID(text).bytes
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "this is no id of a task") from None
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None

@@ -85,4 +85,4 @@ def cursor_of(text: str | None) -> bytes | None:
     try:
         return bytes.fromhex(text)
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "this page of the list is none") from None
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None

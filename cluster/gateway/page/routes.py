@@ -107,7 +107,7 @@ class Page:
         caller = self._sessions.caller(request)
         act = ACTS.get(request.path_params["act"])
         if act is None:
-            raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such act")
+            raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such action")
         try:
             told = await act(Asker(self._broker, caller, self._shared), await _body(request))
         finally:
@@ -121,5 +121,5 @@ async def _body(request: Request) -> dict[str, Any]:
     except ValueError:
         found = None
     if not isinstance(found, dict):
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "expected an object of JSON")
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "expected a JSON object")
     return found

@@ -45,7 +45,10 @@ class Sessions:
     def caller_of_anybody(self, request: Request) -> Caller:
         """Whoever is at the browser. Raises Problem if it is another site's page."""
         if HEADER not in request.headers:
-            text = "the page's own requests have the header Taskq-Page; programs use /v1"
+            text = (
+                "this URL is for the web page, which sends the header Taskq-Page; programs must"
+                " use /v1"
+            )
             raise Problem(403, ErrorCode.PERMISSION_DENIED, text)
         return caller_of(request)
 
@@ -79,6 +82,6 @@ def key_of(value: object) -> str:
     """A key as somebody typed it. Raises Problem if it can be none."""
     key = value.strip() if isinstance(value, str) else ""
     if not key or len(key) > KEY_LENGTH_MAX or not key.isprintable():
-        text = f"an API key has 1 to {KEY_LENGTH_MAX} characters"
+        text = f"an API key must be 1 to {KEY_LENGTH_MAX} characters long"
         raise Problem(400, ErrorCode.INVALID_REQUEST, text)
     return key

@@ -55,7 +55,7 @@ class Survey:
             "stale": self.stale,
             "role": self.rights[0],
             "scope": self.rights[1],
-            "cluster": verdict(status, members, ()).replace("NOBODY LEADS", "Nobody leads"),
+            "cluster": verdict(status, members, ()).replace("NO LEADER", "No leader"),
             "level": BAD if not status.leader else GOOD if whole else WARN,
             "needs": [
                 {"queue": name, "level": level_of(cause), "code": cause.code}

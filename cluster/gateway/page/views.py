@@ -184,7 +184,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     try:
         task_id = UUID(asked.get("id", "")).bytes
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "this is no id of a task") from None
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None
     details = await asker.ask(DescribeTask(task_id, SHOWN_SIZE_MAX))
     view = details.tasks[0]
     cause = details.causes[0]

@@ -26,8 +26,8 @@ def refuse_state(build: Build, level: int) -> None:
     """Raises OtherVersionNeeded unless this build can run a state of that feature level."""
     if not build.runs(level):
         raise OtherVersionNeeded(
-            f"the state in the data folder is of feature level {level}, and this is {build.text()}:"
-            f" start a version that runs level {level}. Nothing was changed"
+            f"the state in the data folder has feature level {level}, and this is {build.text()}:"
+            f" start a version that supports level {level}. Nothing was changed"
         )
 
 
@@ -36,7 +36,7 @@ def refuse_cluster(build: Build, level: int, peer_id: str, told: Build) -> None:
     level does not matter, because the peer may be behind."""
     if level > build.level_max:
         raise OtherVersionNeeded(
-            f"{peer_id} (taskq {told.version}) tells that the cluster has feature level {level},"
-            f" and this is {build.text()}: start a version that runs level {level}. Nothing was"
-            f" changed"
+            f"{peer_id} (taskq {told.version}) reports that the cluster has feature level {level},"
+            f" and this is {build.text()}: start a version that supports level {level}. Nothing"
+            " was changed"
         )

@@ -197,8 +197,8 @@ class Links:
         if peer_id not in self._unheard:
             self._unheard.add(peer_id)
             log.warning(
-                "a node acts as a member, and this node does not know it as one: its messages are"
-                " ignored. If it is a member and this goes on, add it to raft.peers of this node",
+                "messages from a node that is not a known member are ignored. If it is a member"
+                " and this persists, add it to raft.peers on this node",
                 peer=peer_id,
             )
 
@@ -243,7 +243,7 @@ class Links:
         try:
             note = decode_note(payload)
         except ValueError as error:
-            log.warning("an invalid note was ignored", peer=peer_id, error=str(error))
+            log.warning("an invalid status message was ignored", peer=peer_id, error=str(error))
             return
         self.notes[peer_id] = note
         self.builds[peer_id] = build = Build(note.version, note.level_min, note.level_max)

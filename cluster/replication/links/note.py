@@ -78,9 +78,9 @@ def decode_note(data: bytes | memoryview) -> Note:
     try:
         note = Note(*msgpack.unpackb(data)[: len(_TYPES)])
     except Exception as error:
-        raise ValueError(f"not a note: {error}") from error
+        raise ValueError(f"invalid status message: {error}") from error
     if any(type(value) not in types for value, types in zip(note, _TYPES, strict=True)):
-        raise ValueError("a note with fields of other types")
+        raise ValueError("a status message has fields of the wrong type")
     if not note.condition:
         note = note._replace(condition=_code_of(note.words))
     return note._replace(words="") if note.condition in _SENTENCES else note

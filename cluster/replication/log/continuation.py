@@ -26,5 +26,5 @@ def holds_state(journal: LogJournal, index: int, term: int) -> bool:
     held: int = journal.entries(index, 1)[0][2]
     if held != term:
         text = f"entry {index} has term {held} in the log and {term} in the state"
-        raise LogConflict(f"{text}; do they come from the same folder?")
+        raise LogConflict(f"{text}; check that both come from the same data folder")
     return True

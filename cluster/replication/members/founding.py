@@ -108,7 +108,9 @@ class Founding:
         if self._differing:
             return "; ".join(text for _, text in sorted(self._differing.items()))
         if not self._others:
-            return "a new cluster is founded in a moment, unless members of an older one answer"
+            return (
+                "a new cluster will be founded shortly, unless members of an existing one respond"
+            )
         missing = [peer for peer in self._others if peer not in self._answers]
         if self._node_id != self._minter:
             missing = [self._minter]
@@ -212,8 +214,8 @@ class Founding:
             return [self._send(peer_id, Differ(self._members))]
         if peer_id != self._minter or self._node_id == self._minter:
             log.error(
-                "another node than the one with the lowest id tries to found the cluster: check"
-                " that raft.peers is the same on all nodes",
+                "a node other than the one with the lowest id is trying to found the cluster:"
+                " check that raft.peers is the same on all nodes",
                 peer=peer_id,
             )
             return []
@@ -264,8 +266,8 @@ class Founding:
 
     def _note_difference(self, peer_id: str, members: tuple[str, ...]) -> None:
         text = (
-            f"{peer_id} has the founding members {', '.join(members)}, this node "
-            f"{', '.join(self._members)}: raft.peers must name the same nodes on all of them"
+            f"{peer_id} has the founding members {', '.join(members)}, this node"
+            f" {', '.join(self._members)}: raft.peers must list the same nodes on all of them"
         )
         if members == self._members:
             # It is this node that differed before.

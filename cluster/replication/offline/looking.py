@@ -103,9 +103,9 @@ def examine(path: Path) -> Findings:
     act = marked(path)
     warnings = [f"{act} was interrupted"] if act else []
     if head is not None and NON_VOTING_FLAG in head.flags:
-        warnings.append("it had lost its log and was catching up: it may hold much less")
+        warnings.append("it had lost its log and was catching up: much of its data may be missing")
     if head is not None and UNCERTAIN_FLAG in head.flags:
-        warnings.append("its log may have lost its end")
+        warnings.append("the end of its log may be missing")
     last_index, last_term = found.index, found.terms[1]
     if head is not None and head.last >= max(1, found.index):
         last_index, last_term = head.last, found.last_term

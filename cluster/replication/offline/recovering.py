@@ -48,13 +48,13 @@ def obstacles(found: Findings) -> Iterator[str]:
     """Why this folder cannot be recovered from, one sentence each."""
     if not found.member:
         yield (
-            f"{found.node_id} is a single broker: it needs no other nodes, and starts as it is "
-            "(`taskq repair` is for damage)"
+            f"{found.node_id} is a single broker: it needs no other nodes and can be started as it"
+            " is (use `taskq repair` for damaged data)"
         )
     elif not found.cluster_id:
         yield f"{found.node_id} does not belong to a cluster yet: it has no data"
     for problem in found.trouble:
-        yield f"{problem}; `taskq repair` first, or choose another node"
+        yield f"{problem}; run `taskq repair` first, or choose another node"
     if marked(found.path) not in ("", ACT):
         yield f"{marked(found.path)} of {found.path} was interrupted"
 

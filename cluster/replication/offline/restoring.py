@@ -52,8 +52,8 @@ def restore(
         contents.check()
         if not LEVEL_MIN <= contents.level <= LEVEL_MAX:
             raise FolderRefused(
-                f"the backup is of feature level {contents.level}, and this version runs levels "
-                f"{LEVEL_MIN} to {LEVEL_MAX}: use the version that made it, or a later one"
+                f"the backup has feature level {contents.level}, and this version supports levels"
+                f" {LEVEL_MIN} to {LEVEL_MAX}: use the version that created it, or a newer one"
             )
         identity = identity_alone(node_id, member=member)
         last = head.index, head.terms[1]

@@ -55,7 +55,7 @@ class Absences:
         if absence is None:
             now = self._clock()
             absence = self._away[peer] = _Absence(now, reason, say_at=now + STAYS_AWAY_SECS)
-            log.info("a member is away", member=peer, reason=reason)
+            log.info("a member is unreachable", member=peer, reason=reason)
         absence.reason = reason
         absence.missing.add(way)
 
@@ -74,7 +74,7 @@ class Absences:
         if not absence.missing:
             del self._away[peer]
             secs = round(self._clock() - absence.since, 1)
-            log.info("a member is back", member=peer, after_secs=secs)
+            log.info("a member is reachable again", member=peer, after_secs=secs)
 
     def review(self) -> None:
         """Called regularly: warns of members that stay away."""
@@ -85,7 +85,7 @@ class Absences:
                 absence.pause_secs = min(absence.pause_secs * 2, AGAIN_SECS_MAX)
                 ways = sorted(way.value for way in absence.missing)
                 log.warning(
-                    "a member stays away",
+                    "a member is still unreachable",
                     member=peer,
                     for_secs=round(now - absence.since, 1),
                     no_connection=" and ".join(ways),

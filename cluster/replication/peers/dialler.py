@@ -115,8 +115,8 @@ class Dialler:
                 self._note("unreachable", error)
             except Exception as error:  # a bug must not end the dials for ever
                 log.exception(
-                    "connecting to a node failed because of a bug; it is tried again. Please report"
-                    " this",
+                    "connecting to a node failed because of a bug and will be retried. Please"
+                    " report this",
                     peer=self._peer_id,
                 )
                 self._note("bug", error)

@@ -115,7 +115,10 @@ class Door:
         places = await look_up(host, port)
         for _, address in places:
             if self._trust.loopback_only and not ipaddress.ip_address(address[0]).is_loopback:
-                text = f"without a secret or certificates anybody who reaches {address[0]} gets in"
+                text = (
+                    f"without a secret or certificates, anyone who can reach {address[0]} can"
+                    " connect as a node"
+                )
                 raise ValueError(f"{text}: set raft.secret or raft.cert_file, or use 127.0.0.1")
         self._listeners = listen(places, port, BACKLOG)
         self._accepting = [self._loop.create_task(self._accept(one)) for one in self._listeners]
@@ -209,15 +212,20 @@ class Door:
         try:
             judge(own, peer, wanted=link.accepting.wanted, reached=own.node_id)
             if own.cluster_id != link.accepting.own.cluster_id:
-                raise Refused(Verdict.SUPERSEDED, "our cluster id changed in the handshake")
+                raise Refused(
+                    Verdict.SUPERSEDED, "this node's cluster id changed during the handshake"
+                )
             if peer.node_id not in self._known and not self._admits_non_member(peer.node_id):
                 raise Refused(Verdict.UNKNOWN_NODE, f"this node does not know {peer.node_id}")
             if self._trust.server_context and not certifies(link.ssl_object, peer.node_id):
-                text = f"{peer.node_id} came with a certificate for another name"
+                text = f"{peer.node_id} presented a certificate for another name"
                 raise Refused(Verdict.WRONG_CERTIFICATE, text)
             incarnation, generation = self._newest.get(peer.node_id, (b"", 0))
             if incarnation == peer.incarnation and generation >= peer.generation:
-                text = f"connection {peer.generation} of {peer.node_id} comes after {generation}"
+                text = (
+                    f"connection {peer.generation} of {peer.node_id} arrived after connection"
+                    f" {generation}"
+                )
                 raise Refused(Verdict.SUPERSEDED, text)
             self._refuse_copy(link, peer)
         except Refused as refused:
@@ -239,13 +247,13 @@ class Door:
             self.now(),
         )
         if place is Place.WAITS:
-            text = f"another process of {peer.node_id} was heard a moment ago"
+            text = f"another process with the id {peer.node_id} was active a moment ago"
             raise Refused(Verdict.SUPERSEDED, text)
         if place is Place.COPY:
             self._turned_away[peer.node_id] = self.now(), link.address
             found = self._found(peer.node_id)
             kept = f"the process at {found[1]}" if found else "the process that connected first"
-            text = f"a copy of {peer.node_id}: this node talks to {kept}"
+            text = f"a duplicate of {peer.node_id}: this node is connected to {kept}"
             raise Refused(Verdict.COPY, text)
 
     def _found_process(self, peer_id: str) -> bytes | None:

@@ -70,7 +70,9 @@ class FrameReader:
             return None
         length, kind = _HEAD.unpack_from(buffer, position)
         if not 1 <= length <= self.size_max + 1:
-            raise FrameError(f"a frame of {length} bytes; allowed are 1..{self.size_max + 1}")
+            raise FrameError(
+                f"a frame of {length} bytes; the size must be 1 to {self.size_max + 1}"
+            )
         end = position + 4 + length
         if end > len(buffer):
             return None
@@ -92,7 +94,9 @@ class Sealer:
     def seal(self, message: bytes) -> bytes:
         """The frame of the next message. Raises ValueError if it exceeds `MESSAGE_SIZE_MAX`."""
         if len(message) > MESSAGE_SIZE_MAX:
-            raise ValueError(f"a message has at most {MESSAGE_SIZE_MAX} bytes, not {len(message)}")
+            raise ValueError(
+                f"a message must be at most {MESSAGE_SIZE_MAX} bytes, not {len(message)}"
+            )
         seal = _seal(self._key, self._number, message)
         self._number += 1
         head = _HEAD.pack(len(message) + SEAL_SIZE + 1, MESSAGE)
@@ -117,7 +121,7 @@ class Opener:
             )
         message, seal = payload[:-SEAL_SIZE], payload[-SEAL_SIZE:]
         if not hmac.compare_digest(seal, _seal(self._key, self._number, message)):
-            raise FrameError(f"message {self._number} of the connection does not match its seal")
+            raise FrameError(f"message {self._number} of the connection failed authentication")
         self._number += 1
         return message
 

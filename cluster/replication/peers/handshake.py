@@ -115,7 +115,7 @@ class Dialling:
         try:
             verdict = Verdict(code[0])
         except ValueError as error:
-            raise FrameError(f"verdict {code[0]} is not known here") from error
+            raise FrameError(f"unknown handshake result {code[0]}") from error
         if verdict is not Verdict.WELCOME:
             raise Refused(verdict, f"that node refused the connection: {verdict.name.lower()}")
         judge(self.own, self.peer, wanted=self._to, reached=self.peer.node_id)
@@ -161,7 +161,7 @@ class Accepting:
                 if hmac.compare_digest(payload, _mac(key, _DIALLER, self._transcript))
             ]
             if not fitting:
-                raise NotAuthenticated("a node that dialled does not have the secret")
+                raise NotAuthenticated("the connecting node does not have the secret")
             self._key = fitting[0]
             self.message_key = _mac(self._key, _MESSAGES, self._transcript)
             self.peer, self.wanted = self._claimed.peer, self._claimed.to
@@ -192,7 +192,7 @@ def judge(own: Introduction, peer: Introduction, *, wanted: str, reached: str) -
     if peer.node_id == own.node_id:
         raise Refused(Verdict.OWN_ID, f"another node has this node's id {own.node_id}")
     if wanted != reached:
-        raise Refused(Verdict.WRONG_NODE, f"{wanted} was dialled, but {reached} is there")
+        raise Refused(Verdict.WRONG_NODE, f"expected {wanted} at this address, but found {reached}")
     if own.cluster_id and peer.cluster_id and own.cluster_id != peer.cluster_id:
         text = f"{peer.node_id} belongs to cluster {peer.cluster_id}, this node to {own.cluster_id}"
         raise Refused(Verdict.OTHER_CLUSTER, text)

@@ -74,11 +74,11 @@ def _texts(payload: bytes) -> list[str]:
         size = payload[position] if position < len(payload) else 0
         end = position + 1 + size
         if end > len(payload) or size > TEXT_SIZE_MAX:
-            raise FrameError("an introduction that ends too early or has a text too long")
+            raise FrameError("an introduction is truncated or has a field that is too long")
         try:
             texts.append(payload[position + 1 : end].decode())
         except UnicodeDecodeError as error:
-            raise FrameError("an introduction with a text that is not UTF-8") from error
+            raise FrameError("an introduction has a field that is not UTF-8") from error
         position = end
     if position != len(payload):
         raise FrameError("an introduction with extra bytes at the end")

@@ -230,7 +230,7 @@ class PeerNetwork:
         if link.send(message):
             return True
         if not link.is_closing:  # else `_disconnected` follows in a moment
-            self._tally.note("full", peer_id, "too many bytes wait for it")
+            self._tally.note("full", peer_id, "its send buffer is full")
         return False
 
     def flush(self) -> None:
@@ -319,5 +319,5 @@ class PeerNetwork:
         try:
             callback(*arguments)
         except Exception as error:  # the owner decides what to do about a bug in its callback
-            log.exception("a message of another node caused an error in this node: this is a bug")
+            log.exception("a message from another node caused an error on this node: this is a bug")
             self._on_failure(error)

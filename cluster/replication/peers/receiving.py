@@ -100,7 +100,7 @@ class ReceivingLink(asyncio.Protocol):
             return
         if self._reader.pending:
             # A node waits for the verdict.
-            raise FrameError("bytes after the proof")
+            raise FrameError("unexpected data after the authentication proof")
         verdict = self._door.judge(self)
         transport.write(self.accepting.verdict(verdict))
         if verdict is Verdict.WELCOME:

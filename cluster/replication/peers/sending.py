@@ -90,7 +90,7 @@ class SendingLink(asyncio.Protocol):
             return
         try:
             if self._sealer is not None:
-                raise FrameError("bytes on the connection that only this side writes to")
+                raise FrameError("unexpected data on a send-only connection")
             self._reader.feed(data)
             while (frame := self._reader.next()) is not None:
                 answer = self._dialling.receive(frame)
@@ -98,7 +98,7 @@ class SendingLink(asyncio.Protocol):
                     transport.write(answer)
             if self._dialling.message_key is not None:
                 if self._reader.pending:
-                    raise FrameError("bytes after the verdict")
+                    raise FrameError("unexpected data after the handshake result")
                 self._sealer = Sealer(self._dialling.message_key)
         except FrameError as error:
             self._fail(error)
@@ -128,10 +128,10 @@ class SendingLink(asyncio.Protocol):
         """A node with another secret closes the connection when it receives the proof. A node that
         ends at that moment does, too."""
         if self._dialling.waits_for_verdict and not self._certified:
-            return SecretRefused("it closed the connection when this node proved its secret")
+            return SecretRefused("it closed the connection when this node authenticated")
         text = (
-            "the peer closed the connection in the handshake: check that both nodes have the same"
-            " raft.secret or certificates of the same authority"
+            "the peer closed the connection during the handshake: check that both nodes have the"
+            " same raft.secret or certificates from the same CA"
         )
         return exc or ConnectionError(text)
 
@@ -186,7 +186,7 @@ class SendingLink(asyncio.Protocol):
         if not self._unsent or moved != self._moved:
             self._moved, self._moved_at = moved, now
         elif now - self._moved_at > self._timings.stall_secs:
-            text = f"{self._unsent} bytes did not move for {self._timings.stall_secs:g} s"
+            text = f"{self._unsent} bytes could not be sent for {self._timings.stall_secs:g} s"
             self._fail(TimeoutError(text))
 
     def close(self) -> None:

@@ -23,25 +23,25 @@ _ABSENCES = {"unreachable": Way.TO, "lost": Way.TO, "left": Way.FROM}
 _PASSING = frozenset({"superseded"})
 # Log lines of the other kinds. A verdict that is missing here has `_REFUSED`.
 _TEXTS = {
-    "secret": "another raft.secret: a node with a different secret cannot connect. Set the same"
-    " raft.secret on all nodes",
-    "certificate": "a certificate was refused, of another node or of this one: check raft.cert_file"
+    "secret": "a node has a different raft.secret and cannot connect: set the same raft.secret on"
+    " all nodes",
+    "certificate": "the certificate of this node or another one was refused: check raft.cert_file"
     " and raft.ca_file on both",
-    "twice": "a node runs twice: two processes have its id, and one of them is turned away. Stop"
-    " the copy. To run it as a node of its own, give it another raft.node_id and an empty data"
-    " folder",
-    "copy": "this node runs twice: the other nodes talk to another process with its id, and turn"
-    " this one away. Stop the copy",
-    "protocol": "a connection to the Raft port was closed: it did not send what a node sends. Check"
-    " which program connects there",
+    "twice": "a node is running twice: two processes have its id, and one of them is refused."
+    " Stop the duplicate. To run it as a separate node, give it another raft.node_id and an empty"
+    " data folder",
+    "copy": "this node is running twice: the other nodes are connected to another process with"
+    " its id and refuse this one. Stop the duplicate",
+    "protocol": "a connection to the Raft port was closed: it did not use the node protocol."
+    " Check which program connects there",
     "slow": "a connection to the Raft port was closed: it did not authenticate in time",
     "crowded": "a connection to the Raft port was closed: there are too many unauthenticated ones."
     " Check which programs connect there",
-    "attach": "a connection to the Raft port broke at once, or its TLS handshake failed",
-    "accept": "the Raft port cannot accept a connection: check the limit of open files",
-    "full": "a message to a member was dropped, because too many wait for it: check the network and"
-    " that node",
-    "bug": "connecting to a node failed because of a bug; it is tried again",
+    "attach": "a connection to the Raft port was lost immediately, or its TLS handshake failed",
+    "accept": "the Raft port cannot accept a connection: check the open file limit",
+    "full": "a message to a member was dropped, because the send buffer is full: check the"
+    " network and that node",
+    "bug": "connecting to a node failed because of a bug and will be retried",
 }
 _REFUSED = "a connection between nodes was refused"
 # These stay wrong until a person corrects something: they are logged once, and repeated rarely.

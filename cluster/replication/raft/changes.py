@@ -98,7 +98,7 @@ class Changes:
     ) -> MemberChange | Refusal:
         """Begins a change, or tells how far it is. Only for a leader that is ready."""
         if not self._raft.in_group:
-            text = "a single broker has no members to change: it needs raft.enabled: true"
+            text = "a single broker has no members to change: this requires raft.enabled: true"
             return refuse(ErrorCode.WRONG_STATE, text)
         if isinstance(change, AddMember):
             return self._add(change.node_id, change.address, leading, now)
@@ -143,7 +143,9 @@ class Changes:
         try:
             parse_address(address)
         except ValueError as error:
-            return refuse(ErrorCode.INVALID_REQUEST, f"{error}: HOST:PORT of its Raft port")
+            return refuse(
+                ErrorCode.INVALID_REQUEST, f"{error}: expected the HOST:PORT of its Raft port"
+            )
         members = self._raft.roster.newest.members
         for other, voter in members.items():
             if voter.address == address:
@@ -157,12 +159,15 @@ class Changes:
     def _busy(self) -> Refusal | None:
         """Why no other change may begin now."""
         if self.learner is not None:
-            text = f"{self.learner.node_id} is being added; one change of members at a time"
+            text = (
+                f"{self.learner.node_id} is being added; only one membership change can run at a"
+                " time"
+            )
             return refuse(ErrorCode.WRONG_STATE, text)
         if self._transfer.holding:
-            return refuse(ErrorCode.UNAVAILABLE, "the lead is being handed over", RETRY_MS)
+            return refuse(ErrorCode.UNAVAILABLE, "a leadership transfer is in progress", RETRY_MS)
         if not self._raft.members_settled:
-            text = "another change of members is under way, and not committed yet"
+            text = "another membership change is in progress and not committed yet"
             return refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS)
         return None
 
@@ -183,11 +188,11 @@ class Changes:
         node_id, announced = learner.node_id, self._announced(learner.node_id)
         text = f"{node_id} cannot be reached at {learner.address}: nothing was changed. "
         if announced and announced != learner.address:
-            text += f"It runs, and says that its Raft port is at {announced}"
+            text += f"It is running, and reports that its Raft port is at {announced}"
         else:
             text += (
-                "Does it run, with raft.peers naming members of this cluster, its own id, and the"
-                " same raft.secret or certificates? The leader's log says more"
+                "Check that it is running, with its own id, members of this cluster in raft.peers,"
+                " and the same raft.secret or certificates. See the leader's log for details"
             )
         return refuse(ErrorCode.WRONG_STATE, text)
 
@@ -243,7 +248,7 @@ class Changes:
         members = {one: members[one] for one in sorted(members)}
         index = self._raft.propose_members(members)
         leading.follow_members(now)
-        log.info("the cluster has new members", entry=index, members=", ".join(members))
+        log.info("the cluster's membership changed", entry=index, members=", ".join(members))
 
     # --- removing ---------------------------------------------------------------------------------
 
@@ -290,7 +295,7 @@ class Changes:
         raft = self._raft
         rest = [one for one in raft.roster.newest.members if one != node_id]
         if not rest:
-            text = f"{node_id} is the only member: a cluster without members would have no tasks"
+            text = f"{node_id} is the only member and cannot be removed"
             return refuse(ErrorCode.WRONG_STATE, text)
         voting = {*leading.voting(), *([raft.node_id] if raft.own_disk_counts else [])}
         there = [one for one in rest if one in voting]
@@ -301,10 +306,13 @@ class Changes:
         return refuse(
             ErrorCode.WRONG_STATE,
             f"without {node_id}, {len(there)} of the {len(rest)} remaining members would be"
-            f" available, and {needed} are needed: first bring back or remove {gone}",
+            f" available, and {needed} are needed: first restart or remove {gone}",
         )
 
 
 def _refused(unfit: str) -> Refusal:
-    text = f"{unfit}: nothing was changed. Start a version there that runs the cluster's level"
+    text = (
+        f"{unfit}: nothing was changed. Start a version there that supports the cluster's feature"
+        " level"
+    )
     return refuse(ErrorCode.WRONG_STATE, text)

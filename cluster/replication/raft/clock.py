@@ -169,15 +169,15 @@ class ClusterClock:
         by_secs = round(by_ms / 1000)
         if self.may_go_back:
             log.warning(
-                "the cluster's wall time was ahead of the members' clocks, and was set back to"
-                " them. Tasks for a date follow the clocks again",
+                "the cluster's wall time was ahead of the members' clocks and was set back. Tasks"
+                " scheduled for a date follow the clocks again",
                 by_secs=by_secs,
             )
         else:
             log.warning(
                 "the cluster's wall time is ahead of the members' clocks and waits for them: tasks"
-                " for a date run late. It can be set back at feature level 2 (taskq cluster"
-                " upgrade)",
+                " scheduled for a date run late. It can be set back at feature level 2 (taskq"
+                " cluster upgrade)",
                 by_secs=by_secs,
             )
 
@@ -188,8 +188,8 @@ class ClusterClock:
             self.jump = Jump(ahead)
             log.warning(
                 "the members' clocks are far ahead of the cluster's wall time: either the clocks"
-                " jumped, or all nodes were down. Tasks for a date wait until the clocks have run"
-                " evenly for a while. Check the clocks",
+                " jumped, or all nodes were down. Tasks scheduled for a date wait until the clocks"
+                " have been stable for a while. Check the clocks",
                 ahead_secs=round(ahead / 1000),
                 wait_secs=HOLD_MS // 1000,
             )
@@ -199,7 +199,7 @@ class ClusterClock:
             self.jump = None
             self._wall_ms += ahead
             log.warning(
-                "the clocks ran evenly: the cluster's wall time follows them again",
+                "the clocks are stable: the cluster's wall time follows them again",
                 ahead_secs=round(ahead / 1000),
             )
 

@@ -182,7 +182,10 @@ class Consensus:
             self._campaign_now(peer_id, message)
         elif isinstance(message, Diverged):
             if peer_id == self.raft.leader:
-                text = f"this node's state at entry {message.at} is not that of the others"
+                text = (
+                    f"this node's state at entry {message.at} differs from that of the other"
+                    " members"
+                )
                 raise StateDiverged(text)
         elif isinstance(message, Resigned):
             elections.lost_sight(peer_id)
@@ -232,7 +235,7 @@ class Consensus:
 
     def step_down(self) -> None:
         """No majority answers. Clients must not take this node for the leader any more (A6)."""
-        self.transfer.give_up(ErrorCode.NO_LEADER, "no majority answers this node")
+        self.transfer.give_up(ErrorCode.NO_LEADER, "this node cannot reach a majority")
         self.raft.step_down()
         self._end_leading()
 
@@ -241,7 +244,7 @@ class Consensus:
         it, and yet nothing would be acknowledged while it leads."""
         if self.leading is not None and self.raft.others and stuck_secs > self._timeout_secs:
             log.warning(
-                "the disk of this leader does not answer: it steps down, and another member can"
+                "this leader's disk is not responding: it steps down so that another member can"
                 " take over. Check the disk",
                 secs=round(stuck_secs, 1),
             )
@@ -306,8 +309,8 @@ class Consensus:
             return
         if not leading.turn(now):
             log.warning(
-                "no majority of the members answers this leader: it steps down. Check the network"
-                " and the other nodes",
+                "this leader cannot reach a majority of the members: it steps down. Check the"
+                " network and the other nodes",
                 term=self.raft.term,
             )
             self._resign()  # the others may still hear this node, though it does not hear them

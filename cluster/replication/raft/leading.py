@@ -296,8 +296,8 @@ class Leading:
                 peer.forget(self._journal.last_index + 1)
         elif loss and not flag:
             log.error(
-                "a member runs with an older disk than the one that it was added with, so it has no"
-                " vote: empty its data folder, or put the newer disk back",
+                "a member is running with an older disk than the one it was added with, so it has"
+                " no vote: empty its data folder, or reattach the newer disk",
                 member=peer_id,
             )
             peer.forget(self._journal.last_index + 1)
@@ -305,7 +305,7 @@ class Leading:
         elif loss:
             log.warning(
                 "a member lost its log: it has no vote until it has caught up. Do not stop another"
-                " member before that",
+                " member until then",
                 member=peer_id,
             )
             peer.forget(self._journal.last_index + 1)
@@ -344,8 +344,8 @@ class Leading:
         if peer_id not in self.differing:
             self.differing[peer_id] = index
             log.critical(
-                "the state of a member differs from the state of this node. If a majority agrees on"
-                " which one is wrong, that node stops and is given the state again",
+                "the state of a member differs from the state of this node. If a majority agrees"
+                " on which one is wrong, that node stops and receives a snapshot",
                 member=peer_id,
                 index=index,
             )

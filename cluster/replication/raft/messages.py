@@ -207,7 +207,7 @@ def decode(data: bytes | memoryview) -> Message:
         shape = KINDS[kind]
         types = _TYPES[shape]
     except Exception as error:
-        raise ValueError(f"not a message between nodes: {error}") from error
+        raise ValueError(f"invalid Raft message: {error}") from error
     if len(fields) != len(types):
         raise ValueError(f"{shape.__name__} with {len(fields)} fields instead of {len(types)}")
     for value, wanted in zip(fields, types, strict=True):

@@ -55,7 +55,7 @@ class Transfer:
     def begin(self, target: str, leading: Leading, now: float, done: Done) -> None:
         """Hands over to `target`. If it is empty, the peer that has most of the log takes over."""
         if self._done is not None:
-            text = f"leadership is being handed to {self._target} already"
+            text = f"leadership is already being transferred to {self._target}"
             done(refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS))
             return
         target = target or best(leading)
@@ -63,7 +63,11 @@ class Transfer:
         if obstacle is not None:
             done(obstacle)
             return
-        log.info("this leader hands over to another member", to=target, term=self._raft.term)
+        log.info(
+            "this leader is transferring leadership to another member",
+            to=target,
+            term=self._raft.term,
+        )
         self._target, self._done, self._told = target, done, 0
         self._deposed = False
         self._until = now + self._timeout_secs
@@ -86,7 +90,7 @@ class Transfer:
             return
         raft = self._raft
         if self._target not in leading.peers:
-            self.give_up(ErrorCode.UNAVAILABLE, f"{self._target} is not a member any more")
+            self.give_up(ErrorCode.UNAVAILABLE, f"{self._target} is no longer a member")
             return
         last = raft.last_index
         if leading.peers[self._target].match < last or raft.applied_index < last:
@@ -109,7 +113,7 @@ class Transfer:
         if self._done is None or not self._deposed:
             return
         if leader == self._raft.node_id:
-            text = "no other member took over, and this node leads again"
+            text = "no other member took over, and this node is the leader again"
             self.give_up(ErrorCode.UNAVAILABLE, text)
         else:
             self._finish(None)
@@ -155,5 +159,5 @@ def _obstacle(raft: Raft, leading: Leading, target: str) -> Refusal | None:
     elif peer.loss:
         text = f"{target} lost its log and has no vote yet"
     elif peer.stage is Stage.SNAPSHOT:
-        text = f"{target} is being given the state; try again when it has caught up"
+        text = f"{target} is receiving a snapshot; try again when it has caught up"
     return refuse(ErrorCode.WRONG_STATE, text) if text else None

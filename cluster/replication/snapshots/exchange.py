@@ -24,7 +24,7 @@ class SnapshotExchange:
             message = decode(data)
         except ValueError as error:
             log.warning(
-                "an invalid message about a snapshot was ignored: check the version of that node",
+                "an invalid snapshot message was ignored: check the version of that node",
                 peer=peer_id,
                 error=str(error),
             )

@@ -179,7 +179,7 @@ def decode(data: bytes) -> Message:
     except Exception as error:  # msgpack has exceptions of its own
         raise ValueError(f"not msgpack: {error!r}") from error
     if type(value) is not list or not value or not 1 <= _count(value[0]) <= len(_KINDS):
-        raise ValueError("not a message about a snapshot")
+        raise ValueError("not a snapshot message")
     message, fields = _KINDS[value[0] - 1]
     if len(value) != len(fields) + 1:
         raise ValueError(f"{len(value) - 1} fields instead of {len(fields)}")

@@ -90,7 +90,7 @@ class SnapshotReceiver:
         current = self._handed_over()
         self._current = None
         log.info(
-            "this node installed the state that the leader sent",
+            "this node installed a snapshot from the leader",
             peer=current.peer_id,
             index=current.index,
         )
@@ -108,7 +108,7 @@ class SnapshotReceiver:
 
     def _handed_over(self) -> Incoming:
         current = self._current
-        assert current is not None, "no snapshot is under way"
+        assert current is not None, "no snapshot is in progress"
         assert current.phase is Phase.READY, "no snapshot is ready"
         return current
 
@@ -183,7 +183,7 @@ class SnapshotReceiver:
         if current is not None:
             self._forget(current.peer_id)
         log.info(
-            "the leader sends its state, because this node is too far behind for the log",
+            "receiving a snapshot from the leader, because this node is too far behind for the log",
             peer=peer_id,
             index=begin.index,
         )
@@ -219,7 +219,7 @@ class SnapshotReceiver:
         """Drops the snapshot and tells the leader, unless the snapshot is complete."""
         if current.phase is Phase.TAKING:
             log.warning(
-                "receiving the leader's state was stopped. The leader tries again if it is needed",
+                "receiving a snapshot was aborted. The leader will retry if needed",
                 peer=current.peer_id,
                 reason=why.name.lower(),
             )
@@ -321,15 +321,15 @@ class SnapshotReceiver:
         """The present state was not changed."""
         if isinstance(error, ValueError):
             log.error(
-                "the state that the leader sent is damaged, and was refused. Check the disk of that"
-                " node, and let another member lead: `taskq cluster transfer`",
+                "the leader's snapshot is damaged and was refused. Check the disk of that node,"
+                " and make another member the leader: `taskq cluster transfer`",
                 peer=current.peer_id,
                 error=str(error),
             )
         elif isinstance(error, StorageError):
             log.warning(
-                "the state that the leader sends cannot be written to disk; the leader tries again."
-                " Check free space and the disk",
+                "the leader's snapshot cannot be written to disk; the leader will retry. Check"
+                " free space and the disk",
                 peer=current.peer_id,
                 error=str(error),
             )
@@ -361,7 +361,7 @@ class SnapshotReceiver:
         if not isinstance(error, StorageError):
             self._on_failure(error)
         log.warning(
-            "an incomplete state could not be deleted; it is deleted later. Check the disk",
+            "an incomplete snapshot could not be deleted; this will be retried. Check the disk",
             error=str(error),
         )
 

@@ -168,8 +168,8 @@ class SnapshotSender:
                 if why is Why.OTHER_FORMAT:
                     self._unable.add(peer_id)
                     log.error(
-                        "a node is too far behind for the log, and cannot read the state that this"
-                        " version sends: upgrade that node",
+                        "a node is too far behind for the log, and cannot read the snapshots of"
+                        " this version: upgrade that node",
                         peer=peer_id,
                     )
                 self._end(peer_id, why, applied)
@@ -193,7 +193,7 @@ class SnapshotSender:
         self._close(transfer)
         del self._needs[transfer.peer_id]
         log.info(
-            "a node installed the state that this leader sent",
+            "a node installed a snapshot from this leader",
             peer=transfer.peer_id,
             index=index,
             size=transfer.size,
@@ -225,7 +225,7 @@ class SnapshotSender:
             return
         begin = transfer.opened(export)
         log.info(
-            "this leader sends its state to a node that is too far behind for the log",
+            "sending a snapshot to a node that is too far behind for the log",
             peer=transfer.peer_id,
             index=begin.index,
         )
@@ -264,7 +264,7 @@ class SnapshotSender:
         need.pause_secs = min(need.pause_secs * 2, PAUSE_SECS[1])
         self._needs[transfer.peer_id] = need
         log.warning(
-            "sending the state to a node failed; it is tried again",
+            "sending a snapshot to a node failed and will be retried",
             peer=transfer.peer_id,
             reason=why.name.lower(),
         )
@@ -272,7 +272,7 @@ class SnapshotSender:
 
     def _end(self, peer_id: str, why: Why, applied: int = 0) -> None:
         self._forget(peer_id, why)
-        log.info("sending the state to a node ended", peer=peer_id, reason=why.name.lower())
+        log.info("stopped sending a snapshot to a node", peer=peer_id, reason=why.name.lower())
         self._on_ended(peer_id, why, applied)
         self._start_due()
 

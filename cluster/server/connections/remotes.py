@@ -59,8 +59,8 @@ class Remotes:
         except ProtocolError as error:
             # The sender is proved to be a member, so this is a bug or another version.
             log.error(
-                "a node sent a message about requests that this node cannot read: their outcome is"
-                " unknown, and clients repeat them. Run the same version on all nodes",
+                "a forwarded message from another node could not be decoded: the outcome of its"
+                " requests is unknown, and clients retry them. Run the same version on all nodes",
                 peer=peer_id,
                 why=str(error),
             )

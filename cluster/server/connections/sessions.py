@@ -111,7 +111,7 @@ class Sessions:
         """Ends the sessions whose API key was revoked or has other rights now, and tells them why.
         Returns their number."""
         ended = [session for session in self._sessions if not self._access.still(session.grant)]
-        text = "the API key was revoked, or its rights were changed"
+        text = "the API key was revoked, or its permissions were changed"
         for session in ended:
             self.counters.keep_out("revoked")
             session.leave(refuse(ErrorCode.UNAUTHENTICATED, text))
@@ -127,19 +127,19 @@ class Sessions:
         self.counters.refuse(0, ErrorCode.INVALID_REQUEST.value)
         text, answer = str(error), None
         if not session.open and data.startswith(TLS_HANDSHAKE):
-            text = "this port speaks no TLS: use taskq:// instead of taskqs://"
+            text = "this port does not use TLS: use taskq:// instead of taskqs://"
             self._with_tls.note(session.peer, f"api.enable_tls is false; {text}")
         elif foreign := recognise(data):
             answer = foreign_answer(foreign)
-            self._foreign.note(session.peer, f"it speaks {foreign.value}")
+            self._foreign.note(session.peer, f"it uses {foreign.value}")
         session.leave(refuse(ErrorCode.INVALID_REQUEST, text), answer)
 
     def greet(self, session: Requester, tag: Tag) -> None:
         """Answers Hello: opens the session, or refuses it with the reason and closes."""
-        assert isinstance(session, ClientSession), "other nodes say no Hello here"
+        assert isinstance(session, ClientSession), "Hello is not expected from other nodes"
         hello = tag.request.command
         if PROTOCOL_VERSION not in hello.versions:
-            text = f"this node speaks version {PROTOCOL_VERSION}, not {hello.versions}"
+            text = f"this node supports protocol version {PROTOCOL_VERSION}, not {hello.versions}"
             session.turn_away(tag, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
             return
         grant = session.given or self._access.admit(hello.key)
@@ -164,11 +164,14 @@ class Sessions:
         if not self._told_full:
             self._told_full = True  # once, until a connection is accepted again
             log.warning(
-                "new connections are refused: the node has as many as it takes. Close some, or"
-                " raise broker.max_connections and the limit of open files",
+                "new connections are refused: the connection limit is reached. Close some, or"
+                " raise broker.max_connections and the open file limit",
                 max_connections=len(self._sessions),
             )
-        text = f"the node has {self.quota.connection_count_max} connections (max_connections)"
+        text = (
+            f"the node has reached its limit of {self.quota.connection_count_max} connections"
+            " (max_connections)"
+        )
         session.turn_away(tag, refuse(ErrorCode.TOO_MANY_CONNECTIONS, text, RETRY_AFTER_MS))
 
     def _hello_reply(self) -> HelloReply:
@@ -214,8 +217,8 @@ class Sessions:
             except Exception:
                 # A bug in one connection must not leave the others unanswered.
                 log.exception(
-                    "a connection was closed by a bug in taskq: its client connects again. Report"
-                    " the traceback"
+                    "a connection was closed because of a bug in taskq; the client will reconnect."
+                    " Please report the traceback"
                 )
                 session.abort("bug")
         if self._paused:
@@ -307,8 +310,9 @@ class Sessions:
                 size = session.account.counted
                 room -= size
                 log.warning(
-                    "a connection was closed: the node holds too much for its clients, and this one"
-                    " held most. It sends large requests, or does not read its answers",
+                    "a connection was closed: client buffers are full, and this connection used"
+                    " the most memory. The client sends large requests or does not read its"
+                    " replies",
                     reason="memory",
                     address=session.peer,
                     size=size,

@@ -120,7 +120,7 @@ class BrokerServer:
         """Listens, with TLS if `context` is given: it returns the context for each handshake.
         Returns the port, which the system chooses if `port` is 0. Raises OSError."""
         if context is not None:
-            text = "this port speaks TLS: use taskqs:// instead of taskq://"
+            text = "this port requires TLS: use taskqs:// instead of taskq://"
             answer = partial(_plain_answer, text)
             rules = PortRules(
                 "broker.port", self._handshake_count_max, self.quota.hello_secs, answer

@@ -52,11 +52,11 @@ AUTHENTICATED_READ_SIZE = 64 * KIB
 
 PLAIN, TLS_FAILED, SLOW, CROWDED = "no tls", "tls failed", "slow tls", "crowded"
 _TEXTS = {
-    PLAIN: "a connection was closed: the port speaks TLS, and the client does not",
+    PLAIN: "a connection was closed: the port requires TLS, and the client does not use it",
     TLS_FAILED: "a connection was closed: its TLS handshake failed",
-    SLOW: "a connection was closed: its TLS handshake took too long",
+    SLOW: "a connection was closed: its TLS handshake timed out",
     CROWDED: "a connection was closed: too many TLS handshakes at once",
-    "accept": "the port cannot accept a connection now and tries again",
+    "accept": "the port could not accept a connection and will retry",
 }
 
 
@@ -172,7 +172,7 @@ class TlsPort:
         except asyncio.CancelledError:
             if not handshake.crowded_out:
                 raise
-            self._note(CROWDED, handshake.address, "the oldest was closed for a new one")
+            self._note(CROWDED, handshake.address, "the oldest was closed to accept a new one")
         except TimeoutError:
             self._note(SLOW, handshake.address, f"not within {self._rules.secs:g} s")
         except OSError as error:  # ssl.SSLError is one
@@ -200,7 +200,7 @@ class TlsPort:
         )
 
     def _turn_down(self, handshake: _Handshake) -> None:
-        self._note(PLAIN, handshake.address, f"{self._rules.setting} speaks TLS")
+        self._note(PLAIN, handshake.address, f"{self._rules.setting} requires TLS")
         said = handshake.stream.recv(DRAIN_SIZE)
         handshake.stream.send(self._rules.plain_answer(said))
 
@@ -229,7 +229,7 @@ def _told(task: asyncio.Task[None]) -> None:
     error = None if task.cancelled() else task.exception()
     if error is not None:
         log.error(
-            "a port accepts no more connections because of a bug in taskq: restart the node, and"
+            "a port stopped accepting connections because of a bug in taskq: restart the node, and"
             " report the traceback",
             exc_info=error,
         )

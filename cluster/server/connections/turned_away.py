@@ -12,8 +12,8 @@ log = structlog.get_logger(__name__)
 
 QUIET_SECS = 60.0
 WITHOUT_KEY = "a client was refused: it sent no valid API key"
-FOREIGN = "a client was refused: it does not speak taskq's protocol"
-WITH_TLS = "a client was refused: it speaks TLS, and this port does not"
+FOREIGN = "a client was refused: it does not use the taskq protocol"
+WITH_TLS = "a client was refused: it uses TLS, and this port does not"
 
 
 def address_of(name: Any) -> str:

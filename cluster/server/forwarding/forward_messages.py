@@ -77,7 +77,7 @@ def read_scope(payload: bytes) -> str:
     try:
         return payload.decode()
     except UnicodeDecodeError as error:
-        raise ProtocolError("the scope of a key is not text") from error
+        raise ProtocolError("the scope of a key is not a string") from error
 
 
 def pack_answers(stream: int, frames: Sequence[bytes]) -> bytes:
@@ -103,10 +103,10 @@ def read_message(message: bytes) -> Requests | Answers | Reset:
             dropped = struct.unpack(f">{count}Q", message[start:end])
             return Requests(stream, consumed, dropped, _frames(message[end:]))
     except (struct.error, MemoryError, OverflowError) as error:
-        raise ProtocolError(f"an invalid message about requests: {error}") from error
+        raise ProtocolError(f"invalid forwarding message: {error}") from error
     if kind == _RESET and len(message) == _HEAD.size:
         return Reset(stream)
-    raise ProtocolError(f"an unknown message about requests: {kind}")
+    raise ProtocolError(f"unknown forwarding message: {kind}")
 
 
 def _frames(data: bytes) -> list[Frame]:
@@ -115,5 +115,5 @@ def _frames(data: bytes) -> list[Frame]:
     reader = FrameReader()
     frames = reader.feed(data)
     if reader.pending:
-        raise ProtocolError("a message about requests ends within a frame")
+        raise ProtocolError("a forwarding message is truncated")
     return frames

@@ -125,7 +125,7 @@ class Forwarding:
 
     def _enter(self, one: Forwarded) -> None:
         if self._held.full:
-            text = "this node holds as many requests for the leader as it can"
+            text = "too many requests are waiting for the leader on this node"
             one.refuse(refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
         self._held.add(one)
@@ -352,8 +352,8 @@ class Forwarding:
         if not leader or leader == replica.node_id:
             why = "there is no leader"
         else:
-            why = f"{leader} leads and cannot be reached from here"
-        text = f"{replica.node_id} does not lead the cluster now: {why}"
+            why = f"the leader {leader} is unreachable from this node"
+        text = f"{replica.node_id} is not the leader: {why}"
         return refuse(ErrorCode.NO_LEADER, text, RETRY_AFTER_MS)
 
 
@@ -378,5 +378,5 @@ def _stopping() -> Refusal:
 
 
 def _unknown(peer_id: str) -> Refusal:
-    text = f"the request was passed on to {peer_id}, and the answer was lost"
+    text = f"the request was forwarded to {peer_id}, and the reply was lost"
     return Refusal(ErrorCode.UNAVAILABLE.value, text, 0, True)

@@ -24,7 +24,7 @@ class CertificateMetrics:
 
     def collect(self) -> Iterator[Metric]:
         """One family, with a sample for each file."""
-        about = "When the certificate of a setting ends, in seconds since 1970."
+        about = "Expiry time of the certificate in a setting, in seconds since 1970."
         family = GaugeMetricFamily("tq_certificate_expiry_seconds", about, labels=["setting"])
         for port in self._ports:
             for setting, end in port.expiries().items():

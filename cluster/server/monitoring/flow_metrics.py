@@ -19,12 +19,20 @@ from taskq.results import WaitCode
 LIMIT_COUNT_SHOWN = 200
 
 _OF_LIMIT: tuple[tuple[str, str, Callable[[LimitView], int]], ...] = (
-    ("held_tasks", "Ready tasks that it holds back.", lambda one: one.waiting * bool(one.holding)),
-    ("running", "Its tasks that run.", lambda one: one.running),
-    ("concurrency", "Tasks that may run at once; 0: any number.", lambda one: one.concurrency),
-    ("started", "Runs that started in its last period.", lambda one: one.started),
-    ("rate", "Runs that may start in a period; 0: any number.", lambda one: one.rate),
-    ("closed", "1 while it is closed.", lambda one: one.holding == WaitCode.LIMIT_CLOSED),
+    (
+        "held_tasks",
+        "Ready tasks that the limit holds back.",
+        lambda one: one.waiting * bool(one.holding),
+    ),
+    ("running", "Running tasks that count against the limit.", lambda one: one.running),
+    (
+        "concurrency",
+        "Maximum number of concurrent tasks; 0 means unlimited.",
+        lambda one: one.concurrency,
+    ),
+    ("started", "Runs that started in the limit's last period.", lambda one: one.started),
+    ("rate", "Maximum number of starts per period; 0 means unlimited.", lambda one: one.rate),
+    ("closed", "1 while the limit is closed.", lambda one: one.holding == WaitCode.LIMIT_CLOSED),
 )
 
 
@@ -39,15 +47,15 @@ def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
         ("tq_schedules", "Schedules.", figures.schedules),
         ("tq_schedules_paused", "Schedules that are paused.", figures.paused),
         ("tq_schedules_late", "Schedules whose next run is overdue.", figures.late),
-        ("tq_schedule_late_seconds", "By how much the latest of them is overdue.", late_secs),
+        ("tq_schedule_late_seconds", "Delay of the most overdue schedule.", late_secs),
         ("tq_lanes", "Lanes that have tasks.", len(state.flow.lane_names)),
-        ("tq_blocks", "Blocks of names and lanes.", len(blocks)),
-        ("tq_blocked_tasks", "Ready tasks that blocks hold back, once for each block.", blocked),
+        ("tq_blocks", "Active blocks on task names and lanes.", len(blocks)),
+        ("tq_blocked_tasks", "Ready tasks that are blocked, counted once per block.", blocked),
         ("tq_map_bytes", "Size of all maps.", state.maps.size),
     )
     for name, about, value in rows:
         yield GaugeMetricFamily(name, about, value=value)
-    about = "Due times of schedules by what became of them."
+    about = "Due times of schedules by outcome."
     due = CounterMetricFamily("tq_schedule_due_times", about, labels=["outcome"])
     due.add_metric(["submitted"], figures.runs)
     due.add_metric(["skipped"], figures.skipped)
@@ -57,7 +65,9 @@ def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
 
 
 def _limits(limits: list[LimitView]) -> Iterator[Metric]:
-    yield GaugeMetricFamily("tq_limits", "Limits of rate and concurrency.", value=len(limits))
+    yield GaugeMetricFamily(
+        "tq_limits", "Number of rate and concurrency limits.", value=len(limits)
+    )
     shown = nlargest(LIMIT_COUNT_SHOWN, limits, key=lambda one: one.waiting + one.running)
     for name, about, value_of in _OF_LIMIT:
         family = GaugeMetricFamily(f"tq_limit_{name}", about, labels=["limit"])

@@ -59,7 +59,7 @@ class HttpPort:
         """Listens, with TLS if `context` is given: it returns the context for each handshake.
         Returns the port, which the system chooses if `port` is 0. Raises OSError."""
         if context is not None:
-            answer = _packed((400, TEXT, b"this port speaks TLS: use https://\n"))
+            answer = _packed((400, TEXT, b"this port requires TLS: use https://\n"))
             setting = "monitoring.prometheus_port"
             count_max, secs = lambda: CONNECTION_COUNT_MAX, CONNECTION_SECS
             rules = PortRules(setting, count_max, secs, lambda _: answer)
@@ -150,12 +150,14 @@ class _Connection(asyncio.Protocol):
             return (
                 404,
                 TEXT,
-                f"no such page; there are: {' '.join(sorted(self._port.pages))}\n".encode(),
+                f"not found; available paths: {' '.join(sorted(self._port.pages))}\n".encode(),
             )
         try:
             return await maker()
         except Exception:
-            log.exception("a page of the monitoring port failed, by a bug in taskq", path=path)
+            log.exception(
+                "a request to the monitoring port failed because of a bug in taskq", path=path
+            )
             return 500, TEXT, b"the page failed; the node's log has the reason\n"
 
     def _write(self, page: Page, *, head_only: bool) -> None:

@@ -42,43 +42,47 @@ class NodeMetrics:
         replica, server = self._replica, self._server
         waiting, status = server.waiting, replica.cluster_status()
         rows = (
-            ("tq_is_leader", "1 on the node that leads.", int(replica.is_leader())),
+            ("tq_is_leader", "1 if this node is the leader.", int(replica.is_leader())),
             ("tq_raft_term", "Raft term.", replica.term),
             ("tq_applied_index", "Index of the last applied entry.", replica.applied_index),
             ("tq_commit_index", "Index of the last committed entry.", replica.commit_index),
             ("tq_feature_level", "The cluster's feature level.", replica.machine.level),
             (
                 "tq_feature_level_possible",
-                "The highest level that all members can run; 0: one was not heard from.",
+                "Highest feature level that all members support; 0 if a member has not reported.",
                 status.level_possible,
             ),
             ("tq_connections", "Open client connections.", len(server.sessions)),
-            ("tq_parked_claims", "Claims that wait for a task.", waiting.claims.count),
+            ("tq_parked_claims", "Claims waiting for a task.", waiting.claims.count),
             (
                 "tq_parked_queries",
-                "Queries that wait for a result.",
+                "Queries waiting for a result.",
                 waiting.queries.count,
             ),
             (
                 "tq_held_requests",
-                "Requests that wait for a leader.",
+                "Requests waiting for a leader.",
                 server.forwarding.held_count,
             ),
             (
                 "tq_forwarded_open",
-                "Requests at the leader, unanswered.",
+                "Forwarded requests waiting for the leader's reply.",
                 server.forwarding.under_way_count,
             ),
             (
                 "tq_buffered_bytes",
-                "Requests in flight and unread answers.",
+                "Size of pending requests and unread replies.",
                 server.sessions.total.size,
             ),
-            ("tq_proposed_bytes", "Commands on their way to the log.", replica.in_flight_bytes()),
+            (
+                "tq_proposed_bytes",
+                "Commands waiting to be appended to the log.",
+                replica.in_flight_bytes(),
+            ),
             ("tq_disk_free_bytes", "Free space for the data folder.", self._free_size()),
             (
                 "tq_growth_refused",
-                "1 while the disk is below its reserve.",
+                "1 while free disk space is below the reserve.",
                 int(replica.growth_refused() is not None),
             ),
         )
@@ -86,7 +90,7 @@ class NodeMetrics:
             yield GaugeMetricFamily(name, about, value=value)
 
         own = [one for one in status.members if one.node_id == status.node_id]
-        about = "1; the labels say what this node runs."
+        about = "Always 1; the labels describe the build that this node runs."
         build = GaugeMetricFamily("tq_build_info", about, labels=["version", "build"])
         for member in own:
             build.add_metric([member.version, member.build], 1)
@@ -95,31 +99,35 @@ class NodeMetrics:
     def _counts(self) -> Iterator[Metric]:
         counters = self._server.counters
         rows = (
-            ("tq_received_bytes", "Bytes from clients.", counters.bytes_in),
-            ("tq_sent_bytes", "Bytes to clients.", counters.bytes_out),
+            ("tq_received_bytes", "Bytes received from clients.", counters.bytes_in),
+            ("tq_sent_bytes", "Bytes sent to clients.", counters.bytes_out),
             ("tq_connections_accepted", "Connections accepted.", counters.accepted),
-            ("tq_connections_refused", "Connections over max_connections.", counters.turned_away),
-            ("tq_forwarded", "Requests passed on to the leader.", counters.forwarded),
+            (
+                "tq_connections_refused",
+                "Connections refused because of max_connections.",
+                counters.turned_away,
+            ),
+            ("tq_forwarded", "Requests forwarded to the leader.", counters.forwarded),
             (
                 "tq_forwarded_lost",
-                "Passed on, and the outcome was lost with a connection.",
+                "Forwarded requests whose outcome was lost with a connection.",
                 counters.forwarded_lost,
             ),
             (
                 "tq_raft_entries_sent",
-                "Log entries sent to the others by this leader in its term.",
+                "Log entries that this leader sent to other members in its term.",
                 self._replica.entries_sent(),
             ),
             ("tq_pushes", "Messages sent without a request.", counters.pushed),
         )
         for name, about, value in rows:
             yield CounterMetricFamily(name, about, value=value)
-        about = "Connections that sent no valid key: missing, unknown, or revoked meanwhile."
+        about = "Connections whose API key was missing, unknown or revoked."
         kept_out = CounterMetricFamily("tq_authentications_refused", about, labels=["reason"])
         for reason, count in sorted(counters.unauthenticated.items()):
             kept_out.add_metric([reason], count)
         yield kept_out
-        about = "Connections that the node ended, by reason."
+        about = "Connections that the node closed, by reason."
         dropped = CounterMetricFamily("tq_connections_dropped", about, labels=["reason"])
         for reason, count in sorted(counters.dropped.items()):
             dropped.add_metric([reason], count)
@@ -127,7 +135,7 @@ class NodeMetrics:
 
     def _requests(self) -> Metric:
         counters = self._server.counters
-        about = "Answered requests by message type; outcome is ok or the code of the refusal."
+        about = "Answered requests by message type; outcome is ok or the error code."
         family = CounterMetricFamily("tq_requests", about, labels=["message", "outcome"])
         for code, count in enumerate(counters.answered):
             if count:
@@ -138,7 +146,7 @@ class NodeMetrics:
 
     def _latency(self) -> Metric:
         counters = self._server.counters
-        about = "From the arrival of a request to its answer; waits for tasks are part of it."
+        about = "Time from the arrival of a request to its reply, including waits for tasks."
         buckets = cumulative(LATENCY_BOUNDS, counters.latencies)
         return HistogramMetricFamily(
             "tq_request_duration_seconds", about, buckets=buckets, sum_value=counters.latency_sum

@@ -17,10 +17,10 @@ from cluster.vitals import Vitals
 # Seconds.
 LOOK_SECS_MAX = 1.0
 
-DRIVER = "the driver does not turn"
-LOG = "a write of the log does not end"
-STATE = "a write of the state does not end"
-ENTRIES = "the applied index does not move, though there is a majority"
+DRIVER = "the replication loop makes no progress"
+LOG = "a write to the log is stalled"
+STATE = "a write to the state is stalled"
+ENTRIES = "the applied index does not advance, although a majority is available"
 
 
 class StallDetector:

@@ -63,20 +63,24 @@ class TaskMetrics:
     def _sizes(self, stats: Stats) -> Iterator[Metric]:
         settings = self._replica.machine.settings
         rows = (
-            ("tq_workers_connected", "Workers that are known and alive.", stats.workers),
+            ("tq_workers_connected", "Live workers.", stats.workers),
             ("tq_queues", "Queues.", stats.queues),
-            ("tq_queues_limit", "Queues that there may be at most.", QUEUE_COUNT_MAX),
+            ("tq_queues_limit", "Maximum number of queues.", QUEUE_COUNT_MAX),
             (
                 "tq_queues_lasting",
-                "Queues that do not give way to new ones when the limit is reached.",
+                "Queues that are not replaced by new ones when the maximum is reached.",
                 self._replica.machine.lasting_queue_count(),
             ),
             ("tq_waiting_bytes", "Size of waiting tasks.", stats.waiting_size),
             ("tq_waiting_bytes_limit", "queue_bytes_threshold.", settings.queue_bytes_threshold),
-            ("tq_finished_bytes", "Size of ended tasks and results.", stats.finished_size),
+            ("tq_finished_bytes", "Size of finished tasks and their results.", stats.finished_size),
             ("tq_dead_letter_bytes", "Size of dead letters.", stats.dead_size),
             ("tq_dead_letter_bytes_limit", "dead_letter_max_bytes.", settings.dead_size_max),
-            ("tq_overage_leases", "Leases 15 s past their end: must be 0.", self._over_age()),
+            (
+                "tq_overage_leases",
+                "Leases that are more than 15 s overdue. Must be 0.",
+                self._over_age(),
+            ),
             ("tq_cluster_time_seconds", "Cluster time in the log.", stats.elapsed_ms / 1000),
         )
         for name, about, value in rows:
@@ -107,14 +111,16 @@ class TaskMetrics:
 
 def _tasks(stats: Stats) -> Iterator[Metric]:
     states = stats.states
-    about = "Tasks by what became of them; a task that is retried counts in several."
+    about = "Tasks by outcome; a retried task is counted under several."
     total = CounterMetricFamily("tq_tasks", about, labels=["outcome"])
     for outcome in OUTCOMES:
         total.add_metric([outcome], stats.totals[outcome])
     yield total
     pending = states["ready"] + states["scheduled"] + states["retrying"]
-    yield GaugeMetricFamily("tq_tasks_pending", "Ready, scheduled, retrying.", value=pending)
-    about = "Tasks under a lease."
+    yield GaugeMetricFamily(
+        "tq_tasks_pending", "Tasks that are ready, scheduled or retrying.", value=pending
+    )
+    about = "Leased tasks."
     yield GaugeMetricFamily("tq_tasks_in_progress", about, value=states["leased"])
     by_state = GaugeMetricFamily("tq_tasks_by_state", "Tasks by state.", labels=["state"])
     for state, count in states.items():

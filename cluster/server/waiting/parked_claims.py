@@ -77,7 +77,7 @@ class ParkedClaims:
         known = machine.has_claim(command.worker_id, command.claim_number)
         if known and session.sessions.is_promised():
             # Tasks are leased once, but a claim can be repeated without end, on any connection.
-            text = "the node holds as much as it may: repeat the claim later"
+            text = "the node's client buffers are full: retry the claim later"
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
         if known or wait_ms == 0:
@@ -88,7 +88,7 @@ class ParkedClaims:
                 self._propose(waiter, queue)
                 return
         if self._clock.full:
-            text = "this node holds as many waiting requests as it can"
+            text = "too many requests are waiting on this node"
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
         self._park(waiter, front=False)

@@ -52,7 +52,7 @@ class ParkedQueries:
         wait_ms = min(command.wait_ms, request.deadline_ms or command.wait_ms)
         deadline = arrival + wait_ms / 1000
         if self._clock.full:
-            text = "this node holds as many waiting requests as it can"
+            text = "too many requests are waiting on this node"
             refusal = refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS)
             session.deliver(tag, refusal)
             return True

@@ -103,7 +103,7 @@ def is_missing_or_empty(directory: Path) -> bool:
     except FileNotFoundError:
         return True
     except OSError as error:
-        raise StorageFailed(f"looking at {directory} failed: {error}") from error
+        raise StorageFailed(f"accessing {directory} failed: {error}") from error
 
 
 def discard_unfinished(directory: Path) -> None:

@@ -48,9 +48,9 @@ class HeldFolder:
         except (FileNotFoundError, NotADirectoryError):
             raise FolderGone(self.directory, "it was deleted, moved or unmounted") from None
         except OSError as error:
-            raise StorageFailed(f"looking at {self.directory} failed: {error}") from error
+            raise StorageFailed(f"accessing {self.directory} failed: {error}") from error
         if (found.st_dev, found.st_ino) != self._identity:
-            raise FolderGone(self.directory, "another folder has taken its place")
+            raise FolderGone(self.directory, "it was replaced by another folder")
         return found
 
     def release(self) -> None:

@@ -23,7 +23,7 @@ def _character(escaped: re.Match[str]) -> str:
 def require_mount(point: Path | None) -> None:
     """Raises StorageFailed if `point` is given and no file system is mounted there."""
     if point is not None and point.resolve() not in mount_points():
-        raise StorageFailed(f"no disk is mounted at {point}, which persistence.expect_mount names")
+        raise StorageFailed(f"no disk is mounted at {point} (persistence.expect_mount)")
 
 
 def mount_point_of(path: Path) -> Path:

@@ -29,7 +29,7 @@ class UnsyncedMark:
         try:
             return is_there(self._mark)
         except OSError as error:
-            raise StorageFailed(f"looking for {self._mark} failed: {error}") from error
+            raise StorageFailed(f"checking for {self._mark} failed: {error}") from error
 
     def put(self) -> None:
         """Writes the mark. Call it before any entry is acknowledged."""

@@ -44,7 +44,7 @@ class _Fields:
         value = shift = 0
         while True:
             if self._offset >= len(self._data) or shift > 63:
-                raise ValueError("number cut short")
+                raise ValueError("truncated number")
             byte = self._data[self._offset]
             self._offset += 1
             value |= (byte & 0x7F) << shift
@@ -55,7 +55,7 @@ class _Fields:
     def skip_bytes(self) -> None:
         size = self.number()
         if self._offset + size > len(self._data):
-            raise ValueError("bytes cut short")
+            raise ValueError("truncated bytes")
         self._offset += size
 
     def more(self) -> bool:

@@ -70,7 +70,7 @@ def data_blocks(path: Path, data: bytes) -> list[tuple[int, int]]:
     if footer < 0:
         raise DataDamaged(path, "the file is too short for a table", offset=len(data))
     if struct.unpack_from("<Q", data, len(data) - 8)[0] != _MAGIC:
-        raise DataDamaged(path, "the file does not end as a table does", offset=len(data) - 8)
+        raise DataDamaged(path, "the file has no valid table footer", offset=len(data) - 8)
     try:
         offset = footer
         places = []

@@ -65,7 +65,7 @@ def check_entries(database: OrderedStore, head: Head, recovery: Recovery) -> int
         try:
             following = entry_term(record)
         except struct.error as error:
-            raise DataDamaged(database.directory, f"entry {index} is cut short") from error
+            raise DataDamaged(database.directory, f"entry {index} is truncated") from error
         if following < term:
             raise DataDamaged(
                 database.directory, f"entry {index} has term {following} after term {term}"
@@ -88,5 +88,5 @@ def check_witness(
     if attestation.number > number:
         raise DataDamaged(
             database.directory,
-            f"batches {number + 1} to {attestation.number} were synced and are gone",
+            f"batches {number + 1} to {attestation.number} were synced but are missing",
         )

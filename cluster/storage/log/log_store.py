@@ -314,7 +314,7 @@ def never_written(directory: Path, witness: Path) -> bool:
 
 
 def _log_gone(directory: Path, attestation: Attestation | None) -> DataDamaged:
-    known = f", and its witness knows of {attestation.number} batches" if attestation else ""
+    known = f", and its witness file records {attestation.number} batches" if attestation else ""
     return DataDamaged(directory, f"the log is missing{known}; it is not replaced by a new one")
 
 

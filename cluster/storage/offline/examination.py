@@ -27,16 +27,16 @@ from cluster.storage.state.state_store import read_state_head, verify_state
 class LogPlan(enum.Enum):
     """What a repair does with the log."""
 
-    KEEP = "it is whole and is kept"
+    KEEP = "it is intact and is kept"
     KEEP_RUN = "a new log is built from the readable entries"
 
 
 class StatePlan(enum.Enum):
     """What a repair does with the state."""
 
-    KEEP = "it is whole and is kept"
-    CUT = "it is cut at the damage, and the later entries are applied from the log"
-    REBUILD = "it is built again from the log"
+    KEEP = "it is intact and is kept"
+    CUT = "it is truncated at the damage, and the later entries are applied from the log"
+    REBUILD = "it is rebuilt from the log"
     SALVAGE = "every readable record is kept; the state may be inconsistent"
 
 
@@ -89,18 +89,18 @@ class Examination:
     def lines(self) -> list[str]:
         """The findings and the plan, in one sentence each."""
         found = [
-            f"log: {self.log.damage or 'whole'}",
+            f"log: {self.log.damage or 'intact'}",
             "log: readable entries " + (_ranges(self.log.runs) or "none"),
             f"log: {self.log.plan.value}"
             + (f" ({_ranges([self.log.keep])})" if self.log.plan is LogPlan.KEEP_RUN else ""),
-            f"state: {self.state.damage or 'whole'}",
+            f"state: {self.state.damage or 'intact'}",
             f"state: {self.state.plan.value}"
             + (f" (up to entry {self.state.index})" if self.state.plan is StatePlan.CUT else ""),
         ]
         if self.lost:
-            found.append(f"lost for good: entries {_ranges(self.lost)}")
+            found.append(f"permanently lost: entries {_ranges(self.lost)}")
         if self.unknown_loss:
-            found.append("lost for good: unreadable data; it is not known how much")
+            found.append("permanently lost: an unknown amount of unreadable data")
         if self.lossless:
             found.append("nothing that was acknowledged is lost")
         found.append("the originals are kept in set-aside/")

@@ -68,7 +68,7 @@ def look(
         _look_at_log(path, on_entry, found)
         return found
     except OSError as error:
-        raise StorageFailed(f"looking at {path} failed: {error}") from error
+        raise StorageFailed(f"accessing {path} failed: {error}") from error
     finally:
         lock.release()
 

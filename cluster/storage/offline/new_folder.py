@@ -60,7 +60,7 @@ class NewFolder:
                 raise
             sync_directory(path.parent)
         except OSError as error:
-            raise StorageFailed(f"making {path} failed: {error}") from error
+            raise StorageFailed(f"creating {path} failed: {error}") from error
         self._state: IncomingState | None = None
 
     def _leave(self, *, keep: bool) -> None:
@@ -95,7 +95,7 @@ class NewFolder:
             remove_gone_marks(self._path)
             remove_mark(self._path)
         except OSError as error:
-            raise StorageFailed(f"making {self._path} failed: {error}") from error
+            raise StorageFailed(f"creating {self._path} failed: {error}") from error
 
     def close(self) -> None:
         """Unlocks the folder. If it is not finished, it stays, and no node opens it."""
@@ -131,6 +131,6 @@ def _require_empty(path: Path) -> None:
     if there:
         more = f" and {len(there) - 3} more" if len(there) > 3 else ""
         raise NotEmpty(
-            f"{path} is not empty: it has {', '.join(there[:3])}{more}. Nothing was overwritten."
-            f" Name a new folder"
+            f"{path} is not empty: it contains {', '.join(there[:3])}{more}. Nothing was"
+            " overwritten. Specify a new folder"
         )

@@ -24,13 +24,13 @@ def report_backfill(name: str, handles: Sequence[TaskHandle], *, as_json: bool) 
         print_json({"schedule": name, "ids": ids, "made": len(made), "replaced": replaced})
         return
     times = counted(len(handles), "due time")
-    print_text(f"Schedule {name}: {times}, {counted(len(made), 'task')} made.")
+    print_text(f"Schedule {name}: {times}, {counted(len(made), 'task')} created.")
     distinct = len({handle.id for handle in handles})
     if distinct < len(handles):
         note(f"They have the same unique key, and so share {counted(distinct, 'task')}. {_REMEDY}")
     elif len(made) < len(handles):
         had = counted(len(handles) - len(made), "due time")
-        note(f"{had} had a task already, or joined one that has the unique key.")
+        note(f"{had} already had a task, or joined one with the same unique key.")
     if replaced:
         note(f"{counted(replaced, 'task')} replaced by the next one (on_conflict). {_REMEDY}")
 

@@ -35,15 +35,24 @@ def end_of(text: str, now: datetime) -> datetime:
 
 def _named(name: str, lane: str) -> str:
     if not (name or lane):
-        raise click.UsageError("Give the NAME of a task, --lane, or both. `taskq blocks` lists.")
+        raise click.UsageError(
+            "Specify a task NAME, --lane, or both. `taskq blocks` lists the current blocks."
+        )
     return block_words(name, lane)
 
 
 @click.command("block", cls=Command)
 @click.argument("name", default="")
-@click.option("--lane", default="", help="Only tasks of this lane; without NAME all of them.")
-@click.option("--until", "--for", metavar="WHEN", help="When it ends: 14:00, a date, or e.g. 2h.")
-@click.option("--note", "why", default="", help="Shown with the tasks that wait.")
+@click.option(
+    "--lane", default="", help="Block only tasks in this lane. Without NAME, block the whole lane."
+)
+@click.option(
+    "--until",
+    "--for",
+    metavar="WHEN",
+    help="When the block ends: a time (14:00), a date or a duration (2h).",
+)
+@click.option("--note", "why", default="", help="Note to show with the blocked tasks.")
 @cluster_options
 def block_command(
     name: str,
@@ -54,9 +63,9 @@ def block_command(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Let a kind of task wait, without a deploy.
+    """Block tasks by name or lane, without a deploy.
 
-    Running tasks go on, and submits are taken.
+    Running tasks continue, and submits are still accepted.
 
     \b
     taskq block shop.charge --until 14:00 --note "refund bug"
@@ -69,17 +78,17 @@ def block_command(
     if as_json:
         print_json({"name": name, "lane": lane, "blocked": True, "until": end})
     else:
-        print_text(f"Tasks of {words} wait until {date_text(end) or '`taskq unblock`'}.")
+        print_text(f"Tasks of {words} are blocked until {date_text(end) or '`taskq unblock`'}.")
 
 
 @click.command("unblock", cls=Command)
 @click.argument("name", default="")
-@click.option("--lane", default="", help="As it was given to `taskq block`.")
+@click.option("--lane", default="", help="The lane that was passed to `taskq block`.")
 @cluster_options
 def unblock_command(
     name: str, lane: str, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
-    """Let blocked tasks go on."""
+    """Remove a block."""
     words = _named(name, lane)
     with connected(url, request_timeout) as client:
         client.blocks.lift(name, lane=lane)
@@ -92,7 +101,7 @@ def unblock_command(
 @click.command("blocks", cls=Command)
 @cluster_options
 def blocks_command(url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Show what is blocked."""
+    """List the active blocks."""
     from taskq.cli.terminal.table import table
 
     with connected(url, request_timeout) as client:

@@ -13,12 +13,12 @@ from taskq.limits import WEIGHT_MAX
 
 @click.group("lanes", cls=CommandGroup)
 def lanes_command() -> None:
-    """Tenants that share the workers of a queue."""
+    """List and weight lanes, the tenants that share a queue's workers."""
 
 
 @lanes_command.command("list")
-@click.option("--queue", shell_complete=queue_names, help="Only the lanes of this queue.")
-@click.option("--limit", type=click.IntRange(1), help="At most so many.")
+@click.option("--queue", shell_complete=queue_names, help="Show only the lanes of this queue.")
+@click.option("--limit", type=click.IntRange(1), help="Maximum number of lanes to show.")
 @cluster_options
 def list_lanes(
     queue: str | None, limit: int | None, url: str | None, request_timeout: float, as_json: bool
@@ -31,7 +31,7 @@ def list_lanes(
     if as_json:
         print_json({"lanes": lanes})
     elif not lanes:
-        note("No lanes: a lane is there while it has tasks that have not ended.")
+        note("No lanes. A lane exists while it has unfinished tasks.")
     else:
         rows = [
             (
@@ -55,7 +55,7 @@ def list_lanes(
 def weigh_lane(
     lane: str, weight: int, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
-    """Give a lane WEIGHT times the workers' time that others get. The usual weight is 1."""
+    """Set a lane's relative share of worker time. The default weight is 1."""
     with connected(url, request_timeout) as client:
         client.lanes.weight(lane, weight)
     if as_json:

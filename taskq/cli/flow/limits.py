@@ -15,7 +15,7 @@ from taskq.text.spelling import plain
 
 @click.group("limits", cls=CommandGroup)
 def limits_command() -> None:
-    """Rates and concurrency that hold over all workers."""
+    """Manage rate and concurrency limits across all workers."""
 
 
 @limits_command.command("list")
@@ -29,7 +29,7 @@ def list_limits(url: str | None, request_timeout: float, as_json: bool) -> None:
     if as_json:
         print_json({"limits": limits})
     elif not limits:
-        note("No limits. To make one: taskq limits put NAME --rate 10/s --concurrency 5")
+        note("No limits. To create one: taskq limits put NAME --rate 10/s --concurrency 5")
     else:
         rows = [
             (
@@ -50,8 +50,12 @@ def list_limits(url: str | None, request_timeout: float, as_json: bool) -> None:
 
 @limits_command.command("put")
 @click.argument("name")
-@click.option("--rate", metavar="RATE", help="Runs that may start, e.g. 10/s, 500/m or 3/10s.")
-@click.option("--concurrency", type=click.IntRange(1, CONCURRENCY_MAX), help="Runs at once.")
+@click.option("--rate", metavar="RATE", help="Maximum start rate, e.g. 10/s, 500/m or 3/10s.")
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1, CONCURRENCY_MAX),
+    help="Maximum number of concurrent runs.",
+)
 @cluster_options
 def put_limit(
     name: str,
@@ -61,7 +65,7 @@ def put_limit(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Make a limit, or set it anew. An option that is left out means no bound."""
+    """Create or replace a limit. An omitted option means unlimited."""
     warn(duration_warning(rate or ""))
     try:
         rate = None if rate is None else rate_text(*parse_rate(plain(rate)))
@@ -74,13 +78,15 @@ def put_limit(
 
 @limits_command.command("close")
 @click.argument("name")
-@click.option("--for", "secs", type=DURATION, required=True, help="How long, e.g. 10m.")
-@click.option("--note", "why", default="", help="Shown with the tasks that wait.")
+@click.option(
+    "--for", "secs", type=DURATION, required=True, help="How long to close the limit, e.g. 10m."
+)
+@click.option("--note", "why", default="", help="Note to show with the waiting tasks.")
 @cluster_options
 def close_limit(
     name: str, secs: float, why: str, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
-    """Start no task of a limit for a time. Running tasks go on."""
+    """Stop a limit's tasks from starting for a time. Running tasks continue."""
     with connected(url, request_timeout) as client:
         client.limits.close(name, secs, note=why)
     _done(as_json, name, "closed", f"closed for {duration_text(secs)}")
@@ -90,7 +96,7 @@ def close_limit(
 @click.argument("name")
 @cluster_options
 def open_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Open a closed limit before its time."""
+    """Reopen a closed limit early."""
     with connected(url, request_timeout) as client:
         client.limits.open(name)
     _done(as_json, name, "opened", "open")
@@ -100,10 +106,10 @@ def open_limit(name: str, url: str | None, request_timeout: float, as_json: bool
 @click.argument("name")
 @cluster_options
 def delete_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Delete a limit. Its tasks go on; new ones that name it are refused."""
+    """Delete a limit. Its tasks still run; new ones that use it are refused."""
     with connected(url, request_timeout) as client:
         client.limits.delete(name)
-    _done(as_json, name, "deleted", "deleted; new tasks that name it are refused")
+    _done(as_json, name, "deleted", "deleted; new tasks that use it are refused")
 
 
 def _done(as_json: bool, name: str, act: str, words: str) -> None:

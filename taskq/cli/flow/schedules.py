@@ -80,7 +80,7 @@ def schedules_command() -> None:
 
 
 @schedules_command.command("list")
-@click.option("--queue", shell_complete=queue_names, help="Only the schedules of this queue.")
+@click.option("--queue", shell_complete=queue_names, help="Show only the schedules of this queue.")
 @cluster_options
 def list_schedules(
     queue: str | None, url: str | None, request_timeout: float, as_json: bool
@@ -136,7 +136,6 @@ def show_schedule(
     type=click.Choice(CATCH_UPS, case_sensitive=False),
     help="Which due times to run after an outage. Default: last.",
 )
-@click.option("--grace", type=DURATION, help="A due time this late always runs. Default: 10s.")
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags(*SET_BY_SCHEDULE)
@@ -227,14 +226,19 @@ def trigger_schedule(name: str, url: str | None, request_timeout: float, as_json
 
 @schedules_command.command("backfill")
 @name_argument
-@click.option("--since", required=True, metavar="DATE", help="2027-01-31, or how long ago: 3d.")
+@click.option(
+    "--since",
+    required=True,
+    metavar="DATE",
+    help="A date (2027-01-31) or a duration before now (3d).",
+)
 @click.option("--until", metavar="DATE", help="Default: now.")
 @click.option(
     "--limit",
     type=click.IntRange(1),
     default=BACKFILL_COUNT,
     show_default=True,
-    help="With more due times than this, nothing is submitted.",
+    help="Submit nothing if there are more due times than this.",
 )
 @cluster_options
 def backfill_schedule(

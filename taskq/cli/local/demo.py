@@ -33,11 +33,11 @@ WATCH_SECS = 0.3
 
 
 @click.command("demo", cls=Command)
-@click.option("--once", is_flag=True, help="End after the totals.")
+@click.option("--once", is_flag=True, help="Exit after printing the totals.")
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
-              help="Folder for the tasks. Default: a temporary one.")  # fmt: skip
+              help="Data folder. Default: a temporary folder.")  # fmt: skip
 @click.option("--concurrency", type=click.IntRange(1), default=os.cpu_count() or 2,
-              help="Tasks at a time. Default: the number of processors.")  # fmt: skip
+              help="Number of concurrent tasks. Default: the number of processors.")  # fmt: skip
 @click.option("--files", "file_count", type=click.IntRange(1), help="Count at most N files.",
               metavar="N")  # fmt: skip
 @json_option
@@ -107,9 +107,9 @@ def _look(cluster: LocalCluster, worker: Child) -> None:
     for text in cluster.look():
         note(text)
     if cluster.given_up:
-        raise Failure("No node of the cluster can be kept running.")
+        raise Failure("All nodes of the cluster keep failing.")
     if worker.status is not None:
-        raise Failure(f"The worker ended (exit {worker.status}):\n{worker.last_words()}")
+        raise Failure(f"The worker exited with status {worker.status}:\n{worker.last_words()}")
 
 
 def _run(
@@ -164,8 +164,8 @@ def _show_totals(totals: Totals, secs: float, direct: Totals, direct_secs: float
 
 def _show_outage(outage: Outage) -> None:
     print_text(
-        f"{outage.killed} led and was killed half-way; {outage.leader} took over. Nothing was "
-        f"carried out for {outage.secs:.2f} s."
+        f"The leader {outage.killed} was killed half-way; {outage.leader} took over. The cluster"
+        f" was unavailable for {outage.secs:.2f} s."
     )
 
 
@@ -176,12 +176,13 @@ def _stay(cluster: LocalCluster, worker: Child) -> None:
         program = shlex.quote(os.path.relpath(sys.argv[0]))
     example = shlex.quote('["/etc/hosts"]')
     print_text(
-        f"\nThe cluster and the worker go on running. Try, in another terminal:\n\n"
+        "\n"
+        "The cluster and the worker are still running. Try this in another terminal:\n\n"
         f"  export TASKQ_URL={cluster.url}\n"
         f"  {program} submit {QUEUE} --json-args {example} --wait\n"
         f"  {program} stats\n"
         f"  {program} cluster status --watch\n\n"
-        f"Ctrl-C stops everything."
+        "Ctrl-C stops everything."
     )
     try:
         while True:

@@ -60,7 +60,7 @@ async def count_and_strike(
 
 
 async def strike(cluster: LocalCluster, when: asyncio.Event) -> Outage:
-    """Kills the leader, and waits until another node leads and carries commands out."""
+    """Kills the leader, and waits until another node is the leader and carries commands out."""
     async with AsyncClient(cluster.url, name="taskq demo probe") as client:
         probe = Probe(client)
         probing = asyncio.create_task(probe.run())

@@ -26,7 +26,7 @@ from taskq.functions.target import WorkerError, parse_target
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Keep the tasks in this folder. Default: nothing is kept.",
+    help="Keep the tasks in this folder. Default: tasks are not kept.",
 )
 @click.option(
     "--port", type=click.IntRange(0, 65535), help="The broker's port. Default: 6379, or a free one."
@@ -63,7 +63,7 @@ def dev_command(
                 reloader.look()
                 time.sleep(LOOK_SECS)
             reloader.stop(LOOK_SECS)
-            raise Failure(f"The broker ended by itself (exit {broker.status}).")
+            raise Failure(f"The broker exited unexpectedly with status {broker.status}.")
         except Interrupted:
             events.aside("stopping", "\nStopping the worker and the broker ...")
         finally:

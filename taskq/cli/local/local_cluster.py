@@ -56,7 +56,7 @@ class Node:
             return []
         self.process, self._started, self._again_at = self._start(), now, None
         self._killed = False
-        return [f"{self.name} is started again."]
+        return [f"Restarting {self.name}."]
 
     def kill(self) -> None:
         """Kills the process, as a crash would. It is restarted as after any other end."""
@@ -71,15 +71,15 @@ class Node:
         if self._killed:
             return f"{self.name} was killed."
         words = self.process.last_words(3)
-        text = f"{self.name} ended ({_how(self.process.status)})"
+        text = f"{self.name} exited ({_how(self.process.status)})"
         if self.given_up:
-            text += f" {self.short_lives} times and is not started again"
+            text += f" {self.short_lives} times and will not be restarted"
         log = f" Its log: {self.process.log}." if self.process.log else ""
-        return f"{text}.{log}" + (f" It ends with:\n{words}" if words else "")
+        return f"{text}.{log}" + (f" Last lines:\n{words}" if words else "")
 
 
 def _how(status: int | None) -> str:
-    return f"signal {-status}" if status is not None and status < 0 else f"exit {status}"
+    return f"signal {-status}" if status is not None and status < 0 else f"status {status}"
 
 
 class LocalCluster:

@@ -35,7 +35,7 @@ def nodes_in(data: Path) -> int | None:
     try:
         note = json.loads((data / _NOTE).read_text())
         if note["format"] > FORMAT:
-            raise Failure(f"{data} was made by a later version of taskq.")
+            raise Failure(f"{data} was created by a newer version of taskq.")
         return int(note["nodes"])
     except FileNotFoundError:
         return None
@@ -48,7 +48,7 @@ def claim(data: Path, count: int) -> None:
     as many. Raises Failure."""
     if (data / "node.json").exists():
         raise Failure(
-            f"{data} holds the tasks of a single broker. Leave out --nodes, or name another folder"
+            f"{data} holds the tasks of a single broker. Omit --nodes, or choose another folder"
             " with --data."
         )
     there = nodes_in(data)
@@ -100,7 +100,7 @@ def ports_from(first: int, count: int) -> list[int]:
     busy = [port for port in ports if port > 65_535 or not is_free(port)]
     if busy:
         raise Failure(
-            f"Port {busy[0]} is in use by another program; --port names the first of {count} ports"
-            " (0: any free ones)."
+            f"Port {busy[0]} is in use by another program; --port sets the first of {count} ports"
+            " (0: any free ports)."
         )
     return ports

@@ -46,7 +46,7 @@ class Reloader:
             self._replace(changed)
         elif self._worker is not None and (code := self._worker.status) is not None:
             self._worker = None
-            text = f"The worker ended (exit {code}). It starts again when a file changes."
+            text = f"The worker exited with status {code}. It will restart when a file changes."
             self._events.aside("worker", text)
 
     def _replace(self, changed: list[Path]) -> None:

@@ -38,11 +38,16 @@ def choose_port(wanted: int | None, ends: contextlib.ExitStack) -> int:
     ends."""
     if wanted is not None:
         if wanted and not is_free(wanted):
-            raise Failure(f"Port {wanted} is in use by another program; --port names another one.")
+            raise Failure(
+                f"Port {wanted} is in use by another program; choose another one with --port."
+            )
         return wanted
     if take([PORT_DEFAULT], ends):
         return PORT_DEFAULT
-    note(f"Port {PORT_DEFAULT} is in use by another program; taking a free one (--port names one).")
+    note(
+        f"Port {PORT_DEFAULT} is in use by another program; using a free port (choose one with"
+        " --port)."
+    )
     return 0
 
 
@@ -56,15 +61,15 @@ def choose_ports(wanted: int | None, count: int, ends: contextlib.ExitStack) -> 
         return list(usual)
     if wanted is None:
         note(
-            f"One of the ports {usual[0]} to {usual[-1]} is in use by another program; taking free "
-            f"ones (--port names others)."
+            f"One of the ports {usual[0]} to {usual[-1]} is in use by another program; using free"
+            " ports (choose them with --port)."
         )
     return free_ports(count)
 
 
 def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
     if count % 2 == 0:
-        text = f"must be odd: {count} nodes survive no more failures than {count - 1}"
+        text = f"must be odd: {count} nodes tolerate no more failures than {count - 1}"
         raise click.BadParameter(text, param=option)
     return count
 
@@ -77,19 +82,20 @@ def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
     default=1,
     show_default=True,
     callback=_odd,
-    help="Number of nodes. A cluster of 3 goes on when one of them crashes.",
+    help="Number of nodes. A cluster of 3 tolerates the failure of one.",
 )
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
     default=Path("data"),
     show_default=True,
-    help="Folder for the tasks.",
+    help="Data folder.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
-    help="Port of the first node; the others take the next ones. Default: 6379, or free ones.",
+    help="Port of the first node; the others use the following ports. Default: 6379, or free"
+    " ports.",
 )
 @click.option(
     "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info"
@@ -197,7 +203,7 @@ def _run_broker(
     nodes = [_node(leader, served["broker"], served)]
     events.answer("ready", "\n".join(told), **_ready(broker.url, data, leader, nodes))
     code = broker.wait()
-    events.aside("ended", f"The broker ended by itself (exit {code}).")
+    events.aside("ended", f"The broker exited unexpectedly with status {code}.")
 
 
 def _node(node_id: str, address: str, served: Mapping[str, str]) -> dict[str, Any]:
@@ -260,12 +266,12 @@ def _run_cluster(
             f"Cluster of {len(ports)} nodes, tasks and logs in {data}. Ctrl-C stops it.",
             *(f"  {one['node_id']}  {one['address']}  metrics {one['metrics']}" for one in nodes),
             *_doors(served.values()),
-            f"{leader} leads." if leader else "THERE IS NO LEADER YET: see the logs.",
+            f"{leader} is the leader." if leader else "THERE IS NO LEADER YET: see the logs.",
             f"In another terminal: export TASKQ_URL={cluster.url}",
         ]
         events.answer("ready", "\n".join(told), **_ready(cluster.url, data, leader, nodes))
         _watch(events, client, cluster, leader)
-    events.aside("ended", "No node can be kept running.")
+    events.aside("ended", "All nodes keep failing.")
 
 
 def _look(events: Events, cluster: LocalCluster) -> None:
@@ -295,7 +301,7 @@ def _watch(events: Events, client: Client, cluster: LocalCluster, leader: str) -
         status = status_of(client)
         now = "" if status is None else status.leader
         if status is not None and now and now != leader:
-            text = f"{now} leads now (term {status.term})."
+            text = f"{now} is now the leader (term {status.term})."
             events.aside("leader", text, leader=now, term=status.term)
         elif leader and not now:
             events.aside("leader", "There is no leader now.", leader="", term=None)

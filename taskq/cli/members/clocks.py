@@ -12,13 +12,13 @@ def clock_text(status: ClusterStatus) -> str:
     far = duration_text(abs(status.clock_ahead_ms) / 1000)
     if status.clock == ClockState.JUMPED:
         return (
-            f"{far} ahead of the cluster's wall time: the clocks were set, or all nodes were down. "
-            "Tasks for a date wait until the clocks have run evenly for 30 s"
+            f"{far} ahead of the cluster's wall time: the clocks were changed, or all nodes were"
+            " down. Tasks scheduled for a date wait until the clocks have been stable for 30 s"
         )
     if status.clock == ClockState.AHEAD:
         return (
-            f"{far} behind the cluster's wall time: tasks for a date start too early. "
-            "After taskq cluster upgrade the wall time goes back"
+            f"{far} behind the cluster's wall time: tasks scheduled for a date start too early."
+            " Run taskq cluster upgrade to let the wall time be corrected"
         )
     when = datetime_of(status.wall_set_wall_ms)
     if when is None:
@@ -27,6 +27,6 @@ def clock_text(status: ClusterStatus) -> str:
     if status.wall_set_by_ms < 0:
         return f"the cluster's wall time was set back by {far} at {when:%Y-%m-%d %H:%M} UTC"
     return (
-        f"the cluster's wall time was set forward by {far} at {when:%Y-%m-%d %H:%M} UTC: "
-        "the clocks were set, or all nodes were down"
+        f"the cluster's wall time was set forward by {far} at {when:%Y-%m-%d %H:%M} UTC: the"
+        " clocks were changed, or all nodes were down"
     )

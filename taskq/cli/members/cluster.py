@@ -41,6 +41,7 @@ from taskq.text.duration import duration_text
 LEADER_TIMEOUT_SECS = 2.0
 WATCH_SECS = 1.0
 # So begins the state of a node that was not added when it wrote it. It may be a member by now.
+# How nodes of every version begin this state (`cluster/replication/links/note.py`).
 NO_MEMBER_YET = "no member yet"
 _CLEAR = "\x1b[H\x1b[2J"
 
@@ -73,7 +74,7 @@ for command in (
 
 
 @cluster_command.command("status")
-@click.option("--watch", is_flag=True, help="Show it again every second, until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Refresh every second until Ctrl-C.")
 @cluster_options
 @click.pass_context
 def cluster_status(
@@ -81,7 +82,7 @@ def cluster_status(
 ) -> None:
     """Show the members, the leader, and how up to date each member is.
 
-    Asks all nodes of the url and all members. If there is no leader, the exit code is 1. With
+    Asks all nodes in the URL and all members. If there is no leader, the exit code is 1. With
     --watch and --json, it prints one JSON document a line.
     """
     with connected(url, request_timeout) as client:
@@ -102,7 +103,7 @@ def cluster_status(
 def transfer_lead(node: str, url: str | None, request_timeout: float, as_json: bool) -> None:
     """Make NODE the leader, or the member that is most up to date.
 
-    No request fails meanwhile. The command ends when another node leads.
+    No request fails meanwhile. The command ends when another node is the leader.
     """
     with connected(url, request_timeout) as client:
         if node:
@@ -111,7 +112,7 @@ def transfer_lead(node: str, url: str | None, request_timeout: float, as_json: b
     if as_json:
         print_json(done)
     else:
-        print_text(f"{done.leader} leads now (term {done.term}).")
+        print_text(f"{done.leader} is now the leader (term {done.term}).")
 
 
 def _check_target(node: str, status: ClusterStatus) -> None:
@@ -122,7 +123,7 @@ def _check_target(node: str, status: ClusterStatus) -> None:
         names = list_text(member.node_id for member in members)
         raise Failure(f"{node} is not a member of the cluster; the members are {names}.")
     if found[0] in (MemberRole.UNREACHABLE, MemberRole.NON_VOTING, *OUTSIDE):
-        raise Failure(f"{node} cannot lead now: it is {found[0]}.")
+        raise Failure(f"{node} cannot become the leader now: it is {found[0]}.")
 
 
 def ask(client: Client) -> ClusterStatus:
@@ -245,7 +246,7 @@ def drawn(status: ClusterStatus, unasked: Sequence[str] | None = None) -> list[A
         ),
         verdict(status, members, unasked),
         *(
-            _counts_for_nothing(one)
+            _no_vote(one)
             for one in members
             if one.role == MemberRole.REMOVED and one.node_id != status.node_id
         ),
@@ -283,48 +284,46 @@ def verdict(
     for all members without an address."""
     own = next((one for one in members if one.node_id == status.node_id), None)
     if own is not None and own.role in OUTSIDE:
-        return _counts_for_nothing(own)
+        return _no_vote(own)
     if not status.cluster_id:
-        return "The cluster is being founded. It serves as soon as all its first members are there."
+        return (
+            "The cluster is being founded. It accepts requests once all founding members have"
+            " started."
+        )
     if not status.leader:
-        return _nobody_leads(members, unasked)
+        return _no_leader(members, unasked)
     leader = next((one for one in members if one.node_id == status.leader), None)
     if leader is not None and leader.condition in (Condition.DISK_STUCK, Condition.DISK_FULL):
         return _hampered(leader, members)
     count, needed = len(voters(members)), majority(members)
-    serving = sum(map(relied_on, voters(members)))
-    present = _present(serving, count)
-    spare = serving - needed
-    verb = "serves" if count == 1 else "serve"
+    healthy = sum(map(relied_on, voters(members)))
+    if healthy == count == 1:
+        return "The only node is healthy; the cluster stops if it fails."
+    nodes = f"{healthy} of {count}" if healthy < count else f"All {count}"
+    text = f"{nodes} nodes {'is' if healthy == 1 else 'are'} healthy"
+    more = " more" if healthy < count else ""
+    spare = healthy - needed
     if spare < 1:
-        loss = "the loss of another one" if serving < count else "the loss of one"
-        return f"{present} {verb}; {'its loss' if count == 1 else loss} stops the cluster."
-    how_many = "one" if spare == 1 else spare
-    return f"{present} {verb}; the cluster goes on without any {how_many} of them."
+        return f"{text}; the cluster stops if one{more} fails."
+    return f"{text}; {'one' if spare == 1 else spare}{more} may fail."
 
 
 def _hampered(leader: MemberView, members: list[MemberView]) -> str:
     """The sentence for a leader with a bad disk: its condition, and the way out if there is one."""
     able = any(map(relied_on, voters(members)))
-    way_out = " `taskq cluster transfer` hands the lead to another node." if able else ""
-    return f"{leader.node_id} leads, but {leader.state}.{way_out}"
+    way_out = " `taskq cluster transfer` makes another node the leader." if able else ""
+    return f"{leader.node_id} is the leader, but {leader.state}.{way_out}"
 
 
-def _present(serving: int, count: int) -> str:
-    if count == 1 and serving:
-        return "The only member"
-    return f"{serving} of {count} members" if serving < count else f"All {count} members"
-
-
-def _nobody_leads(members: list[MemberView], unasked: Sequence[str] | None) -> str:
+def _no_leader(members: list[MemberView], unasked: Sequence[str] | None) -> str:
     """The sentence for a cluster without a leader: which members are missing, and what to do. A
     command that loses data is named only if nothing else can help."""
     count, needed = len(voters(members)), majority(members)
     counted = sum(one.role in COUNTED for one in voters(members))
     gone = missing(members)
     text = (
-        f"NOBODY LEADS: requests wait. {_present(counted, count)} can be counted on; {needed} must"
-        f" reach each other for one of them to lead.{f' Missing: {gone}.' if gone else ''}"
+        f"NO LEADER: requests are waiting. {counted} of {count} nodes available; {needed} must"
+        f" reach each other to elect a leader.{f' Missing: {gone}.' if gone else ''}"
     )
     lost = [one for one in voters(members) if one.role not in COUNTED]
     if unasked is None:
@@ -334,13 +333,13 @@ def _nobody_leads(members: list[MemberView], unasked: Sequence[str] | None) -> s
     if unasked:
         were = "was" if len(unasked) == 1 else "were"
         return (
-            f"{text} {list_text(unasked)} {were} not asked: no node knows the address for clients."
-            " Name all nodes in --url, and try again."
+            f"{text} {list_text(unasked)} {were} not queried, because no node knows the client"
+            " address. List all nodes in --url and try again."
         )
     return f"{text} {REMEDY}"
 
 
-def _counts_for_nothing(member: MemberView) -> str:
+def _no_vote(member: MemberView) -> str:
     return f"{member.node_id} has no vote: {member.state or member.role}."
 
 

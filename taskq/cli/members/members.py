@@ -37,7 +37,7 @@ patience_option = click.option(
     type=DURATION,
     default=PATIENCE,
     show_default=True,
-    help="How long to wait. After that the change may still be completed.",
+    help="How long to wait. The change may still complete after that.",
 )
 
 
@@ -52,8 +52,8 @@ def add_member(
     """Make NODE a member. ADDRESS is its Raft port (host:port).
 
     Start the node first, with an empty data folder, raft.enabled, and raft.peers naming the members
-    and itself. It gets the log while the cluster goes on, and becomes a member when it has caught
-    up.
+    and itself. It gets the log while the cluster keeps running, and becomes a member when it has
+    caught up.
     """
     with connected(url, request_timeout) as client:
         done = _insist(client, AddMember(node, address), patience)
@@ -71,8 +71,8 @@ def remove_member(
 ) -> None:
     """Remove NODE from the cluster, or stop adding it.
 
-    It is refused if the remaining members would have no majority. If NODE leads, another member
-    takes over first. A removed node serves no requests; you can stop it at any time.
+    It is refused if the remaining members would have no majority. If NODE is the leader, another
+    member takes over first. A removed node serves no requests; you can stop it at any time.
     """
     with connected(url, request_timeout) as client:
         done = _insist(client, RemoveMember(node), patience)
@@ -96,7 +96,7 @@ def replace_member(
 ) -> None:
     """Replace OLD by NEW, whose Raft port is at ADDRESS: add NEW, then remove OLD.
 
-    OLD may be gone for good. If its removal is refused, NEW stays a member, and the same command
+    OLD need not be running. If its removal is refused, NEW stays a member, and the same command
     continues from there.
     """
     if old == new:
@@ -122,7 +122,7 @@ def _insist(client: Client, change: AddMember | RemoveMember, patience: float) -
         return _asked_until_done(client, change, patience)
     except KeyboardInterrupt:
         note("")
-        text = "If the change has begun, it goes on; the same command shows its progress"
+        text = "If the change has started, it continues; the same command shows its progress"
         if isinstance(change, AddMember):
             text += f", and `taskq cluster remove {change.node_id}` stops it"
         note(f"{text}.")
@@ -154,8 +154,8 @@ def _asked_until_done(
             teller.trouble(text)
         if time.monotonic() >= until:
             raise Failure(
-                f"Not done after {duration_text(patience)} ({change.node_id}: {text}). The change"
-                " may still be completed. Run the same command again to wait for it."
+                f"Not finished after {duration_text(patience)} ({change.node_id}: {text}). The"
+                " change may still complete. Run the same command again to wait for it."
             )
         time.sleep(AGAIN_SECS)
 
@@ -207,9 +207,9 @@ def _advice(done: MemberChange) -> str:
     """The raft.peers that all members need: a node that has lost its disk knows the others only
     from its configuration."""
     peers = ",".join(f"{one}={at or PLACE}" for one, at in done.members)
-    text = f"Before a member is restarted, set its raft.peers to all members: {peers}"
+    text = f"Before you restart a member, list all members in its raft.peers: {peers}"
     unknown = [one for one, at in done.members if not at]
     if not unknown:
         return text
     what = "address of the Raft port" if len(unknown) == 1 else "addresses of the Raft ports"
-    return f"{text}\nReplace {PLACE} by the {what} of {list_text(unknown)}."
+    return f"{text}\nReplace {PLACE} with the {what} of {list_text(unknown)}."

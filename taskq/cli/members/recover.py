@@ -33,9 +33,9 @@ FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
 )
 @json_option
 def examine_command(folders: tuple[Path, ...], as_json: bool) -> None:
-    """Show how much of the log each stopped node has, and which has most.
+    """Show how much of the log each stopped node has, and which is most recent.
 
-    Nothing is changed. If most members are lost for good, see `taskq cluster recover`.
+    Nothing is changed. If most members are permanently lost, see `taskq cluster recover`.
     """
     require_broker("cluster examine")
     found = [_examine(folder) for folder in folders]
@@ -63,7 +63,7 @@ def examine_command(folders: tuple[Path, ...], as_json: bool) -> None:
     if len({one.cluster_id for one in found}) > 1:
         note("These folders belong to different clusters, so they cannot be compared.")
     elif len(found) > 1:
-        print_text(f"{best.node_id} has most of the log (highest last term, then last entry).")
+        print_text(f"{best.node_id} has the most recent log (highest last term, then last entry).")
 
 
 @click.command("recover", cls=Command)
@@ -75,14 +75,20 @@ def examine_command(folders: tuple[Path, ...], as_json: bool) -> None:
     type=FOLDER,
     help="Data folder of a stopped node.",
 )
-@click.option("--accept-loss", is_flag=True, help="Required: entries of lost nodes are lost.")
-@click.option("--node-id", metavar="ID", help="The node's id, instead of typing it when asked.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Required. Accept the loss of entries that only the lost nodes had.",
+)
+@click.option(
+    "--node-id", metavar="ID", help="Confirm with the node's id instead of typing it at the prompt."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def recover_command(
     folder: Path, accept_loss: bool, node_id: str | None, yes: bool, as_json: bool
 ) -> None:
-    """Let one stopped node continue alone, after most members were lost for good.
+    """Let one stopped node continue alone, after losing a majority permanently.
 
     It becomes the only member of a new cluster, with everything in its own log. Acknowledged data
     that only the lost nodes had is gone. The old members cannot join with their old data: start
@@ -101,7 +107,7 @@ def recover_command(
     if problems:
         raise Failure(f"Nothing was changed: {'; '.join(problems)}")
     if not accept_loss:
-        raise Failure("Nothing was changed. --accept-loss recovers the node.")
+        raise Failure("Nothing was changed. Pass --accept-loss to recover the node.")
     if not _agreed(found, node_id, yes):
         raise Failure(f"Nothing was changed: the folder belongs to {found.node_id}.")
     try:
@@ -113,7 +119,7 @@ def recover_command(
         print_json(document | {"cluster_id": done.cluster_id, "kept": str(done.kept)})
         return
     print_text(f"{found.node_id} is the only member of the new cluster {done.cluster_id}.")
-    print_text("Start it as before. For each other node: empty its data folder, start it with this")
+    print_text("Start it as usual. For each other node: empty its data folder, start it with this")
     print_text("node in raft.peers, and add it with `taskq cluster add`.")
 
 
@@ -154,7 +160,7 @@ def _agreed(found: Findings, node_id: str | None, yes: bool) -> bool:
         return True
     if not sys.stdin.isatty():
         return False
-    sys.stderr.write(f"Type the node's id, {visible(found.node_id)}, to go on: ")
+    sys.stderr.write(f"Type the node's id, {visible(found.node_id)}, to continue: ")
     sys.stderr.flush()
     return sys.stdin.readline().strip() == found.node_id
 

@@ -45,7 +45,7 @@ Answers = dict[Address, ClusterStatus | None]
 
 
 def survey(client: Client, first: ClusterStatus) -> Survey:
-    """Asks all nodes of the url, and all members that they name. `first`: an answer that is already
+    """Asks all nodes in the URL, and all members that they name. `first`: an answer that is already
     there. Never raises TaskqError."""
     asked = ask_all(client, first)
     answers = [one for one in asked.values() if one is not None]
@@ -74,7 +74,9 @@ def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:
     for node_id, own_addresses in places.items():
         copies = sorted(own_addresses - {members.get(node_id)})
         if len(own_addresses) > 1 and copies:
-            found.append(f"{node_id} runs twice: stop the copy at {' and at '.join(copies)}.")
+            found.append(
+                f"{node_id} is running twice: stop the duplicate at {' and at '.join(copies)}."
+            )
     return found
 
 
@@ -178,9 +180,9 @@ def _beside_leader(
         return member._replace(state=own.state, condition=own.condition)
     view = _own_view(answers[member.node_id], best.leader)
     if view is not None and view.state and view.condition not in _CUT:
-        text = f"answers here; it says of {view.node_id}: {view.state}"
+        text = f"is reachable from here; it reports for {view.node_id}: {view.state}"
         return member._replace(state=text, condition=view.condition)
-    text = f"answers here, but is cut off from {best.leader}: look at the network between them"
+    text = f"is reachable from here, but cannot reach {best.leader}: check the network between them"
     return member._replace(state=text, condition=Condition.ONE_WAY.value)
 
 

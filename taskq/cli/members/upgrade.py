@@ -22,7 +22,7 @@ from taskq.results import ClusterStatus, MemberView
     type=click.IntRange(1, LEVEL_LIMIT),
     help="The new level. Default: the highest that all members can run.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @cluster_options
 def upgrade_cluster(
     level: int | None, yes: bool, url: str | None, request_timeout: float, as_json: bool
@@ -37,9 +37,13 @@ def upgrade_cluster(
         status: ClusterStatus = client.call(GetCluster())
         target = level or status.level_possible
         if target > status.level and not yes:
-            question = f"Raise the feature level from {status.level} to {target}, for good?"
+            question = (
+                f"Raise the feature level from {status.level} to {target}? This cannot be undone."
+            )
             if not ask_person(question):
-                raise Failure("Nothing was changed; --yes raises it without asking.")
+                raise Failure(
+                    "Nothing was changed. Pass --yes to raise the level without confirmation."
+                )
         done = client.call(UpgradeCluster(level or 0))
     if as_json:
         print_json(done)
@@ -54,7 +58,7 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
     told = f"{status.level}"
     silent = [member.node_id for member in members if not member.version]
     if not status.level_possible and silent:
-        return f"{told} ({list_text(silent)} not heard from)"
+        return f"{told} (no response from {list_text(silent)})"
     if status.level_possible > status.level:
         return (
             f"{told}; all members can run {status.level_possible}: taskq cluster upgrade raises it"

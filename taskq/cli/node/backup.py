@@ -39,11 +39,12 @@ def backup_command() -> None:
 
 @backup_command.command("create")
 @click.argument("file")
-@click.option("--node", default="", metavar="NODE", help="Read this node: its id or host:port.")
+@click.option("--node", default="", metavar="NODE", help="Node to read from: its id or host:port.")
 @click.option(
     "--stale",
     is_flag=True,
-    help="Take what is on the node's disk now. This works without a leader.",
+    help="Back up the node's disk as it is, possibly without the latest changes. This works without"
+    " a leader.",
 )
 @click.option("--overwrite", is_flag=True, help="Replace FILE if it exists.")
 @cluster_options
@@ -59,12 +60,12 @@ def create_backup(
     """Write the state of the cluster to FILE, or with - to standard output.
 
     The backup holds everything that was acknowledged before. It is read from a follower if there is
-    one, and the cluster goes on meanwhile. FILE appears when it is complete. Only you can read it,
-    because it holds all payloads and results.
+    one, and the cluster keeps running meanwhile. FILE appears when it is complete. Only you can
+    read it, because it holds all payloads and results.
     """
     path = None if file == STDOUT else Path(file)
     if path is None and sys.stdout.isatty():
-        raise Failure("A backup cannot be shown on a terminal: name a file, or use a pipe.")
+        raise Failure("Cannot write a backup to a terminal: specify a file, or use a pipe.")
     document = asyncio.run(_fetch(path, url, node, stale, overwrite, request_timeout))
     if path is None:
         note(f"{size_text(document['size'])}, entry {count_text(document['index'])}")
@@ -132,7 +133,7 @@ def verify_backup(file: str, as_json: bool) -> None:
     if as_json:
         print_json({"file": file, "whole": True, **document})
     else:
-        show(_facts(f"Backup {file}: whole", document))
+        show(_facts(f"Backup {file}: valid", document))
 
 
 @backup_command.command("restore")
@@ -142,7 +143,7 @@ def verify_backup(file: str, as_json: bool) -> None:
     required=True,
     metavar="DIR",
     type=click.Path(path_type=Path),
-    help="The new data folder. It must be missing or empty.",
+    help="The new data folder. It must be empty or not exist.",
 )
 @click.option(
     "--node-id", default="node1", show_default=True, help="The node's raft.node_id.", metavar="ID"
@@ -156,7 +157,7 @@ def verify_backup(file: str, as_json: bool) -> None:
 def restore_backup(
     file: str, data_dir: Path, node_id: str, form: str | None, as_json: bool
 ) -> None:
-    """Make the data folder of a new cluster from FILE (- for standard input).
+    """Create the data folder of a new cluster from FILE (- for standard input).
 
     Nothing is overwritten. The new cluster has one member, this node; `taskq cluster add` adds
     others. It continues from the moment of the backup: tasks that ran later run again.

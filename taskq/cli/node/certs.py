@@ -31,7 +31,7 @@ _NAME = re.compile(NAME_PATTERN)
 
 @click.group("certs", cls=CommandGroup)
 def certs_command() -> None:
-    """Make certificates for TLS, and show certificates."""
+    """Create and inspect TLS certificates."""
 
 
 def _nodes(
@@ -44,7 +44,7 @@ def _nodes(
             what = "expected NODE_ID=HOST,HOST..., such as node1=taskq1.example.org,10.0.0.1"
             raise click.BadParameter(f"{text}: {what}", param=option)
         if name in nodes:
-            raise click.BadParameter(f"{name} is named twice", param=option)
+            raise click.BadParameter(f"{name} is specified twice", param=option)
         nodes[name] = hosts.split(",")
     return nodes
 
@@ -52,7 +52,7 @@ def _nodes(
 def _clients(_: click.Context, option: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
     for name in given:
         if not _NAME.fullmatch(name):
-            text = f"{name!r}: allowed are 1 to 64 of A-Z a-z 0-9 . _ -"
+            text = f"{name!r}: must be 1 to 64 characters from A-Z a-z 0-9 . _ -"
             raise click.BadParameter(text, param=option)
     return given
 
@@ -64,7 +64,7 @@ def _clients(_: click.Context, option: click.Parameter, given: tuple[str, ...]) 
 @click.option("--client", "clients", multiple=True, metavar="NAME", callback=_clients,
               help="A client or worker that needs a certificate. May be repeated.")  # fmt: skip
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), default=DAYS_DEFAULT, show_default=True,
-              help="How long they are valid. The authority is valid for ten years.")  # fmt: skip
+              help="Validity of the certificates. The CA is valid for ten years.")  # fmt: skip
 @json_option
 def init_certificates(
     folder: Path,
@@ -73,9 +73,9 @@ def init_certificates(
     days: int,
     as_json: bool,
 ) -> None:
-    """Make an authority and certificates for nodes and clients in a folder.
+    """Create a CA and certificates for nodes and clients in a folder.
 
-    If the folder has an authority, it signs the new certificates. No file is ever overwritten. Keep
+    If the folder has a CA, it signs the new certificates. No file is ever overwritten. Keep
     ca.key apart from nodes and clients: it can make certificates for any node and client.
 
     \b
@@ -85,7 +85,7 @@ def init_certificates(
     from cluster.certificates.folder import FolderRefused, issue
 
     if not nodes and not clients:
-        raise click.UsageError("give at least one --node NODE_ID=HOST,... or --client NAME")
+        raise click.UsageError("specify at least one --node NODE_ID=HOST,... or --client NAME")
     try:
         made = issue(folder.absolute(), nodes, clients, days)
     except FolderRefused as refused:
@@ -95,7 +95,7 @@ def init_certificates(
         return
     print_text("\n".join(_lines(made, nodes)))
     if made.new:
-        note(f"Keep {made.ca_file.with_suffix('.key')} apart: it can make more certificates.")
+        note(f"Keep {made.ca_file.with_suffix('.key')} separate: it can sign more certificates.")
 
 
 def _document(made: Issued, nodes: dict[str, list[str]]) -> dict[str, Any]:
@@ -179,7 +179,7 @@ def _found(target: str) -> list[Certificate]:
         except NotPem as error:
             raise Failure(f"{target} {error}.") from error
         except ValueError as error:
-            raise Failure(f"{target} holds a damaged certificate.") from error
+            raise Failure(f"{target} contains a damaged certificate.") from error
     try:
         address = parse_address(target)
     except ValueError as error:

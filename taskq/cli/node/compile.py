@@ -31,6 +31,6 @@ def compile_command(as_json: bool) -> None:
     elif changed:
         print_text("Compiled. Restart the nodes of this installation, one at a time.")
     else:
-        print_text("This installation is compiled already.")
+        print_text("This installation is already compiled.")
     if wanted_build() == PURE:
-        note(f"Processes with {VARIABLE}={PURE}, as it is set here, still run pure Python.")
+        note(f"{VARIABLE}={PURE} is set here. Processes with this setting still run pure Python.")

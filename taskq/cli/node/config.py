@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 @click.command("config", cls=Command)
 @click.option("--config", "path", type=click.Path(dir_okay=False, path_type=Path),
               help="Configuration file (YAML).")  # fmt: skip
-@click.option("--example", is_flag=True, help="Print a file with all settings, explained.")
+@click.option("--example", is_flag=True, help="Print an example file that explains all settings.")
 @click.option("--check", is_flag=True, help="Only check whether the configuration is valid.")
 @json_option
 def config_command(path: Path | None, example: bool, check: bool, as_json: bool) -> None:
@@ -45,7 +45,7 @@ def config_command(path: Path | None, example: bool, check: bool, as_json: bool)
         print_json({"valid": True, "warnings": warnings, "settings": settings})
         return
     if check:
-        print_text("The configuration can be used.")
+        print_text("The configuration is valid.")
     else:
         from rich.text import Text
 

@@ -36,13 +36,13 @@ _QUEUES_SIZE_MAX = 200
 
 def _name(_context: click.Context, option: click.Parameter, value: str | None) -> str | None:
     if value is not None and not _NAME.fullmatch(value):
-        raise click.BadParameter("allowed are 1 to 64 of A-Z a-z 0-9 . _ -", param=option)
+        raise click.BadParameter("must be 1 to 64 characters from A-Z a-z 0-9 . _ -", param=option)
     return value
 
 
 def _queues(_context: click.Context, option: click.Parameter, value: str) -> str:
     if not 0 < len(value) <= _QUEUES_SIZE_MAX:
-        raise click.BadParameter(f"allowed are 1 to {_QUEUES_SIZE_MAX} characters", param=option)
+        raise click.BadParameter(f"must be 1 to {_QUEUES_SIZE_MAX} characters long", param=option)
     return value
 
 
@@ -52,7 +52,8 @@ def _rights(function: Function) -> Function:
         "--role",
         type=click.Choice(ROLES),
         required=True,
-        help="producer: submit, cancel and read. worker: claim and end tasks. admin: everything.",
+        help="producer: submit, cancel and read. worker: claim and finish tasks. admin:"
+        " everything.",
     )
     queues = click.option(
         "--queues",
@@ -60,7 +61,7 @@ def _rights(function: Function) -> Function:
         default="*",
         show_default=True,
         callback=_queues,
-        help="Queues that the key covers, as a pattern such as 'mail.*'.",
+        help="Queues that the key may access, as a pattern such as 'mail.*'.",
     )
     name = click.option("--name", callback=_name, help="Name of the key in logs.")
     return role(queues(name(function)))
@@ -84,7 +85,7 @@ def as_yaml(entry: dict[str, str]) -> str:
 
 @click.group("keys", cls=CommandGroup)
 def keys_command() -> None:
-    """Make API keys for auth.api_keys."""
+    """Create API keys for auth.api_keys."""
 
 
 @keys_command.command("create")
@@ -99,10 +100,10 @@ def keys_command() -> None:
 def create_key(
     role: str, queues: str, name: str | None, key_file: Path | None, as_json: bool
 ) -> None:
-    """Make a key. Print it once, with its entry for the configuration.
+    """Create a key. Print it once, with its entry for the configuration.
 
     Clients and workers need the key (TASKQ_API_KEY, or TASKQ_URL). The entry belongs to
-    auth.api_keys of every node. It holds only a hash, with which nobody can connect.
+    auth.api_keys of every node. It holds only a hash, which cannot be used to connect.
     """
     key = PREFIX + secrets.token_urlsafe(RANDOM_SIZE)
     entry = entry_of(hash_of(key), role, queues, name)
@@ -112,11 +113,11 @@ def create_key(
         print_json({"key": None if key_file is not None else key, "entry": entry})
         return
     if key_file is None:
-        note("The key, shown this once:")
+        note("The key (it will not be shown again):")
         print_text(key)
     else:
         note(f"The key is in {key_file}: TASKQ_API_KEY=@{key_file}")
-    note("Its entry for auth.api_keys of every node (auth.enabled must be true):")
+    note("Add this entry to auth.api_keys on every node (auth.enabled must be true):")
     print_text(as_yaml(entry))
 
 
@@ -153,9 +154,12 @@ def _read_key() -> str:
     else:
         key = _of_file(sys.stdin.buffer.read(FILE_SIZE_MAX))
     if not key or any(sign.isspace() for sign in key):
-        raise Failure("A key is one word; standard input had none, or several.")
+        raise Failure("Standard input must contain exactly one key, without spaces.")
     if len(key) > LENGTH_MAX:
-        raise Failure(f"A key has at most {LENGTH_MAX} characters.")
+        raise Failure(f"A key must be at most {LENGTH_MAX} characters long.")
     if len(key) < LENGTH_SAFE:
-        note("Warning: a short key can be guessed from its hash; `taskq keys create` makes one.")
+        note(
+            "Warning: a short key can be guessed from its hash. Use `taskq keys create` to"
+            " generate one."
+        )
     return key

@@ -14,14 +14,20 @@ from taskq.cli.terminal.output import ask, note, print_json, print_text
 
 @click.command("repair", cls=Command)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--yes", is_flag=True, help="Do not ask if no acknowledged data is lost.")
-@click.option("--accept-loss", is_flag=True, help="Do not ask, even if data is lost.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation, unless acknowledged data would be lost.",
+)
+@click.option(
+    "--accept-loss", is_flag=True, help="Do not ask for confirmation, even if data would be lost."
+)
 @click.option("--dry-run", is_flag=True, help="Only show what is damaged.")
 @click.option(
     "--skip-entry",
     type=click.IntRange(2),
     metavar="INDEX",
-    help="Skip a log entry that stops every node. Do the same on all nodes.",
+    help="Skip a log entry that crashes every node. Do the same on all nodes.",
 )
 @json_option
 def repair_command(
@@ -62,7 +68,8 @@ def repair_command(
             return
         if not _agreed(found.lossless, yes, accept_loss):
             raise Failure(
-                "Nothing was changed. --yes repairs if nothing is lost, --accept-loss always."
+                "Nothing was changed. Pass --yes to repair if no data is lost, or --accept-loss to"
+                " repair in any case."
             )
         done = repair(folder, accept_loss=not found.lossless)
     except StorageError as error:

@@ -24,13 +24,15 @@ def skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> No
         note("The changes in this entry will be lost, even if they were acknowledged. The other")
         note("nodes must skip the same entry, with the same checksum, before they are started.")
         if not ask(f"Skip entry {index} on this node?"):
-            raise Failure("Nothing was changed; --accept-loss skips it without asking.")
+            raise Failure(
+                "Nothing was changed. Pass --accept-loss to skip the entry without confirmation."
+            )
     add_skip(folder, found)
     if as_json:
         checksum = f"{found.checksum:08x}"
         print_json({"index": index, "term": found.term, "checksum": checksum, "content": content})
     else:
-        print_text(f"From its next start on, this node skips entry {index}.")
+        print_text(f"This node will skip entry {index} when it starts.")
 
 
 def _content(entry: bytes) -> str:

@@ -27,7 +27,7 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
     except RecursionError:
         raise ValueError("is nested too deeply") from None
     if not isinstance(values, list | dict):
-        raise ValueError("must be a list of arguments, or an object with their names")
+        raise ValueError("must be a list of positional arguments or an object of keyword arguments")
     flaw = JSON.flaw(values, "the value")
     if flaw:
         raise ValueError(flaw)

@@ -33,10 +33,12 @@ def dead_command() -> None:
 
 
 @dead_command.command("list")
-@click.option("--queue", help="Only dead tasks of this queue.", shell_complete=queue_names)
+@click.option("--queue", help="Show only dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
 @click.option("--group", is_flag=True, help="Count all failures by error, the most frequent first.")
-@click.option("--since", type=DURATION, help="With --group: only of this time, e.g. 1h.")
+@click.option(
+    "--since", type=DURATION, help="With --group: count only failures in this period, e.g. 1h."
+)
 @cluster_options
 def list_dead(
     queue: str | None,
@@ -47,12 +49,12 @@ def list_dead(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Show dead tasks with their reasons, the oldest death first.
+    """Show dead tasks with their reasons, oldest first.
 
-    On a terminal, tasks with equal errors stand together. In a pipe, each task is a row.
+    On a terminal, tasks with equal errors are grouped. In a pipe, each task is a row.
     """
     if since is not None and not group:
-        raise click.UsageError("--since needs --group.")
+        raise click.UsageError("--since requires --group.")
     if group:
         with connected(url, request_timeout) as client:
             show_failures(client, queue, since, limit, as_json=as_json)
@@ -153,7 +155,7 @@ def redrive_dead(
 @click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @cluster_options
 @click.pass_context
 def delete_dead(
@@ -166,18 +168,18 @@ def delete_dead(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Delete dead tasks for good."""
+    """Delete dead tasks permanently."""
     with connected(url, request_timeout) as client:
         wanted = _chosen(client, given, queue, every)
         if wanted and not yes and not ask(f"Delete {counted(len(wanted), 'dead task')}?"):
-            raise Failure("Nothing was deleted; --yes deletes without asking.")
+            raise Failure("Nothing was deleted. Pass --yes to delete without confirmation.")
         answers = _in_chunks(client.delete_dead, wanted)
     ctx.exit(_tell("deleted", wanted, answers, as_json))
 
 
 def _chosen(client: Client, given: tuple[Given, ...], queue: str | None, every: bool) -> list[UUID]:
     if sum([bool(given), queue is not None, every]) != 1:
-        raise click.UsageError("Give either ids of tasks, or --queue NAME, or --all.")
+        raise click.UsageError("Specify task ids, --queue NAME or --all.")
     if given:
         return list(all_whole(client, given))
     return [task.id for task in client.dead(queue=queue)]

@@ -68,4 +68,4 @@ def show_failures(
         latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
         _show_group(group.name, counts, f"{group.error}: {group.message}".strip(": "), [latest])
     if not found.complete:
-        note(f"Only the latest {count_text(found.seen)} failures were looked at: there are more.")
+        note(f"Only the latest {count_text(found.seen)} failures were examined; there are more.")

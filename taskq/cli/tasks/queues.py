@@ -55,7 +55,7 @@ def queue_rows(
         )
         for queue in queues
     ]
-    columns = ("queue", "why it waits", *counted, "lease", "ageing")
+    columns = ("queue", "waiting for", *counted, "lease", "ageing")
     spare = ("ageing", "lease", "retrying", "scheduled", "low", "high")
     return table(title, columns, rows, numbers=(*counted, "lease", "ageing"), spare=spare)
 
@@ -94,10 +94,13 @@ def list_queues(url: str | None, request_timeout: float, as_json: bool) -> None:
     "--ageing",
     type=DURATION,
     default=0.0,
-    help="An older task comes first if it is older by this much for each step of priority between"
-    " them. Default: off.",
+    help="Waiting time that raises a task's priority by one step. Default: off.",
 )
-@click.option("--lease", type=DURATION, help="Lease of its tasks. Default: the broker's.")
+@click.option(
+    "--lease",
+    type=DURATION,
+    help="Lease duration for the queue's tasks. Default: the broker's setting.",
+)
 @cluster_options
 def create_queue(
     name: str,
@@ -107,7 +110,7 @@ def create_queue(
     request_timeout: float,
     as_json: bool,
 ) -> None:
-    """Make a queue with settings of its own."""
+    """Create a queue with its own settings."""
     with connected(url, request_timeout) as client:
         client.create_queue(name, ageing=ageing, lease=lease)
     _done(as_json, name, "created")
@@ -117,7 +120,7 @@ def create_queue(
 @click.argument("name", shell_complete=queue_names)
 @cluster_options
 def pause_queue(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Give workers no more tasks of a queue. Running tasks go on."""
+    """Stop giving a queue's tasks to workers. Running tasks continue."""
     with connected(url, request_timeout) as client:
         client.pause_queue(name)
     _done(as_json, name, "paused")
@@ -127,7 +130,7 @@ def pause_queue(name: str, url: str | None, request_timeout: float, as_json: boo
 @click.argument("name", shell_complete=queue_names)
 @cluster_options
 def resume_queue(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
-    """Give workers tasks of a paused queue again."""
+    """Resume a paused queue."""
     with connected(url, request_timeout) as client:
         client.resume_queue(name)
     _done(as_json, name, "resumed")
@@ -135,17 +138,17 @@ def resume_queue(name: str, url: str | None, request_timeout: float, as_json: bo
 
 @queues_command.command("purge")
 @click.argument("name", shell_complete=queue_names)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @cluster_options
 def purge_queue(
     name: str, yes: bool, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
-    """Cancel all waiting and scheduled tasks of a queue. Running tasks go on."""
+    """Cancel all waiting and scheduled tasks of a queue. Running tasks continue."""
     with connected(url, request_timeout) as client:
         found = [queue for queue in client.queues() if queue.name == name]
         waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
         if not yes and not ask(f"Cancel {counted(waiting, 'waiting task')} of {name}?"):
-            raise Failure("Nothing was purged; --yes purges without asking.")
+            raise Failure("Nothing was purged. Pass --yes to purge without confirmation.")
         count = client.purge_queue(name)
     _done(as_json, name, "purged", count=count)
 

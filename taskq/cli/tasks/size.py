@@ -23,7 +23,11 @@ class Size(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3
             return value
         found = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([a-z]*)", value.strip().lower())
         if found is None or found[2] not in _UNITS or not (size := _bytes(found)):
-            self.fail(f"{value!r} is no size; write 500MB, 2GiB or a number of bytes.", param, ctx)
+            self.fail(
+                f"{value!r} is not a valid size; write 500MB, 2GiB or a number of bytes.",
+                param,
+                ctx,
+            )
         return size
 
 

@@ -66,11 +66,11 @@ def stats_command(url: str | None, request_timeout: float, as_json: bool) -> Non
         ]
     states = [(state_text(name), count_text(count)) for name, count in stats.states.items()]
     totals = [(name.replace("_", " "), count_text(count)) for name, count in stats.totals.items()]
-    title = "Own tasks" if limited else "Tasks by state"
+    title = "Internal tasks" if limited else "Tasks by state"
     tables = [table(title, ("state", "now"), states, numbers=("now",))]
     if not limited:
         columns = ("count", "total")
-        tables.append(table("Since the beginning", columns, totals, numbers=("total",)))
+        tables.append(table("Totals", columns, totals, numbers=("total",)))
     parts: list[Any] = [pairs("Cluster", cluster), "", side_by_side(*tables)]
     if queues:
         parts.append(queue_rows("Queues", queues))

@@ -105,7 +105,7 @@ def status_command(
 ) -> None:
     """Show the state and history of a task, and why it waits.
 
-    The beginning of the id is enough if no other id begins so.
+    A unique prefix of the id is enough.
     """
     with connected(url, request_timeout) as client:
         status = client.status(whole(client, given), args=not no_args)
@@ -127,7 +127,7 @@ def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> byt
     try:
         return client.result(task_id, timeout=timeout)
     except TimeoutError:
-        text = f"Task {task_id} has not ended within {duration_text(timeout or 0)}."
+        text = f"Task {task_id} did not finish within {duration_text(timeout or 0)}."
         raise Failure(text, exits.TIMED_OUT) from None
 
 
@@ -136,7 +136,7 @@ def result_now(client: Client, task_id: UUID) -> bytes | None:
     view = client.call(QueryStatus(task_id.bytes))
     if view.state not in FINAL_STATES:
         state = TaskState(view.state).name.lower()
-        text = f"Task {task_id} has not ended: it is {state}. --wait waits for its end."
+        text = f"Task {task_id} has not finished: it is {state}. Pass --wait to wait for it."
         raise Failure(text, exits.TIMED_OUT)
     return outcome_of(view)
 
@@ -167,7 +167,7 @@ def write_result(result: bytes | None) -> None:
 
 @click.command("result", cls=Command)
 @click.argument("given", metavar="ID", type=TASK_ID)
-@click.option("--wait", is_flag=True, help="Wait for the task to end.")
+@click.option("--wait", is_flag=True, help="Wait for the task to finish.")
 @click.option("--timeout", type=DURATION, help="Wait, but at most this long, e.g. 30s.")
 @cluster_options
 def result_command(
@@ -202,7 +202,11 @@ def result_command(
 
 @click.command("cancel", cls=Command)
 @click.argument("given", metavar="ID...", type=TASK_ID, nargs=-1, required=True)
-@click.option("--force", is_flag=True, help="Cancel a running task at once, without its worker.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Cancel a running task immediately, without waiting for its worker.",
+)
 @cluster_options
 @click.pass_context
 def cancel_command(

@@ -34,8 +34,8 @@ class TaskIdType(click.ParamType):  # type: ignore[type-arg]  # generic from cli
         try:
             return UUID(text)
         except ValueError:
-            what = f"the beginning of one ({DIGITS_MIN} digits or more)"
-            self.fail(f"{text!r} is not a valid UUID, nor {what}", param, ctx)
+            what = f"a prefix of one ({DIGITS_MIN} digits or more)"
+            self.fail(f"{text!r} is not a valid UUID or {what}", param, ctx)
 
 
 TASK_ID = TaskIdType()

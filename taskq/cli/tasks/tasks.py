@@ -21,7 +21,7 @@ STATES = [state.name.lower() for state in TaskState]
 @click.option(
     "--newest",
     is_flag=True,
-    help="Greatest id first: the newest, if all ids are UUIDv7 (the default).",
+    help="Sort by id in descending order: newest first, if all ids are UUIDv7 (the default).",
 )
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
 @cluster_options
@@ -48,7 +48,7 @@ def tasks_command(
     from taskq.cli.terminal.table import table
 
     if not found:
-        note("No tasks." + (" --name takes a whole name, such as shop.add." if name else ""))
+        note("No tasks." + (" --name takes the full name, such as shop.add." if name else ""))
         return
     rows = [
         (
@@ -70,4 +70,4 @@ def tasks_command(
     if more:
         note(f"There are more tasks: --limit {limit * 10} shows up to {limit * 10}.")
         if not newest:
-            note("These have the lowest ids (of UUIDv7, the oldest); --newest shows the greatest.")
+            note("These have the lowest ids (with UUIDv7, the oldest); --newest shows the highest.")

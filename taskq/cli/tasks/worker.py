@@ -27,39 +27,41 @@ from taskq.worker.worker import Worker
 @click.command("worker", cls=WorkerCommand)
 @click.argument("tasks", metavar="MODULE:APP")
 @click.option("--queue", "queues", multiple=True,
-              help="Queue to take tasks from; may be repeated, first one first. Default: the app's"
-              " queues.")  # fmt: skip
+              help="Queue to take tasks from. May be repeated; earlier queues have priority."
+                  " Default: the app's queues.")  # fmt: skip
 @click.option("--concurrency", type=click.IntRange(1), default=4, show_default=True,
-              envvar="TASKQ_WORKER__CONCURRENCY", help="Tasks to run at a time.")  # fmt: skip
+              envvar="TASKQ_WORKER__CONCURRENCY", help="Maximum concurrent tasks.")  # fmt: skip
 @click.option("--prefetch", type=click.IntRange(0),
-              help="Tasks to claim ahead. Default: as many as short tasks need.")  # fmt: skip
+              help="Tasks to prefetch. Default: adapts to their run time.")  # fmt: skip
 @click.option("--executor", type=click.Choice(EXECUTORS), default="auto", show_default=True,
               help="auto: a process for each running task, or one event loop if all functions are"
               " async.")  # fmt: skip
 @click.option("--name", help="Name shown in lists. Default: host and process id.")
-@click.option("--lease", type=DURATION, help="Lease of claimed tasks. Default: the queue's.")
+@click.option(
+    "--lease", type=DURATION, help="Lease duration of claimed tasks. Default: the queue's setting."
+)
 @click.option("--heartbeat-interval", type=DURATION, default="15s", show_default=True,
               envvar="TASKQ_WORKER__HEARTBEAT_INTERVAL_SECS")  # fmt: skip
 @click.option("--graceful-shutdown-timeout", type=DURATION, default="60s", show_default=True,
               envvar="TASKQ_WORKER__GRACEFUL_SHUTDOWN_TIMEOUT_SECS",
-              help="How long running tasks may go on after a signal to stop.")  # fmt: skip
+              help="How long running tasks may take to finish after a stop signal.")  # fmt: skip
 @click.option("--max-inactivity", type=DURATION, default="60s", show_default=True,
               envvar="TASKQ_WORKER__MAX_INACTIVITY_SECS",
-              help="Stop all tasks and exit after this time without the cluster.")  # fmt: skip
+              help="Stop all tasks and exit after this long without the cluster.")  # fmt: skip
 @click.option("--cancel-grace", type=DURATION, default="5s", show_default=True,
-              help="How long a cancelled task may take to stop before it is ended.")  # fmt: skip
+              help="How long a cancelled task may take to stop before it is killed.")  # fmt: skip
 @click.option("--max-tasks-per-child", type=click.IntRange(1), metavar="N",
               envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD",
-              help="Replace a process after N tasks, for tasks that leak.")  # fmt: skip
+              help="Replace a process after N tasks, to contain memory leaks.")  # fmt: skip
 @click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
-              help="Replace a process that holds more after a task, as 500MB.")  # fmt: skip
+              help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
 @click.option("--reload", is_flag=True,
-              help="Start anew when a source file changes. For development.")  # fmt: skip
+              help="Restart when a source file changes. For development.")  # fmt: skip
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]),
               default="info", show_default=True)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True,
-              help="Write the log as lines of JSON, and the counts at the end.")  # fmt: skip
+              help="Write the log and the final counts as lines of JSON.")  # fmt: skip
 @url_option
 @click.pass_context
 def worker_command(
@@ -103,8 +105,8 @@ def worker_command(
         print_json_line(counts)
     else:
         note(
-            f"Worker ended: {counts['completed']} completed, {counts['failed']} failed, "
-            f"{counts['dropped']} dropped."
+            f"Worker stopped: {counts['completed']} completed, {counts['failed']} failed,"
+            f" {counts['dropped']} dropped."
         )
     raise click.exceptions.Exit(exits.OK)
 

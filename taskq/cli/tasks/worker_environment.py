@@ -33,5 +33,5 @@ class WorkerCommand(Command):
             if name not in known:
                 near = difflib.get_close_matches(name, known, 1)
                 hint = f"; did you mean {near[0]}?" if near else "."
-                note(f"Warning: a worker has no setting for the variable {written}{hint}")
+                note(f"Warning: the variable {written} is not a worker setting{hint}")
         return super().parse_args(ctx, args)

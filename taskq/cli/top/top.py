@@ -29,9 +29,9 @@ INTERVAL_SECS_MIN = 0.1
 
 @click.command("top", cls=Command)
 @click.option(
-    "--interval", type=DURATION, default="2s", show_default=True, help="Time between two updates."
+    "--interval", type=DURATION, default="2s", show_default=True, help="Time between updates."
 )
-@click.option("--once", is_flag=True, help="Print one picture, after one interval, and end.")
+@click.option("--once", is_flag=True, help="Print the screen once, after one interval, and exit.")
 @cluster_options
 def top_command(
     interval: float, once: bool, url: str | None, request_timeout: float, as_json: bool
@@ -39,9 +39,9 @@ def top_command(
     """Watch a cluster: members, rates, queues, workers.
 
     Rates are counts per second between two updates. If there is no leader, or no node can be
-    reached, it says so and goes on. Ctrl-C ends it.
+    reached, it says so and keeps trying. Ctrl-C stops it.
 
-    --once prints one picture and --json one document, after one interval. Their exit code is 1 if
+    --once prints one screen and --json one document, after one interval. Their exit code is 1 if
     there is no leader.
     """
     interval = max(interval, INTERVAL_SECS_MIN)

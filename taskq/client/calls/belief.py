@@ -57,7 +57,7 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
 def _too_old(refusal: Refusal, command: Any, how: str) -> Refusal:
     """The refusal of a node that does not know a question, in words that say what to do."""
     name = MESSAGE_OF[type(command)].name
-    text = f"the node that answered is of an older version and does not know {name}{how}"
+    text = f"the node runs an older version that does not support {name}{how}"
     return refusal._replace(message=f"{text}: upgrade the cluster")
 
 

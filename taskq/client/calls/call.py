@@ -118,7 +118,7 @@ class Call:
         if self.unknown and self.changes_state and before and before != self.cluster_id:
             raise OutcomeUnknown(
                 f"{self.row.name}: cluster {before} did not answer, and may have carried it out."
-                f" It was not sent again, because only cluster {cluster_id} answers now"
+                f" It was not resent, because only cluster {cluster_id} is reachable now"
             )
         if self.first_sent is None:
             self.first_sent = now

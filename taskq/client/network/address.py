@@ -54,14 +54,14 @@ def parse_url(url: str) -> Target:
     if at and not credential:
         raise ValueError("url: the key before '@' is empty")
     if "://" in credential:
-        raise ValueError("url: give the key once, before the first host")
+        raise ValueError("url: specify the key once, before the first host")
     if any(f"?{name}=" in credential or f"&{name}=" in credential for name in TlsFiles._fields):
         raise ValueError("url: write an '@' in a file name as %40")
     hosts, _, query = hosts.partition("?")
     tls = _SCHEMES[scheme.lower()]
     files = _parse_files(query)
     if any(files) and not tls:
-        raise ValueError("url: certificate files need taskqs:// instead of taskq://")
+        raise ValueError("url: certificate files require taskqs:// instead of taskq://")
     hosts = plain(hosts).removesuffix("/")
     addresses = tuple(
         _parse_part(part.strip().removeprefix(f"{scheme}://"), f"url: host {number}")
@@ -94,7 +94,7 @@ def _parse_part(text: str, where: str) -> Address:
     if text.startswith("["):
         host, bracket, tail = text[1:].partition("]")
         if not bracket or (tail and not tail.startswith(":")):
-            raise ValueError(f"{where}: an IPv6 address is written [::1]:6379, not {text!r}")
+            raise ValueError(f"{where}: write an IPv6 address as [::1]:6379, not {text!r}")
         port_text = tail[1:] if tail else None
     elif text.count(":") > 1:
         raise ValueError(f"{where}: an IPv6 address needs brackets: [{text}]")

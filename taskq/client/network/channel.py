@@ -50,7 +50,7 @@ class Channel:
         if self._target.tls:
             self._tls = ClientTls(tls, self._target.files, os.environ)
         elif isinstance(tls, ssl.SSLContext) or any(tls):
-            raise ValueError("url: with certificates it begins with taskqs:// instead of taskq://")
+            raise ValueError("url: certificates require taskqs:// instead of taskq://")
         self._key = Credential(self._target.key, os.environ)
         self._stays = only is not None
         if only is not None:

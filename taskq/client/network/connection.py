@@ -220,7 +220,7 @@ class Connection(asyncio.Protocol):
             return
         calls = self._in_flight.get(request_id)
         if calls is None:
-            raise ProtocolError(f"an answer to request {request_id}, which is not open")
+            raise ProtocolError(f"a reply to request {request_id}, which is not pending")
         # If this raises, `abort` gives the calls back to the owner.
         answers = split(calls, value) if calls else []
         del self._in_flight[request_id]
@@ -251,14 +251,14 @@ class Connection(asyncio.Protocol):
             self.hello = value
             self._owner.announced(self, value)
         else:
-            raise ProtocolError("an answer to no request")
+            raise ProtocolError("a reply without a request")
 
     def _greeted(self, value: Any) -> None:
         if isinstance(value, Refusal):
             self.abort(as_exception(value))
             return
         if not isinstance(value, HelloReply):
-            raise ProtocolError("the first answer must be the one to Hello")
+            raise ProtocolError("the first reply must be the reply to Hello")
         self.hello = value
         # One place is kept for the ping: a node without a leader holds all other requests back.
         self._in_flight_max = max(2, min(IN_FLIGHT_MAX, value.requests_in_flight_max - 1))

@@ -53,9 +53,9 @@ class Credential:
         except OSError as error:
             raise ValueError(f"{where} cannot be read: {error.strerror or error}") from None
         except NotText:
-            raise ValueError(f"{where} holds no key") from None
+            raise ValueError(f"{where} contains no key") from None
         if not key.isascii():
-            raise ValueError(f"{where} holds no key")
+            raise ValueError(f"{where} contains no key")
         return _checked(key, where)
 
 
@@ -64,8 +64,11 @@ def _checked(key: str, where: str) -> str:
     if any(sign.isspace() for sign in key):
         what = "lines" if len(key.splitlines()) > 1 else "words"
         raise ValueError(
-            f"{where} holds several {what} instead of a key: write only the key there, as one word"
+            f"{where} contains several {what} instead of a key: it must contain only the key, as"
+            " one word"
         )
     if not key or len(key) > KEY_LENGTH_MAX:
-        raise ValueError(f"{where} holds no key (one word of at most {KEY_LENGTH_MAX} characters)")
+        raise ValueError(
+            f"{where} contains no key (one word of at most {KEY_LENGTH_MAX} characters)"
+        )
     return key

@@ -183,7 +183,7 @@ class Dialer:
             raise failed from cause
         except Exception as cause:
             # An unexpected error is a failure of this node alone: others may still be reached.
-            _log.exception("connecting to %s failed in an unexpected way", address)
+            _log.exception("connecting to %s failed unexpectedly", address)
             failed = ConnectionFailed(f"{type(cause).__name__}: {cause}")
             connection.abort(failed)
             raise failed from cause

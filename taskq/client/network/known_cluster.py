@@ -53,7 +53,7 @@ class KnownCluster:
         if (address, cluster_id) not in self._told:
             self._told.add((address, cluster_id))
             _log.warning(
-                "%s belongs to cluster %s. This client works with cluster %s, and tries its other"
+                "%s belongs to cluster %s. This client uses cluster %s and will try its other"
                 " addresses.",
                 address,
                 cluster_id,
@@ -74,9 +74,9 @@ class KnownCluster:
         address = next(iter(found or self._others))
         before, self.id = self.id, self._others[address]
         _log.warning(
-            "No node of cluster %s answers any more. This client now works with cluster %s at %s:"
-            " it may be the same cluster, restored from a backup, or another one. Requests that"
-            " cluster %s did not answer are not sent again.",
+            "No node of cluster %s is reachable. This client now uses cluster %s at %s: it may be"
+            " the same cluster, restored from a backup, or another one. Requests that cluster %s"
+            " did not answer are not resent.",
             before,
             self.id,
             address,

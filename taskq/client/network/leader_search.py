@@ -131,7 +131,7 @@ class LeaderSearch:
             self._seek(connection)  # meanwhile the connected node forwards requests
             if isinstance(error, TlsRefused) and not self._told:
                 self._told = True
-                _log.warning("the leader, %s, is out of reach: %s", leader, error)
+                _log.warning("the leader, %s, is unreachable: %s", leader, error)
         finally:
             self._moving = None
 

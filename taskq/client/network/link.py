@@ -259,7 +259,7 @@ class Link:
             self._give_up(ConnectionFailed("connecting was cancelled"))
             raise
         except Exception as error:  # noqa: BLE001  # otherwise the waiting calls would never end
-            _log.exception("connecting to the cluster failed in an unexpected way")
+            _log.exception("connecting to the cluster failed unexpectedly")
             self._give_up(ConnectionFailed(f"connecting failed: {type(error).__name__}: {error}"))
         finally:
             self._dialing = None

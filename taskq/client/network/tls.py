@@ -21,8 +21,8 @@ from taskq.text.spelling import trimmed
 
 # The first bytes of a TLS alert. A port that expects TLS sends one (RFC 8446, section 5.1).
 TLS_ALERT = b"\x15\x03"
-WANTS_TLS = "this port speaks TLS: use taskqs:// instead of taskq://"
-NO_TLS = "this port speaks no TLS: use taskq:// instead of taskqs://"
+WANTS_TLS = "this port requires TLS: use taskqs:// instead of taskq://"
+NO_TLS = "this port does not use TLS: use taskq:// instead of taskqs://"
 UNHEARD = (
     " before its first answer: it may require a client certificate (cert_file, key_file), or have"
     " refused this one"
@@ -47,8 +47,8 @@ _REASONS = {
     "TLSV1_ALERT_UNKNOWN_CA": "the node does not trust the authority that signed cert_file",
     "SSLV3_ALERT_BAD_CERTIFICATE": "the node refused cert_file",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "cert_file has expired",
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "cert_file is not a certificate for clients",
-    "UNSUPPORTED_PROTOCOL": "the node offers neither TLS 1.2 nor a newer version",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "cert_file is not a client certificate",
+    "UNSUPPORTED_PROTOCOL": "the node does not support TLS 1.2 or newer",
 }
 
 
@@ -97,7 +97,7 @@ def given_tls(
     paths = (ca_file, cert_file, key_file)
     files = TlsFiles(*(os.fspath(path) if path else None for path in paths))
     if context is not None and any(files):
-        raise ValueError("ssl_context: give either it, or ca_file, cert_file and key_file")
+        raise ValueError("ssl_context: cannot be combined with ca_file, cert_file or key_file")
     return context or files
 
 
@@ -119,7 +119,7 @@ class ClientTls:
         files = here.over(named)
         self._names = _names(here)
         if files.key_file and not files.cert_file:
-            raise ValueError(f"{self._names.key_file}: needs {self._names.cert_file} beside it")
+            raise ValueError(f"{self._names.key_file}: requires {self._names.cert_file}")
         self._files = TlsFiles(*(path and os.path.expanduser(path) for path in files))
         if any(files):
             self._seen = self._look()
@@ -167,7 +167,7 @@ def _context(files: TlsFiles, names: _Names) -> ssl.SSLContext:
         try:
             context = _default_context(ca)
         except OSError:  # ssl.SSLError is one
-            text = f"{names.ca_file}: {files.ca_file} holds a damaged certificate"
+            text = f"{names.ca_file}: {files.ca_file} contains a damaged certificate"
             raise ValueError(text) from None
         if cert:
             _show(context, cert, key, files, names)
@@ -252,6 +252,6 @@ def _of_certificate(error: ssl.SSLCertVerificationError, host: str) -> str:
     if error.verify_code in _NOT_STRICT:
         return (
             "Python 3.13 and newer refuse the node's certificate or that of its authority"
-            f" ({error.verify_message}): make new ones, for instance with `taskq certs init`"
+            f" ({error.verify_message}): create new ones, for example with `taskq certs init`"
         )
     return f"the node's certificate was refused: {error.verify_message}"

@@ -141,7 +141,8 @@ class LoopThread:
                         self._run_loop(loop)
                     except BaseException:  # noqa: BLE001  # asyncio lets SystemExit out
                         _log.exception(
-                            "something ended the event loop of taskq's clients; it goes on"
+                            "the event loop of taskq's clients was stopped unexpectedly and is"
+                            " resumed"
                         )
         finally:
             self._has_thread.release()

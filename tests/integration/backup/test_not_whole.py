@@ -45,7 +45,7 @@ def read_all(export: AccountedExport) -> None:
 def test_it_does_not_leave_its_node(folder: Path) -> None:
     state = StateStore.open(folder / "state")
     export = AccountedExport(state.export(), state.directory)
-    with pytest.raises(DataDamaged, match="not whole") as caught:
+    with pytest.raises(DataDamaged, match="inconsistent") as caught:
         read_all(export)
     assert caught.value.path == folder / "state"
     state.close()
@@ -58,7 +58,7 @@ def test_it_is_not_taken_from_a_node_that_sends_it(folder: Path, tmp_path: Path)
     incoming = AccountedIncoming(IncomingState(tmp_path / "new", state.index, state.terms, 0))
     while chunk := export.read(1 << 20):
         incoming.add(chunk)
-    with pytest.raises(NotWhole, match="not whole"):
+    with pytest.raises(NotWhole, match="inconsistent"):
         incoming.finish()
     incoming.discard()
     assert not list(tmp_path.glob("new*"))

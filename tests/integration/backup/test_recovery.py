@@ -125,7 +125,7 @@ async def test_one_survivor_of_three_goes_on_and_grows(tmp_path: Path) -> None:
 
         folders = [("--data-dir", node.folder) for node in cluster.nodes.values()]
         told = await taskq("cluster", "examine", *(word for pair in folders for word in pair))
-        assert f"{survivor} has most" not in told
+        assert f"{survivor} has the most recent log" not in told
         folder = cluster.nodes[survivor].folder
         before = examine(folder)
         await taskq("cluster", "recover", "--data-dir", folder, "--accept-loss", "--yes")

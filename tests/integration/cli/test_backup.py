@@ -20,7 +20,7 @@ def test_a_backup_from_its_making_to_a_cluster_of_its_own(shell: Any, url: str) 
     assert found["tasks"] >= 3
 
     again = shell.run("backup", "create", "a.backup", code=1)
-    assert "there is already a file of this name" in again.stderr
+    assert "the file already exists" in again.stderr
     shell.run("backup", "create", "a.backup", "--overwrite", "--stale")
     assert sorted(one.name for one in shell.folder.glob("*backup*")) == ["a.backup"]
 
@@ -34,7 +34,7 @@ def test_a_backup_from_its_making_to_a_cluster_of_its_own(shell: Any, url: str) 
     examined = check("cluster examine", shell.json("cluster", "examine", *where))
     assert examined["most"] == "node1"
     told = shell.run("cluster", "recover", *where, code=1)
-    assert "--accept-loss recovers the node" in told.stderr
+    assert "Pass --accept-loss to recover the node" in told.stderr
     wrong = ("--accept-loss", "--node-id", "node2")
     assert "belongs to node1" in shell.run("cluster", "recover", *where, *wrong, code=1).stderr
     assert (
@@ -49,7 +49,7 @@ def test_a_backup_from_its_making_to_a_cluster_of_its_own(shell: Any, url: str) 
 @pytest.mark.slow
 def test_a_file_that_is_no_backup(shell: Any) -> None:
     (shell.folder / "letter").write_text("Dear Ann")
-    assert "The file ends" in shell.run("backup", "verify", "letter", code=1).stderr
+    assert "The file is truncated" in shell.run("backup", "verify", "letter", code=1).stderr
     (shell.folder / "letter").write_text("Dear Ann, I have not written for long")
     assert "not a taskq backup" in shell.run("backup", "verify", "letter", code=1).stderr
     assert "No such file" in shell.run("backup", "verify", "none", code=1).stderr

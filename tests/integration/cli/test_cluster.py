@@ -31,7 +31,7 @@ def start(shell: Any, *options: str) -> tuple[Any, str]:
     up = shell.start("up", "--nodes", "3", "--data", "kept", "--port", "0", *options)
     shown = read_until(up.stdout, "export TASKQ_URL=")
     shell.environment["TASKQ_URL"] = shown.split("export TASKQ_URL=")[1].strip()
-    (leader,) = [line.split()[0] for line in shown.splitlines() if line.endswith(" leads.")]
+    (leader,) = [line.split()[0] for line in shown.splitlines() if line.endswith(" is the leader.")]
     return up, leader
 
 
@@ -48,8 +48,8 @@ def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any, un
     task_id = shell.run("submit", "q").stdout.strip()
     os.kill(shell.node(leader), signal.SIGKILL)
     second = shell.run("submit", "q").stdout.strip()
-    told = read_until(up.stderr, f"{leader} is started again.")
-    assert f"{leader} ended (signal 9). Its log: kept/{leader}.log." in told
+    told = read_until(up.stderr, f"Restarting {leader}.")
+    assert f"{leader} exited (signal 9). Its log: kept/{leader}.log." in told
 
     def whole() -> bool:
         # A node that has just come back answers before it has heard who leads: exit code 1.
@@ -70,12 +70,12 @@ def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any, un
 def test_top_goes_on_without_the_leader(shell: Any) -> None:
     up, leader = start(shell)
     top = shell.start("top", "--interval", "200ms")
-    assert f"leader {leader}" in read_until(top.stdout, "All 3 members serve")
+    assert f"leader {leader}" in read_until(top.stdout, "All 3 nodes are healthy")
     os.kill(shell.node(leader), signal.SIGKILL)
-    shown = read_until(top.stdout, "2 of 3 members serve")
+    shown = read_until(top.stdout, "2 of 3 nodes are healthy")
     others = {"node1", "node2", "node3"} - {leader}
     assert any(f"leader {other}" in shown for other in others)
-    read_until(top.stdout, "All 3 members serve")
+    read_until(top.stdout, "All 3 nodes are healthy")
     top.send_signal(signal.SIGINT)
     _, told = top.communicate(timeout=20)
     assert top.returncode == 130, told
@@ -88,12 +88,12 @@ def test_status_and_transfer(shell: Any) -> None:
     document = shell.json("cluster", "status")
     assert (document["leader"], document["node_id"]) == (leader, leader)
     assert [one["node_id"] for one in document["members"]] == ["node1", "node2", "node3"]
-    serves = "All 3 members serve; the cluster goes on without any one of them."
+    serves = "All 3 nodes are healthy; one may fail."
     deadline = time.monotonic() + 10  # a member that has just begun to serve says so a little later
     while serves not in (shown := shell.run("cluster", "status").stdout):
         assert time.monotonic() < deadline, shown
     target = next(name for name in ("node1", "node2") if name != leader)
-    assert f"{target} leads now" in shell.run("cluster", "transfer", target).stdout
+    assert f"{target} is now the leader" in shell.run("cluster", "transfer", target).stdout
     assert shell.json("cluster", "status")["leader"] == target
     moved = shell.json("cluster", "transfer")
     assert moved["leader"] != target

@@ -66,7 +66,7 @@ def test_a_running_task_outlives_a_syntax_error(dev: Start, tmp_path: Path) -> N
         handle = client.submit("default", b"", name="shop.work", max_retries=0)
         process.printed("working")
         (tmp_path / "app/shop.py").write_text("def (")
-        process.printed("It starts again when a file changes")
+        process.printed("It will restart when a file changes")
         assert "SyntaxError" in process.log
         (tmp_path / "app/shop.py").write_text(APP.format(secs=0))
         assert handle.result(timeout=30) == b"0"

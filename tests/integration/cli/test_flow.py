@@ -79,7 +79,7 @@ def test_running_task_is_cancelled_at_its_worker(work: Any, queue: str, until: A
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "leased")
     waiting = work.run("result", task_id, code=5)
-    assert "has not ended" in waiting.stderr
+    assert "has not finished" in waiting.stderr
     assert "was asked to stop" in work.run("cancel", task_id).stdout
     ended = work.run("result", task_id, "--wait", "--timeout", "20s", code=1)
     assert "cancelled" in ended.stderr

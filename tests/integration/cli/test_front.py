@@ -51,7 +51,7 @@ def test_demo_stays_in_front_until_ctrl_c(shell: Any, until: Any) -> None:
     demo = shell.start("demo", "--files", "20")
     shown = read_until(demo.stdout, "Ctrl-C stops everything.")
     assert "The totals are equal" in shown
-    assert "led and was killed half-way" in shown
+    assert "was killed half-way" in shown
     url = shown.split("export TASKQ_URL=")[1].split()[0]
     file = shell.folder / "text"
     file.write_text("a b c\n")
@@ -129,7 +129,10 @@ def test_up_names_the_option_when_the_port_is_taken(shell: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         failed = shell.run("up", "--port", str(port), code=1)
-    assert f"Port {port} is in use by another program; --port names another one." in failed.stderr
+    assert (
+        f"Port {port} is in use by another program; choose another one with --port."
+        in failed.stderr
+    )
     assert not (shell.folder / "data").exists()
 
 
@@ -178,13 +181,13 @@ def test_config_tells_all_mistakes_at_once(shell: Any) -> None:
 def test_config_check_refuses_what_a_node_would_refuse(shell: Any) -> None:
     (shell.folder / "node.yaml").write_text("api:\n  enable_tls: true\n  cert_file: cert.pem\n")
     failed = shell.run("config", "--check", "--config", "node.yaml", code=1)
-    assert "api.key_file: needed with api.enable_tls: true" in failed.stderr
+    assert "api.key_file: required with api.enable_tls: true" in failed.stderr
 
 
 def test_example_configuration_can_be_used(shell: Any) -> None:
     (shell.folder / "node.yaml").write_text(shell.run("config", "--example").stdout)
     checked = shell.run("config", "--check", "--config", "node.yaml")
-    assert checked.stdout == "The configuration can be used.\n"
+    assert checked.stdout == "The configuration is valid.\n"
 
 
 def test_broker_is_tq_broker(shell: Any) -> None:
@@ -205,7 +208,7 @@ def test_repair_shows_and_asks(shell: Any) -> None:
     assert "Nothing to repair." in shell.run("repair", "kept").stdout
     (shell.folder / "kept" / "state" / "CURRENT").unlink()
     asked = shell.run("repair", "kept", code=1)  # nobody there to say yes
-    assert "--yes repairs if nothing is lost" in asked.stderr
+    assert "Pass --yes to repair if no data is lost" in asked.stderr
     assert "nothing that was acknowledged is lost" in asked.stdout
     document = check("repair", shell.json("repair", "kept", "--yes"))
     assert document["repaired"]

@@ -64,7 +64,7 @@ def test_top_and_workers_tell_of_a_worker(work: Any, queue: str, until: Any) -> 
     picture = work.run("top", "--once", "--interval", "200ms").stdout
     assert queue in picture
     assert name in picture
-    assert "The only member serves" in picture
+    assert "The only node is healthy" in picture
 
 
 def what_is_drawn(terminal: int) -> str:

@@ -41,7 +41,7 @@ async def test_status_right_after_a_change_of_the_members(tmp_path: Path) -> Non
         # One that is to be added and does not run is no member, and so no lost one.
         await cluster.ask(await cluster.leader(), AddMember("n9", "127.0.0.1:1"))
         _, shown = await taskq("cluster", "status", "--url", cluster.urls[0])
-        assert "All 3 members serve" in shown
+        assert "All 3 nodes are healthy" in shown
         (row,) = [line.split() for line in shown.splitlines() if line.split()[:1] == ["n9"]]
         assert row[1] == "learner"
         assert row[-3:] == ["cannot", "be", "reached"]
@@ -57,7 +57,7 @@ async def test_status_right_after_a_change_of_the_members(tmp_path: Path) -> Non
             code, shown = await taskq("cluster", "status", "--url", where)
             assert code == 0, shown
             *_, serve, nothing = shown.splitlines()
-            assert serve.startswith("All 2 members serve"), shown
+            assert serve.startswith("All 2 nodes are healthy"), shown
             assert nothing.startswith(f"{removed} has no vote: "), shown
             _, text = await taskq("cluster", "status", "--json", "--url", where)
             members = {one["node_id"]: one["role"] for one in json.loads(text)["members"]}

@@ -153,7 +153,7 @@ def test_client_and_worker_go_on_after_a_restore(tmp_path: Path) -> None:
             run("backup", "restore", file, "--data-dir", str(node.folder), "--form", "single")
             node.spawn()
             assert client.submit("doubles", TASK).result(timeout=60) == b'"xx"'
-            assert "now works with cluster" in log.read_text()
+            assert "now uses cluster" in log.read_text()
         finally:
             worker.terminate()
             worker.wait(30)

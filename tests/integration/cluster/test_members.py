@@ -46,7 +46,7 @@ async def test_one_to_three_to_five_and_back_under_load(tmp_path: Path) -> None:
 
         # Two are gone: of the rest none may leave, but those two may.
         await _gone(cluster, "n4", "n5")
-        with pytest.raises(RequestRefused, match="are needed: first bring back or remove n4, n5"):
+        with pytest.raises(RequestRefused, match="are needed: first restart or remove n4, n5"):
             await shrink(cluster, "n2")
         for name in ("n4", "n5"):
             await shrink(cluster, name)
@@ -115,7 +115,7 @@ async def test_a_node_is_added_only_where_it_is_found(tmp_path: Path) -> None:
         node.spawn()
         right = address_of(cluster, "n2")
         for wrong in (f"127.0.0.1:{node.port}", f"localhost:{cluster.raft_ports['n1']}"):
-            with pytest.raises(RequestRefused, match=f"says that its Raft port is at {right}"):
+            with pytest.raises(RequestRefused, match=f"reports that its Raft port is at {right}"):
                 await change(cluster, AddMember("n2", wrong))
             assert (await roles(cluster, "n1"))["n1"].role == MemberRole.LEADER
         await change(cluster, AddMember("n2", right))
@@ -155,7 +155,7 @@ async def test_a_member_that_reaches_nobody_is_not_counted(tmp_path: Path) -> No
         node.spawn()
         async with asyncio.timeout(20):
             view = None
-            while view is None or "does not reach" not in view.state:
+            while view is None or "cannot reach" not in view.state:
                 await asyncio.sleep(0.1)
                 view = (await roles(cluster, "n1"))["n3"]
         assert view.role == MemberRole.UNREACHABLE
@@ -216,7 +216,7 @@ async def _superseded(cluster: LiveCluster, name: str, member: str) -> None:
     """Waits until a node says of the member that it has an older disk."""
     for _ in range(500):
         view = (await roles(cluster, name))[member]
-        if view.role == MemberRole.NON_VOTING and "given to another disk" in view.state:
+        if view.role == MemberRole.NON_VOTING and "belongs to another disk" in view.state:
             return
         await asyncio.sleep(0.02)
     raise AssertionError(f"{name} says {view}")

@@ -69,6 +69,6 @@ def test_it_is_not_raised_while_one_member_is_old(upgraded: Run) -> None:
 
 def test_the_old_version_refuses_to_start_and_says_why(upgraded: Run) -> None:
     assert upgraded.old_code == 1
-    assert f"start a version that runs level {LATER}" in upgraded.old_said
+    assert f"start a version that supports level {LATER}" in upgraded.old_said
     assert OWN_BUILD.text() in upgraded.old_said
     assert "Traceback" not in upgraded.old_said

@@ -26,8 +26,8 @@ from tests.integration.tls.files import Files
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
 
-ALL_SERVE = "All 3 members serve; the cluster goes on without any one of them."
-TWO_SERVE = "2 of 3 members serve; the loss of another one stops the cluster."
+ALL_SERVE = "All 3 nodes are healthy; one may fail."
+TWO_SERVE = "2 of 3 nodes are healthy; the cluster stops if one more fails."
 WAIT_SECS = 20.0
 
 
@@ -104,7 +104,7 @@ def test_a_disk_that_does_not_answer_is_told(tmp_path: Path, count: int) -> None
             client.submit("q")
         until(lambda: conditions(stalling.url)[stalled] == "disk_stuck")
         shown = status(stalling.url)
-        assert (TWO_SERVE if others else "n1 leads, but its disk does not answer.") in shown
+        assert (TWO_SERVE if others else "n1 leads, but its disk is not responding.") in shown
         disk.heal()
         until(lambda: not any(conditions(stalling.url).values()))
 
@@ -121,14 +121,14 @@ def test_a_node_with_an_old_secret_does_not_speak_for_the_cluster(cluster: LiveC
         until(lambda: conditions(everybody)[old] == "other_secret")
         shown = status(everybody)
         assert TWO_SERVE in shown
-        assert "another raft.secret" in shown
+        assert "a different raft.secret" in shown
         # Even it alone, which knows nobody's address, sends nobody to what loses data.
-        until(lambda: "another raft.secret" in status(alone))
+        until(lambda: "a different raft.secret" in status(alone))
         assert "recover" not in status(alone)
         for name in others:
-            until(lambda of=name: warnings(cluster.nodes[of], lines[of], "another raft.secret"))
-            assert len(warnings(cluster.nodes[name], lines[name], "another raft.secret")) == 1
-        peers = warnings(node, lines[old], "another raft.secret")
+            until(lambda of=name: warnings(cluster.nodes[of], lines[of], "a different raft.secret"))
+            assert len(warnings(cluster.nodes[name], lines[name], "a different raft.secret")) == 1
+        peers = warnings(node, lines[old], "a different raft.secret")
         assert len(peers) == len(others), "one for each"
         assert not warnings(node, lines[old], "cluster recover")
     cluster.start([old])
@@ -152,7 +152,7 @@ def test_a_node_with_an_old_certificate_does_not_speak_for_the_cluster(tmp_path:
         until(lambda: "certificates are refused in connections with n1" in status(alone))
         assert "recover" not in status(alone)
         for name in ("n2", "n3"):
-            until(lambda name=name: "of another node or of this one" in tls.log(name))  # type: ignore[misc]
+            until(lambda name=name: "of this node or another one" in tls.log(name))  # type: ignore[misc]
 
 
 def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_path: Path) -> None:
@@ -171,8 +171,8 @@ def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_pa
     with cluster.make(cloned, {**own, "broker.port": 0}, tmp_path) as clone:
         clone.spawn()
         asyncio.run(clone.serving())
-        until(lambda: warnings(clone, 0, "this node runs twice"))
-        until(lambda: warnings(cluster.nodes[leader], lines[leader], "a node runs twice"))
+        until(lambda: warnings(clone, 0, "this node is running twice"))
+        until(lambda: warnings(cluster.nodes[leader], lines[leader], "a node is running twice"))
         until(lambda: conditions(cluster.url)[cloned] == "twice")
         assert ALL_SERVE in status(cluster.url)
         cluster.nodes[stopped].terminate()
@@ -184,7 +184,7 @@ def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_pa
                 longest = max(longest, time.monotonic() - began)
                 time.sleep(0.05)
         assert longest < 3.0
-        assert len(warnings(cluster.nodes[leader], lines[leader], "a node runs twice")) == 1
+        assert len(warnings(cluster.nodes[leader], lines[leader], "a node is running twice")) == 1
         assert len(cluster.nodes[cloned].log_lines()) - lines[cloned] < 10
         # A restart of the true one is as quick as ever, though the copy still tries.
         cluster.start([stopped])
@@ -192,5 +192,5 @@ def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_pa
         cluster.kill(cloned)
         cluster.start([cloned])
         until(lambda: ALL_SERVE in status(cluster.url))
-        assert len(warnings(cluster.nodes[leader], lines[leader], "a node runs twice")) == 1
+        assert len(warnings(cluster.nodes[leader], lines[leader], "a node is running twice")) == 1
     until(lambda: not any(conditions(cluster.url).values()))

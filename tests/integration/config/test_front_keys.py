@@ -66,7 +66,7 @@ async def test_certificates_that_cannot_be_used_end_the_start(tmp_path: Path) ->
 
 def test_monitoring_has_no_certificate_of_its_own() -> None:
     with pytest.raises(
-        ConfigError, match=r"monitoring\.enable_tls .*: needs api\.enable_tls: true"
+        ConfigError, match=r"monitoring\.enable_tls .*: requires api\.enable_tls: true"
     ):
         load_config(None, {}, {"monitoring.enable_tls": "true"})
 
@@ -74,7 +74,7 @@ def test_monitoring_has_no_certificate_of_its_own() -> None:
 @acts("api.cert_file", "api.key_file", "api.client_ca_file")
 def test_certificates_without_tls_are_a_forgotten_switch() -> None:
     for key in ("cert_file", "key_file", "client_ca_file"):
-        with pytest.raises(ConfigError, match=r"api\.enable_tls: must be true where certificate"):
+        with pytest.raises(ConfigError, match=r"api\.enable_tls: must be true if certificate"):
             load_config(None, {}, {f"api.{key}": "x.pem"})
     with pytest.raises(ConfigError) as raised:
         load_config(None, {}, {"api.enable_tls": "true"})
@@ -83,9 +83,9 @@ def test_certificates_without_tls_are_a_forgotten_switch() -> None:
 
 @acts("auth.enabled", "auth.api_keys")
 def test_keys_and_their_switch_go_together() -> None:
-    with pytest.raises(ConfigError, match=r"auth\.enabled: true needs at least one key"):
+    with pytest.raises(ConfigError, match=r"auth\.enabled: true requires at least one key"):
         load_config(None, {}, {"auth.enabled": "true"})
-    with pytest.raises(ConfigError, match=r"auth\.enabled: must be true where auth\.api_keys"):
+    with pytest.raises(ConfigError, match=r"auth\.enabled: must be true if auth\.api_keys"):
         load_config(None, {}, {"auth.api_keys": A_KEY})
 
 

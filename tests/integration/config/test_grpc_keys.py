@@ -22,7 +22,9 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
         arguments = [f"--set={path}={value}" for path, value in settings.items()]
         status, said = outcome(*arguments, folder=tmp_path)
         assert status == 1
-        assert f"port {port} on 127.0.0.1 is taken by another program: change api.grpc_port" in said
+        assert (
+            f"port {port} on 127.0.0.1 is in use by another program: change api.grpc_port" in said
+        )
         with serving(tmp_path, {**settings, "api.enable_grpc": "false"}) as node:
             assert node.served["grpc"] == ""
     with grpc_node(tmp_path, {"api.grpc_port": port}) as (node, _):

@@ -34,7 +34,7 @@ async def test_a_disk_that_hangs_is_seen_after_so_long(
         try:
             submit = asyncio.create_task(node.client.submit("q", b""))
             secs, why = await until(address, "/livez", 503, 10)
-            assert "a write of the log does not end" in why
+            assert "a write to the log is stalled" in why
             assert secs >= 1
             assert not submit.done()
         finally:

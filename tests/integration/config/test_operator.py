@@ -63,11 +63,11 @@ def test_every_mistake_of_every_source_in_one_message(tmp_path: Path) -> None:
     code, said = outcome(*arguments, env={"TASKQ_BROKER__PORT": "abc"}, folder=tmp_path)
     assert code == 1
     assert said.splitlines() == [
-        "The configuration has 3 mistakes:",
+        "The configuration has 3 errors:",
         "  broker.prot (taskq.yaml line 2): unknown key; did you mean broker.port?",
-        "  broker.port = abc (environment variable TASKQ_BROKER__PORT): allowed is a port from 1 to"
-        " 65535, or 0 for any free one",
-        "  raft.port = x (command line): allowed is a port from 1 to 65535, or 0 for any free one",
+        "  broker.port = abc (environment variable TASKQ_BROKER__PORT): must be a port from 1 to"
+        " 65535, or 0 for any free port",
+        "  raft.port = x (command line): must be a port from 1 to 65535, or 0 for any free port",
     ]
 
 
@@ -76,8 +76,11 @@ def test_every_mistake_of_every_source_in_one_message(tmp_path: Path) -> None:
     [
         ("persistence.data_dir=a-file", "is a file, not a folder"),
         ("persistence.data_dir=/proc/taskq", "/proc/taskq cannot be used"),
-        ("broker.host=192.0.2.1", "192.0.2.1 is no address of this machine: change broker.host"),
-        ("broker.host=nowhere.invalid", "no address is known for nowhere.invalid"),
+        (
+            "broker.host=192.0.2.1",
+            "192.0.2.1 is not an address of this machine: change broker.host",
+        ),
+        ("broker.host=nowhere.invalid", "cannot resolve nowhere.invalid"),
         ("monitoring.host=192.0.2.1", "no address of this machine: change monitoring.host"),
     ],
 )

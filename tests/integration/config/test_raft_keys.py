@@ -157,12 +157,12 @@ def test_an_address_for_the_others_has_a_port() -> None:
     assert group is not None
     assert group.members["node1"] == "out:2"
     said = refusal("raft.advertise=h")
-    assert "raft.advertise = h (command line): allowed is HOST:PORT" in said
+    assert "raft.advertise = h (command line): must be HOST:PORT" in said
 
 
 @acts("raft.peers")
 def test_peers_without_raft_are_a_mistake() -> None:
-    assert "peers need raft.enabled: true" in refusal("raft.peers=node2=h:6380")
+    assert "requires raft.enabled: true" in refusal("raft.peers=node2=h:6380")
     assert "node2 is listed twice" in refusal(
         "raft.enabled=true", "raft.peers=node2=h:6380,node2=g:6380"
     )
@@ -171,11 +171,11 @@ def test_peers_without_raft_are_a_mistake() -> None:
 @acts("raft.secret", "raft.cert_file", "raft.key_file", "raft.ca_file")
 def test_the_raft_port_needs_a_lock_on_an_open_host() -> None:
     raft = ["broker.host=0.0.0.0", "raft.enabled=true", "raft.peers=node2=h:1"]
-    assert "open to strangers on broker.host 0.0.0.0" in refusal(*raft)
+    assert "would accept unauthenticated connections on broker.host 0.0.0.0" in refusal(*raft)
     files = [f"raft.{name}=x.pem" for name in ("cert_file", "key_file", "ca_file")]
     for lock in ([f"raft.secret={A_SECRET}"], files):
         assert load(*raft, *lock).raft.enabled
-    assert "raft.secret = (hidden) (command line): allowed is at least 16" in refusal(
+    assert "raft.secret = (hidden) (command line): must be at least 16" in refusal(
         "raft.secret=short"
     )
 
@@ -196,7 +196,7 @@ def test_certificates_come_whole(missing: str) -> None:
     given = {
         f"raft.{name}": "x.pem" for name in ("cert_file", "key_file", "ca_file") if name != missing
     }
-    with pytest.raises(ConfigError, match=rf"raft\.{missing}: needed with the other"):
+    with pytest.raises(ConfigError, match=rf"raft\.{missing}: required with the other"):
         load_config(None, {}, given)
 
 

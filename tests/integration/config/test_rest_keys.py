@@ -24,7 +24,9 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
         arguments = [f"--set={path}={value}" for path, value in settings.items()]
         status, said = outcome(*arguments, folder=tmp_path)
         assert status == 1
-        assert f"port {port} on 127.0.0.1 is taken by another program: change api.rest_port" in said
+        assert (
+            f"port {port} on 127.0.0.1 is in use by another program: change api.rest_port" in said
+        )
         with serving(tmp_path, {**settings, "api.enable_rest": "false"}) as node:
             assert node.served["rest"] == ""
             assert gateway_of(node) is None
@@ -51,7 +53,7 @@ def test_names_and_web_sites(tmp_path: Path) -> None:
     given = {"api.host_names": "tasks.example.com,t.example.com", "api.cors_origins": f"{site}/"}
     arguments = [f"--set={path}={value}" for path, value in given.items()]
     _, said = outcome(*arguments, folder=tmp_path)
-    assert "an origin has no path" in said
+    assert "an origin must not have a path" in said
     with rest_node(tmp_path, {**given, "api.cors_origins": site}) as (_, client):
 
         def status(**headers: str) -> int:

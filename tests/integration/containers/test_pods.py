@@ -162,7 +162,7 @@ async def test_a_cluster_that_was_lost(steps: Prepared, machine: Machine, way: s
                 await cluster.set.pods[0].exec("taskq", "cluster", "add", one, address)
             await cluster.set.until_rolled_out(60)
             status = await cluster.set.pods[1].exec("taskq", "cluster", "status")
-            assert "All 3 members serve" in status
+            assert "All 3 nodes are healthy" in status
             assert "ready" in await cluster.set.pods[2].exec("taskq", "status", task)
         finally:
             await cluster.end()

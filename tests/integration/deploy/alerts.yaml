@@ -17,9 +17,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: taskq}
             exp_annotations:
-              summary: Nobody leads the taskq cluster in taskq
+              summary: The taskq cluster in taskq has no leader
               description: >-
-                No task is taken or given out. A majority of the nodes has to run and reach each
+                No task can be submitted or claimed. A majority of the nodes must reach each
                 other: kubectl get pods, taskq cluster status.
 
   - name: a node does not answer, and is not the only series of that kind
@@ -38,8 +38,8 @@ tests:
           - exp_labels:
               {severity: warning, namespace: taskq, pod: taskq-1, job: taskq-peers}
             exp_annotations:
-              summary: taskq-1 of taskq does not answer
-              description: Of three nodes one may be away, not two.
+              summary: taskq-1 of taskq is down
+              description: A cluster of three nodes tolerates only one failure.
 
   - name: one of three is far behind
     interval: 15s
@@ -58,7 +58,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: taskq, pod: taskq-2}
             exp_annotations:
-              summary: taskq-2 of taskq is far behind and does not catch up
+              summary: taskq-2 of taskq is far behind and is not catching up
               description: Its disk is too slow, or it cannot apply what the others have applied.
 
   - name: tasks wait and nobody works; for a scrape two nodes say so
@@ -81,7 +81,7 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: Tasks wait in taskq, and there is no worker
-              description: "taskq workers; kubectl get pods: did workers not start?"
+              description: "Check that the workers have started: taskq workers, kubectl get pods."
 
   - name: a disk that will be full in three hours, and one that will not
     interval: 1m
@@ -113,8 +113,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: taskq}
             exp_annotations:
-              summary: Leases of taskq in taskq are over their end and not taken back
-              description: This must never be. Please report it with the logs of all nodes.
+              summary: Leases of taskq in taskq are overdue and have not been reclaimed
+              description: This is a bug. Please report it with the logs of all nodes.
 
   - name: a certificate that ends in five days
     interval: 1m
@@ -129,10 +129,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: taskq, pod: taskq-0}
             exp_annotations:
-              summary: A certificate of taskq-0 ends in less than seven days
+              summary: A certificate of taskq-0 expires in less than seven days
               description: >-
                 Put new ones into the Secret taskq-tls; nodes take them over while they run. taskq
-                certs show tells which.
+                certs show prints the expiry dates.
 
   - name: all nodes run, but none answers
     interval: 15s
@@ -153,10 +153,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: taskq}
             exp_annotations: &no_majority
-              summary: Most nodes of taskq in taskq do not answer
+              summary: Most nodes of taskq in taskq are down
               description: >-
-                No task is taken or given out. kubectl get pods, kubectl describe pod taskq-0. Where
-                disks are lost for good: docs/operations/quorum-lost.md.
+                No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
+                disks are permanently lost, see docs/operations/quorum-lost.md.
 
   - name: two of three wait for a machine, and are no targets
     interval: 15s
@@ -206,9 +206,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: taskq, job: taskq-peers}
             exp_annotations:
-              summary: Prometheus knows no node of taskq in taskq
+              summary: Prometheus finds no taskq node in taskq
               description: >-
-                No pod has an address, or Prometheus may not look: kubectl get pods, kubectl get
+                No pod has an address, or Prometheus lacks permission: kubectl get pods, kubectl get
                 endpoints taskq-peers.
 
   - name: a replaced volume, whose node says term 0 for a scrape
@@ -241,9 +241,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
-              summary: The leader of taskq in taskq changes again and again
+              summary: The leader of taskq in taskq changes frequently
               description: >-
-                Nodes do not hear each other in time, because of network, disk or processor.
+                Heartbeats arrive late. Check the network, the disks and the CPU load.
 
   - name: a backup of 36 hours ago (in seconds -129600), and never one in 36 hours
     interval: 15s
@@ -266,8 +266,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations: &missing
-              summary: There is no new backup of taskq in taskq
-              description: "kubectl get jobs, kubectl logs job/...: is the claim taskq-backups full?"
+              summary: There is no recent backup of taskq in taskq
+              description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."
       - eval_time: 12m
         alertname: TaskqBackupMissing
         exp_alerts:
@@ -275,8 +275,8 @@ tests:
             exp_annotations: *missing
           - exp_labels: {severity: warning, namespace: never}
             exp_annotations:
-              summary: There is no new backup of taskq in never
-              description: "kubectl get jobs, kubectl logs job/...: is the claim taskq-backups full?"
+              summary: There is no recent backup of taskq in never
+              description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."
 
   - name: a schedule of taskq in taskq is late
     interval: 15s
@@ -292,9 +292,9 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: A schedule of taskq in taskq is late
-              description: taskq schedules list says which, and what it waits for.
+              description: Run taskq schedules list to see which one, and what it is waiting for.
 
-  - name: schedules of taskq in taskq have left out due times
+  - name: schedules of taskq in taskq have missed runs
     interval: 15s
     input_series:
       - series: tq_schedule_due_times_total{namespace="taskq",pod="taskq-0",outcome="missed"}
@@ -307,8 +307,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
-              summary: Schedules of taskq in taskq have left out due times
-              description: Their catch_up says so. A backfill runs them.
+              summary: Schedules of taskq in taskq have missed runs
+              description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
 
   - name: the limit openai in taskq has held tasks back for 30 minutes
     interval: 15s
@@ -324,7 +324,7 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq, limit: openai}
             exp_annotations:
               summary: The limit openai in taskq has held tasks back for 30 minutes
-              description: More work comes than it allows, or it is closed. See taskq limits list.
+              description: Tasks arrive faster than the limit allows, or it is closed. See taskq limits list.
 
   - name: tasks in taskq have been blocked for an hour
     interval: 15s
@@ -340,4 +340,4 @@ tests:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
               summary: Tasks in taskq have been blocked for an hour
-              description: Was a block forgotten? The page lists blocks under Limits.
+              description: Check for a forgotten block. The web page lists blocks under Limits.

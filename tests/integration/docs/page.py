@@ -39,7 +39,7 @@ LEARNT = {
     "trace": r"\b[0-9a-f]{32}\b",
     "address": r"127\.0\.0\.1:\d+",
     "process": r"\b[A-Za-z][\w.-]*-\d+\b(?=:)",
-    "leader": r"\bnode\d\b(?= leads| ended| is started|\.log)",
+    "leader": r"\bnode\d\b(?= is (?:now )?the leader| exited|\.log)|(?<=Restarting )node\d\b",
 }
 # What is only of the same kind.
 VARYING = {

@@ -21,7 +21,7 @@ def test_a_new_user_gets_mails_from_the_newest_code(example: Example) -> None:
     worker.printed("Tasks: signup.tasks.send_mail")
     tasks = example.folder / "signup/tasks.py"
     tasks.write_text(tasks.read_text().replace("Hello", "Howdy"))
-    worker.printed("Worker ended")
+    worker.printed("Worker stopped")
     server.printed("Quit the server")
     (address,) = re.findall(r"http://127\.0\.0\.1:\d+", server.log)
 

@@ -78,5 +78,5 @@ def test_the_total_is_the_same_when_the_leader_is_killed(example: Example) -> No
             wanted
         )
     )
-    up.printed(f"{leader} ended (signal 9)")
+    up.printed(f"{leader} exited (signal 9)")
     assert FILES_AHEAD < max(under_way) <= FILES_AHEAD + MEASURED_AHEAD

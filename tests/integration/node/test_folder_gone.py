@@ -202,7 +202,7 @@ async def test_it_goes_on_when_the_folder_is_put_back(tmp_path: Path) -> None:
         for _ in range(2):
             ended = await start(node)
             assert ended is not None
-            assert "Put the folder back" in ended.why
+            assert "Restore the folder" in ended.why
         (tmp_path / "elsewhere").rename(node.folder)
         assert await start(node) is None
         assert taken <= await found_by(node)
@@ -223,7 +223,7 @@ async def test_it_begins_with_nothing_when_it_is_told_to(tmp_path: Path) -> None
         assert await start(node) is None
         assert await found_by(node) == set()
         warned = [one["message"] for one in node.log_lines() if one.get("level") == "warning"]
-        assert warned.count("the data folder is empty: this node begins without any task") == 2
+        assert warned.count("the data folder is empty: this node starts without any tasks") == 2
 
 
 @pytest.mark.slow
@@ -264,7 +264,7 @@ async def test_the_others_go_on_and_give_a_member_what_it_lacks(
             taken |= {str((await client.submit("q", b"x")).id) for _ in range(20)}
             if harm is not replace_by_copy:
                 _, why = await until(monitoring, "/readyz", 503, NOTICED_SECS)
-                assert "data folder is gone" in why
+                assert "data folder is missing" in why
                 assert (await asked(monitoring, "/livez"))[0] == 200
             if harm is move:
                 (node.folder.with_name("elsewhere")).rename(node.folder)

@@ -90,7 +90,7 @@ async def test_a_stalled_disk_is_a_wedge_until_it_answers(tmp_path: Path) -> Non
             disk.stall()
             submit = asyncio.create_task(client.submit("q", b""))
             secs, why = await until(address, "/livez", 503, 2 + LATE_SECS)
-            assert "does not end" in why
+            assert "is stalled" in why
             assert secs >= 2
             assert not submit.done()
             disk.heal()

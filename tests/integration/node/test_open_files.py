@@ -19,7 +19,7 @@ from tests.integration.probes import asked
 
 LIMIT = 640
 LIMITED = ("prlimit", f"--nofile={LIMIT}:{LIMIT}")
-SAID = "the limit of open files is too low for broker.max_connections"
+SAID = "the open file limit is too low for broker.max_connections"
 
 
 async def submit_much(client: AsyncClient) -> None:

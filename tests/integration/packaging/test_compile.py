@@ -65,7 +65,7 @@ def test_it_compiles_in_place_and_an_upgrade_undoes_that(packages, tmp_path: Pat
     assert json.loads(done.stdout)["changed"]
     assert build() == "build compiled"
     assert set(site.iterdir()) == before
-    assert "compiled already" in installed.run("taskq", "compile").stdout
+    assert "already compiled" in installed.run("taskq", "compile").stdout
 
     modules.write_text('MODULES = ("taskq.client.calls.growth", "taskq.limits")\n')
     assert build() == "build pure Python (compiled for another version of taskq)"

@@ -30,7 +30,7 @@ async def test_nothing_is_wrong_while_members_come_and_go(
         await group.all_hold(1, 2)
     said = capsys.readouterr().out
     assert "warning" not in said
-    assert "a member is away" in said
+    assert "a member is unreachable" in said
 
 
 async def test_who_stays_away_is_told_until_it_is_back(
@@ -48,11 +48,11 @@ async def test_who_stays_away_is_told_until_it_is_back(
             said += capsys.readouterr().out
             return any(text in line and f"member={member}" in line for line in said.splitlines())
 
-        await until(lambda: heard("a member stays away", "n1"))
-        await until(lambda: heard("a member stays away", "n2"))
+        await until(lambda: heard("a member is still unreachable", "n1"))
+        await until(lambda: heard("a member is still unreachable", "n2"))
         await group.start("n1")
-        await until(lambda: heard("a member is back", "n1"))
-        assert not heard("a member is back", "n2")
+        await until(lambda: heard("a member is reachable again", "n1"))
+        assert not heard("a member is reachable again", "n2")
         await group.start("n2")
         await group.all_hold(1)
 
@@ -73,4 +73,4 @@ async def test_a_node_that_stops_says_nothing_of_the_others(
             return said.count("member=n3") == 2
 
         await until(heard)
-        assert said.count("a member is away") == 2, "what the others say of n3"
+        assert said.count("a member is unreachable") == 2, "what the others say of n3"

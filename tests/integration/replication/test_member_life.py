@@ -201,7 +201,7 @@ async def test_messages_for_a_closed_core_are_not_logged(
             victim.fail(StorageFailed("no space left on device"))
             await until(lambda: victim.reopened == 1)
         said = capsys.readouterr().out
-        assert "the disk still does not take writes" in said
+        assert "writes to the disk still fail" in said
         assert "unknown kind" not in said
 
 
@@ -247,7 +247,7 @@ async def test_the_others_know_that_a_member_opens_its_folder_again(tmp_path: Pa
             await until(lambda: told() == ("unreachable", Condition.DISK_FAILED))
             own = victim.cluster_status().members[int(victim.node_id[1]) - 1]
             assert (own.role, own.condition) == ("unreachable", Condition.DISK_FAILED)
-            assert own.state == "is opening its data folder again after its disk failed"
+            assert own.state == "is reopening its data folder after a disk failure"
             await until(lambda: told() == ("follower", ""))
         assert victim.reopened == 1
 

@@ -131,7 +131,7 @@ def test_either_witness_slot_alone_is_at_most_one_batch_behind(tmp_path: Path) -
         damage.flip(root / "witness", slot + 10)
         path = damage.wal(root / "log")
         damage.cut(path, damage.record_offsets(path)[-2])
-        with pytest.raises(DataDamaged, match="synced and are gone"):
+        with pytest.raises(DataDamaged, match="synced but are missing"):
             LogStore.open(root / "log", root / "witness")
 
 

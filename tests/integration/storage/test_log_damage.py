@@ -246,7 +246,7 @@ def test_a_lost_vote_is_noticed(root: Path) -> None:
     log.close()
     path = damage.wal(root / "log")
     damage.cut(path, damage.record_offsets(path)[-1])
-    assert "synced and are gone" in str(refused(root))
+    assert "synced but are missing" in str(refused(root))
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST", "ldb", "log"])
@@ -296,9 +296,9 @@ def test_a_table_cut_short_is_refused(root: Path, cut_bytes: int) -> None:
 def test_a_missing_or_emptied_folder_is_not_taken_for_a_new_log(root: Path) -> None:
     for file in (root / "log").iterdir():
         file.unlink()
-    assert "witness knows" in str(refused(root))
+    assert "witness file records" in str(refused(root))
     (root / "log").rmdir()
-    assert "witness knows" in str(refused(root))
+    assert "witness file records" in str(refused(root))
 
 
 def test_a_missing_log_with_an_unreadable_witness_is_not_taken_for_new(

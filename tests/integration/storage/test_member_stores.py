@@ -200,7 +200,7 @@ def test_a_lost_state_is_built_from_a_log_that_reaches_back(
         damage.assert_holds(stores.log, ENTRIES)
         assert_state(stores.state, 0)
         assert str(whole / "state") in stores.loss
-        assert stores.loss.endswith("the log builds the state again")
+        assert stores.loss.endswith("the state is rebuilt from the log")
         fill_state(stores.state, 1, ENTRIES)
     assert kept(whole) == (["state"] if was_there else [])
     with opened(whole) as stores:

@@ -70,8 +70,8 @@ def test_a_hole_in_the_log_above_the_state_is_a_loss_that_must_be_accepted(tmp_p
     assert 30 < last < LAST
     assert found.lost == [(last + 1, LAST)]
     text = "\n".join(found.lines())
-    assert f"lost for good: entries {last + 1} to {LAST}" in text
-    with pytest.raises(FolderRefused, match="lost for good"):
+    assert f"permanently lost: entries {last + 1} to {LAST}" in text
+    with pytest.raises(FolderRefused, match="permanently lost"):
         repair(root)
     assert untouched(root) == before
 

@@ -118,11 +118,11 @@ async def test_a_client_in_the_clear_is_told_so(files: Files) -> None:
     with capture_logs() as lines:
         async with serving(lambda: certificates.server) as port:
             async with AsyncClient(f"taskq://{port.where}", timeout=5) as client:
-                with pytest.raises(InvalidRequest, match="this port speaks TLS: use taskqs://"):
+                with pytest.raises(InvalidRequest, match="this port requires TLS: use taskqs://"):
                     await client.submit("q", b"secret")
             assert (port.dropped(tls_port.PLAIN), len(port.server.sessions)) == (1, 0)
     (line,) = [line for line in lines if "the client does not" in line["event"]]
-    assert line["reason"] == "broker.port speaks TLS"
+    assert line["reason"] == "broker.port requires TLS"
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ async def test_other_protocols_in_the_clear_can_read_it(
         told = await asyncio.wait_for(reader.read(), 5)
         writer.close()
     assert told.startswith(answer)
-    assert b"this port speaks TLS" in told
+    assert b"this port requires TLS" in told
 
 
 async def test_a_tls_port_of_another_program_is_told_by_its_alert() -> None:
@@ -150,7 +150,7 @@ async def test_a_tls_port_of_another_program_is_told_by_its_alert() -> None:
     server = await asyncio.start_server(alert, LOCAL, 0)
     where = f"taskq://{LOCAL}:{server.sockets[0].getsockname()[1]}"
     async with AsyncClient(where, timeout=5) as client:
-        with pytest.raises(ConnectionFailed, match="this port speaks TLS: use taskqs://"):
+        with pytest.raises(ConnectionFailed, match="this port requires TLS: use taskqs://"):
             await client.submit("q")
     server.close()
 
@@ -160,9 +160,9 @@ async def test_tls_to_a_port_in_the_clear(files: Files) -> None:
         async with listening() as port:
             url = f"taskqs://{LOCAL}:{port.port}"
             async with AsyncClient(url, ca_file=files.ca, timeout=5) as client:
-                with pytest.raises(ConnectionFailed, match="speaks no TLS: use taskq://"):
+                with pytest.raises(ConnectionFailed, match="does not use TLS: use taskq://"):
                     await client.submit("q")
-    (line,) = [line for line in lines if "it speaks TLS" in line["event"]]
+    (line,) = [line for line in lines if "it uses TLS" in line["event"]]
     assert "api.enable_tls is false" in line["why"]
 
 

@@ -240,7 +240,7 @@ def test_an_authority_is_rolled_over_under_a_running_client(tmp_path: Path) -> N
         old, new = cluster.files.ca.read_bytes(), renewed.ca.read_bytes()
         client.submit("q")
         for step in (old + new, None, new):
-            before = {name: cluster.log(name).count("were taken over") for name in NAMES}
+            before = {name: cluster.log(name).count("were reloaded") for name in NAMES}
             if step is None:
                 for name in NAMES:
                     cluster.files.write(name, renewed.authority.issue_node(name, [LOCAL], 30))
@@ -251,7 +251,7 @@ def test_an_authority_is_rolled_over_under_a_running_client(tmp_path: Path) -> N
                 os.kill(node.pid, signal.SIGHUP)  # the first time they see it by themselves
             until(
                 lambda before=before: all(  # type: ignore[misc]
-                    cluster.log(name).count("were taken over") >= before[name] + 2 for name in NAMES
+                    cluster.log(name).count("were reloaded") >= before[name] + 2 for name in NAMES
                 ),
                 "every node takes the files over, for both ports",
             )

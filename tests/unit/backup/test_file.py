@@ -117,7 +117,7 @@ def test_any_other_bytes_are_no_backup(data: bytes) -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"", "ends at byte 0"),
+        (b"", "truncated at byte 0"),
         (b"PK\3\4" + bytes(90), "not a taskq backup"),
         (MAGIC + b"\0\2" + bytes(90), "format 2, and this version reads format 1"),
         (START + pack_record(CHUNK, b"") + b"", "begins with a record"),
@@ -267,5 +267,5 @@ def test_records_of_another_version_are_told() -> None:
 
 def test_what_is_no_state_is_told() -> None:
     for chunk in (b"\0", pack_pair(keys.TASK + bytes(16), b""), pack_pair(keys.CLAIM, b"\x91")):
-        with pytest.raises(NotWhole, match="not a state that can be read"):
+        with pytest.raises(NotWhole, match="not a readable state"):
             Contents().add(chunk)

@@ -74,7 +74,7 @@ def test_an_authority_is_read_again(files: Files) -> None:
     again = Authority(pair).issue_node("node2", [LOCAL], 1)
     files.write("node2", again)
     assert PortCertificates(raft(files, "node2"), dials=True).client is not None
-    with pytest.raises(ValueError, match="does not belong to the certificate"):
+    with pytest.raises(ValueError, match="does not match the certificate"):
         Authority(Pair(pair.certificate, Authority.new().pair.key))
 
 
@@ -125,7 +125,7 @@ SPOILT = [
     (other_node, r"raft\.cert_file: .* is for node2, 127\.0\.0\.1; it must be for node1"),
     (only_client, r"raft\.cert_file: .* is for no host; it must be for node1"),
     (expired, r"raft\.cert_file: .*CN=node1: expired on 20"),
-    (no_ca, r"raft\.ca_file: .* holds no certificate \(PEM\)"),
+    (no_ca, r"raft\.ca_file: .* contains no certificate \(PEM\)"),
     (no_file, r"raft\.cert_file: .*node1\.pem: No such file"),
 ]
 
@@ -220,13 +220,13 @@ def test_changed_files_are_taken_over_or_refused_in_the_log(files: Files) -> Non
     with capture_logs() as lines:
         watched.reload()
     assert lines[0]["event"] == (
-        "new certificates were refused, the old ones stay in use: correct the files"
+        "the new certificates were refused and the old ones stay in use: correct the files"
     )
     assert re.search("is not the key of", lines[0]["why"])
     files.node("node1", days=90)
     with capture_logs() as lines:
         watched.reload()
-    assert [line["event"] for line in lines] == ["new certificates were taken over"]
+    assert [line["event"] for line in lines] == ["the certificates were reloaded"]
     (family,) = CertificateMetrics(care.ports).collect()
     assert {one.labels["setting"] for one in family.samples} == {"raft.cert_file", "raft.ca_file"}
     assert min(one.value for one in family.samples) == port.expiries()["raft.cert_file"].timestamp()

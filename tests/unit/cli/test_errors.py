@@ -36,7 +36,7 @@ CASES = [
     (
         PermissionDenied("UNAUTHENTICATED", "wrong key"),
         1,
-        "Not allowed: wrong key [UNAUTHENTICATED]. Set the key in TASKQ_API_KEY, or in the url",
+        "Not allowed: wrong key [UNAUTHENTICATED]. Set the key in TASKQ_API_KEY, or in the URL",
     ),
     (
         PermissionDenied("PERMISSION_DENIED", "PauseQueue needs the role admin"),
@@ -187,12 +187,12 @@ def test_a_key_that_is_none_is_told_of_its_variable(taskq: Any, monkeypatch: Any
     ("variables", "words"),
     [
         ({"TASKQ_API_KEY": "@/nowhere/key"}, "TASKQ_API_KEY: the file /nowhere/key cannot be"),
-        ({"TASKQ_API_KEY": "two words"}, "TASKQ_API_KEY: TASKQ_API_KEY holds several words"),
+        ({"TASKQ_API_KEY": "two words"}, "TASKQ_API_KEY: TASKQ_API_KEY contains several words"),
         ({"TASKQ_CA_FILE": "nofile"}, "TASKQ_CA_FILE: nofile: No such file or directory"),
-        ({"TASKQ_KEY_FILE": "nofile"}, "TASKQ_KEY_FILE: needs TASKQ_CERT_FILE beside it"),
+        ({"TASKQ_KEY_FILE": "nofile"}, "TASKQ_KEY_FILE: requires TASKQ_CERT_FILE"),
         (
             {"TASKQ_CERT_FILE": __file__, "TASKQ_KEY_FILE": __file__},
-            f"TASKQ_CERT_FILE: {__file__} holds no certificate (PEM)",
+            f"TASKQ_CERT_FILE: {__file__} contains no certificate (PEM)",
         ),
     ],
 )

@@ -49,7 +49,7 @@ def test_a_key_file_in_the_home_folder(tmp_path: Path, monkeypatch: pytest.Monke
 def test_a_file_that_holds_no_key_is_named_and_none_of_it_shown(tmp_path: Path, text: str) -> None:
     file = tmp_path / "key"
     file.write_text(text, "utf-8")
-    with pytest.raises(ValueError, match=r"holds no key|instead of a key") as raised:
+    with pytest.raises(ValueError, match=r"contains no key|instead of a key") as raised:
         Credential(None, {KEY_VARIABLE: f"@{file}"})
     assert "secret" not in str(raised.value)
     assert str(file) in str(raised.value)

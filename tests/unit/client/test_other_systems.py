@@ -41,7 +41,7 @@ def test_why_there_is_no_connection(error: OSError, words: str) -> None:
 def test_a_name_without_an_address_is_no_port_that_is_reserved() -> None:
     # 13 is EACCES, and a resolver's error on macOS.
     error = socket.gaierror(13, "resolved protocol is unknown")
-    assert "no address is known for node1" in Place("node1", 1, "broker.port").obstacle(error)
+    assert "cannot resolve node1" in Place("node1", 1, "broker.port").obstacle(error)
 
 
 def test_what_a_strict_python_refuses_says_what_to_do(tmp_path: Path) -> None:

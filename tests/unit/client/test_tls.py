@@ -47,7 +47,7 @@ def test_files_in_urls(url: str, files: TlsFiles) -> None:
         ("taskqs://a?SECRET=x", "after '?' only ca_file=FILE"),
         ("taskqs://a?ca_file=", "after '?' only"),
         ("taskqs://a?ca_file=x&ca_file=y", "each once"),
-        ("taskq://a?ca_file=x", "need taskqs:// instead of taskq://"),
+        ("taskq://a?ca_file=x", "require taskqs:// instead of taskq://"),
         (
             "taskqs://a?ca_file=/home/me@SECRET/ca.pem",
             "write an '@' in a file name as %40",
@@ -66,7 +66,7 @@ def test_files_are_read_when_a_client_is_made(files: Files, tmp_path: Path) -> N
     other = Files(tmp_path / "other").client()[1]
     wrong: list[tuple[dict[str, Path], str]] = [
         ({"ca_file": tmp_path / "no.pem"}, r"ca_file: .*no\.pem: No such file"),
-        ({"ca_file": key}, r"ca_file: .* holds no certificate"),
+        ({"ca_file": key}, r"ca_file: .* contains no certificate"),
         ({"cert_file": cert, "key_file": other}, r"are not a certificate and its key"),
         ({"key_file": key}, "needs cert_file beside it"),
     ]
@@ -74,9 +74,9 @@ def test_files_are_read_when_a_client_is_made(files: Files, tmp_path: Path) -> N
         for kind in (Client, AsyncClient):
             with pytest.raises(ValueError, match=words):
                 kind("taskqs://a", **arguments)
-    with pytest.raises(ValueError, match="begins with taskqs:// instead of taskq://"):
+    with pytest.raises(ValueError, match="require taskqs:// instead of taskq://"):
         Client("taskq://a", ca_file=files.ca)
-    with pytest.raises(ValueError, match="ssl_context: give either it"):
+    with pytest.raises(ValueError, match="ssl_context: cannot be combined"):
         Client("taskqs://a", ca_file=files.ca, ssl_context=files.context())
     Client("taskqs://a", ca_file=files.ca, cert_file=cert, key_file=str(key)).close()
 
@@ -90,7 +90,7 @@ def test_the_environment_is_for_taskqs_alone(monkeypatch: pytest.MonkeyPatch) ->
         Client("taskqs://a?ca_file=/elsewhere/ca.pem")
     monkeypatch.delenv("TASKQ_CA_FILE")
     monkeypatch.setenv("TASKQ_KEY_FILE", "/nowhere/a.key")
-    with pytest.raises(ValueError, match=r"^TASKQ_KEY_FILE: needs TASKQ_CERT_FILE beside it"):
+    with pytest.raises(ValueError, match=r"^TASKQ_KEY_FILE: requires TASKQ_CERT_FILE"):
         Client("taskqs://a")
 
 
@@ -126,7 +126,7 @@ def error_of(reason: str) -> ssl.SSLError:
 
 
 def test_errors_in_words() -> None:
-    assert "speaks no TLS: use taskq://" in str(failure(error_of("WRONG_VERSION_NUMBER"), "h"))
+    assert "does not use TLS: use taskq://" in str(failure(error_of("WRONG_VERSION_NUMBER"), "h"))
     wants = failure(error_of("TLSV13_ALERT_CERTIFICATE_REQUIRED"), "h")
     assert isinstance(wants, TlsRefused)
     assert "requires a client certificate" in str(wants)

@@ -28,7 +28,7 @@ def test_a_reason_has_all_that_its_cause_says():
     cause = Cause("running", "q", 1_000, 2_000, 3, 4, True, 5, 6, True, "ab", "w", 7, "no")
     reason = wait_reason(cause, 3_000)
     assert reason is not None
-    assert reason.text == "It has been running for 2 s at worker w."
+    assert reason.text == "It has been running for 2 s on worker w."
     assert (reason.since, reason.until) == tuple(
         datetime(1970, 1, 1, 0, 0, secs, tzinfo=UTC) for secs in (1, 2)
     )

@@ -66,5 +66,5 @@ def test_certificates_that_cannot_be_used_are_named(tmp_path: Path) -> None:
         group(**files)
     for path in files.values():
         path.write_text("no certificate")
-    with pytest.raises(CertificatesRefused, match="holds no certificate"):
+    with pytest.raises(CertificatesRefused, match="contains no certificate"):
         group(**files)

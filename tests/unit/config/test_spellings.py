@@ -78,20 +78,24 @@ def test_what_was_meant(path: str, value: str, expected: Any, env: bool) -> None
 @pytest.mark.parametrize(
     ("path", "value", "words"),
     [
-        ("broker.port", "22:22", "broker.port = 22:22 (taskq.yaml line 2): allowed is a port"),
-        ("broker.max_connections", "1.000", "write the number without separators; allowed is"),
+        ("broker.port", "22:22", "broker.port = 22:22 (taskq.yaml line 2): must be a port"),
+        ("broker.max_connections", "1.000", "write the number without separators; must be"),
         ("broker.max_connections", "1,000,000", "write the number without separators"),
-        ("broker.connection_timeout_secs", "1,5", "write the fraction with a point"),
-        ("broker.queue_bytes_threshold", "1G", "a unit is KB, MB, GB, TB (of 1000) or KiB"),
+        ("broker.connection_timeout_secs", "1,5", "use a decimal point, not a comma"),
+        (
+            "broker.queue_bytes_threshold",
+            "1G",
+            "the unit must be KB, MB, GB, TB (powers of 1000) or KiB",
+        ),
         ("persistence.wal_sync_interval_ms", "0.5ms", "from 1 to 10000 (milliseconds)"),
-        ("raft.node_id", "node\u20131", "holds U+2013 EN DASH"),
-        ("broker.host", "'*'", 'every address is "::"'),
+        ("raft.node_id", "node\u20131", "contains U+2013 EN DASH"),
+        ("broker.host", "'*'", 'use "::" for all addresses'),
         ("broker.host", "10.0.0.010", "a part of the address begins with 0"),
-        ("broker.host", "localhost:7000", "the port has a key of its own"),
-        ("broker.advertise", "2001:db8::1:6379", "belongs in brackets: [::1]:6379"),
-        ("persistence.data_dir", "$HOME/tasks", "variables such as $HOME are not filled in"),
-        ("persistence.data_dir", "off", "a switch, not a path"),
-        ("persistence.data_dir", "~nobody-of-that-name/x", "home folder that ~ stands for"),
+        ("broker.host", "localhost:7000", "the port is a separate setting"),
+        ("broker.advertise", "2001:db8::1:6379", "must be in brackets: [::1]:6379"),
+        ("persistence.data_dir", "$HOME/tasks", "variables such as $HOME are not expanded"),
+        ("persistence.data_dir", "off", "a boolean, not a path"),
+        ("persistence.data_dir", "~nobody-of-that-name/x", "home folder is unknown"),
     ],
 )
 def test_what_cannot_be_told_names_its_cause(path: str, value: str, words: str) -> None:
@@ -172,7 +176,7 @@ def test_one_key_under_two_names_is_a_mistake() -> None:
 
 def test_a_part_of_a_key_that_comes_twice_is_a_mistake() -> None:
     text = "auth:\n  api_keys:\n  - role: admin\n    role: worker\n"
-    assert mistakes(text)[0] == "auth.api_keys[0].role (taskq.yaml line 4): set before in line 3"
+    assert mistakes(text)[0] == "auth.api_keys[0].role (taskq.yaml line 4): already set in line 3"
 
 
 def test_what_groups_have_in_common_is_written_once() -> None:
@@ -201,14 +205,17 @@ def test_the_home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         assert written("persistence.data_dir", '"~/tasks"', env=env) == tmp_path / "home/tasks"
     (tmp_path / "~/tasks").mkdir(parents=True)  # where an earlier version kept them
     (found,) = mistakes("persistence:\n  data_dir: ~/tasks\n")
-    assert f"means {tmp_path}/home/tasks, but a folder of that very name is in {tmp_path}" in found
+    assert (
+        f"expands to {tmp_path}/home/tasks, but an earlier version created a folder with this literal"
+        f" name in {tmp_path}" in found
+    )
     assert written("persistence.data_dir", "./~/tasks") == Path("~/tasks")
 
 
 def test_a_file_that_sets_nothing_is_told(tmp_path: Path) -> None:
     file = tmp_path / "taskq.yaml"
     file.write_text("# broker:\n")
-    assert f"{file} sets nothing" in load_config(file, {}, LOCAL).warnings()[0]
+    assert f"{file} contains no settings" in load_config(file, {}, LOCAL).warnings()[0]
 
 
 def test_a_path_that_the_locale_cannot_write(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -125,8 +125,8 @@ def test_the_machine_asks_one_gate() -> None:
 
 
 def test_a_build_tells_what_it_runs() -> None:
-    assert Build("1.2", 1, 1).text() == "taskq 1.2, which runs feature level 1"
-    assert Build("1.2", 2, 4).text() == "taskq 1.2, which runs feature level 2 to 4"
+    assert Build("1.2", 1, 1).text() == "taskq 1.2, which supports feature level 1"
+    assert Build("1.2", 2, 4).text() == "taskq 1.2, which supports feature level 2 to 4"
     assert [Build("", 2, 3).runs(level) for level in (1, 2, 3, 4)] == [False, True, True, False]
 
 

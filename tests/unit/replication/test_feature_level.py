@@ -81,11 +81,11 @@ def test_it_is_raised_to_what_all_can() -> None:
 @pytest.mark.parametrize(
     ("builds", "level", "why"),
     [
-        ((NEW, OLD, NEW), 2, "stays at 1: n2 is taskq 0.1.0, which runs feature level 1"),
+        ((NEW, OLD, NEW), 2, "stays at 1: n2 is taskq 0.1.0, which supports feature level 1"),
         ((NEW, None, NEW), 2, "stays at 1: n2 cannot be reached, and may run a version"),
         ((NEW, None, None), 0, "stays at 1: n2, n3 cannot be reached"),
-        ((NEW, NEW, NEW), 3, "n1 is taskq 0.2.0, which runs feature level 1 to 2; n2 is"),
-        ((Build("9", 3, 9),), 2, "stays at 1: n1 is taskq 9, which runs feature level 3 to 9"),
+        ((NEW, NEW, NEW), 3, "n1 is taskq 0.2.0, which supports feature level 1 to 2; n2 is"),
+        ((Build("9", 3, 9),), 2, "stays at 1: n1 is taskq 9, which supports feature level 3 to 9"),
     ],
 )
 def test_it_is_refused_while_one_cannot(
@@ -134,7 +134,7 @@ def test_a_node_is_fit_for_a_level_once_it_said_so() -> None:
     assert unfit("n4", 2, told) is None
     why = unfit("n3", 2, told)
     assert why is not None
-    assert "n3 is taskq 0.1.0, which runs feature level 1, and the cluster is at 2" in why
+    assert "n3 is taskq 0.1.0, which supports feature level 1, and the cluster is at 2" in why
 
 
 def test_with_old_members_nothing_is_to_do() -> None:
@@ -213,9 +213,9 @@ def test_who_leads_no_more_proposes_nothing() -> None:
 
 def test_a_version_refuses_what_it_cannot_run() -> None:
     refuse_state(NEW, 2)
-    with pytest.raises(OtherVersionNeeded, match="start a version that runs level 2") as caught:
+    with pytest.raises(OtherVersionNeeded, match="start a version that supports level 2") as caught:
         refuse_state(OLD, 2)
-    assert "this is taskq 0.1.0, which runs feature level 1" in str(caught.value)
+    assert "this is taskq 0.1.0, which supports feature level 1" in str(caught.value)
     with pytest.raises(OtherVersionNeeded, match=r"level 1, and this is taskq 9, .* 2 to 3"):
         refuse_state(Build("9", 2, 3), 1)
     refuse_cluster(NEW, 2, "n1", NEW)
@@ -252,7 +252,7 @@ def test_a_state_of_a_later_level_is_refused_and_left_as_it_is() -> None:
     disk.state.put(keys.LEVEL, pack(LEVEL_MAX + 1))
     before = dict(disk.state.values)
     store: Any = MemoryState(disk)
-    why = f"level {LEVEL_MAX + 1}, and this is taskq .* start a version that runs level"
+    why = f"level {LEVEL_MAX + 1}, and this is taskq .* start a version that supports level"
     with pytest.raises(OtherVersionNeeded, match=why):
         Applier(store)
     assert disk.state.values == before

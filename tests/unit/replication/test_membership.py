@@ -184,7 +184,7 @@ def test_the_level_is_taken_from_members_only(group: Group) -> None:
     side.level("web.example.com", LEVEL_MAX + 1)
     assert side.ends == []
     side.level("n2", LEVEL_MAX + 1)
-    assert f"tells that the cluster has feature level {LEVEL_MAX + 1}" in side.ends[0]
+    assert f"reports that the cluster has feature level {LEVEL_MAX + 1}" in side.ends[0]
 
 
 def test_a_node_that_is_no_member_cannot_tell_a_member_that_it_was_removed(group: Group) -> None:

@@ -62,7 +62,7 @@ async def test_a_status_says_why_a_task_waits_and_what_its_arguments_are(
     assert second.payload == payload
     status = await handle.status()
     assert status.waits is not None
-    assert status.waits.text == "It has been running for 0 s at worker w."
+    assert status.waits.text == "It has been running for 0 s on worker w."
     await worker.complete(first)
     await worker.fail(second, "ValueError: no order 17", retry=False)
     ended = await handle.status()

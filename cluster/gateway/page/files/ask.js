@@ -4,7 +4,7 @@ import { upper } from "./words.js";
 
 export class Refused extends Error {
   constructor(status, problem) {
-    super(sentence(problem.detail ?? "The node refused this"));
+    super(sentence(problem.detail ?? "The node refused the request"));
     this.status = status;
     this.code = problem.type ?? "";
   }
@@ -13,8 +13,8 @@ export class Refused extends Error {
 const sentence = (text) => `${upper(text)}${/[.!?]$/.test(text) ? "" : "."}`;
 
 // Longer than the node itself waits for the cluster.
-const PATIENCE_MS = 12_000;
-const ACT_MS = 40_000;
+const VIEW_TIMEOUT_MS = 12_000;
+const ACTION_TIMEOUT_MS = 40_000;
 
 async function send(path, method, body) {
   const answer = await fetch(`page/${path}`, {
@@ -22,7 +22,7 @@ async function send(path, method, body) {
     headers: { "Taskq-Page": "1", ...(body ? { "Content-Type": "application/json" } : {}) },
     body: body && JSON.stringify(body),
     cache: "no-store",
-    signal: AbortSignal.timeout(method === "GET" ? PATIENCE_MS : ACT_MS),
+    signal: AbortSignal.timeout(method === "GET" ? VIEW_TIMEOUT_MS : ACTION_TIMEOUT_MS),
   });
   const found = await answer.json();
   if (!answer.ok) throw new Refused(answer.status, found);

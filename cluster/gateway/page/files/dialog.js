@@ -37,7 +37,7 @@ export function confirmed({ title, text, yes, danger = false, fields = [] }, act
       ...fields.map(({ label, ...input }) => h("label", {}, label, h("input", { ...input, onkeydown: enter }))),
       h("p", { role: "status", class: state.failed ? "err" : "soft" }, state.said),
       h("div", { class: "choice" },
-        h("button", { type: "button", onclick: close }, state.busy ? "Stop" : state.failed ? "Back" : "Leave it"),
+        h("button", { type: "button", onclick: close }, state.busy ? "Stop" : state.failed ? "Back" : "Dismiss"),
         h("button", { type: "button", class: danger ? "danger" : "main", disabled: state.busy, onclick: run }, yes)),
     ]);
   };
@@ -48,7 +48,7 @@ export function confirmed({ title, text, yes, danger = false, fields = [] }, act
     const inputs = [...dialog.querySelectorAll("input")];
     if (!inputs.every((one) => one.reportValidity())) return;
     const typed = Object.fromEntries(inputs.filter((one) => one.value).map((one) => [one.name, valueOf(one)]));
-    draw({ busy: true, failed: false, said: "One moment…" });
+    draw({ busy: true, failed: false, said: "Working…" });
     try {
       const said = await act((progress) => draw({ said: progress }), () => !dialog.open, typed);
       close();

@@ -6,9 +6,9 @@ import { figure, queueAt } from "./queues.js";
 import { count, duration, moment } from "./words.js";
 
 const HOLDING = {
-  blocked: "Blocked", lane_full: "As many run as the lane allows", limit_full: "As many run as the limit allows",
-  rate_used: "The limit's rate is used up", limit_closed: "The limit is closed",
-  reserved: "Room is reserved for a task that was overtaken",
+  blocked: "Blocked", lane_full: "Lane concurrency reached", limit_full: "Concurrency limit reached",
+  rate_used: "Rate limit reached", limit_closed: "The limit is closed",
+  reserved: "A slot is reserved for a task that has waited longer",
 };
 const NOTE = { name: "note", label: "Note" };
 const number = (name, label, value, min = 0, step = 1) => ({ name, label, value, min, step, type: "number", required: true });
@@ -23,13 +23,13 @@ const LIMITS = {
   why: (one, now) => one.holding && [HOLDING[one.holding] ?? one.holding, until(one, now), one.holding === "limit_closed" && one.note && `: ${one.note}`],
   cells: (one) => [one.rate ? started(one) : figure(0), used(one.running, one.concurrency), figure(one.waiting)],
   acts(page, { name, rate, period_ms: period, concurrency, holding }) {
-    const fields = [number("rate", "Starts in a period", rate), number("period", "Period in seconds", period / 1000, 0.001, "any"), number("concurrency", "Running at once", concurrency)];
-    const closing = [number("pause", "For how many seconds", 600, 1), NOTE];
+    const fields = [number("rate", "Starts per period", rate), number("period", "Period in seconds", period / 1000, 0.001, "any"), number("concurrency", "Concurrency", concurrency)];
+    const closing = [number("pause", "Duration in seconds", 600, 1), NOTE];
     return [
-      actButton(page, { yes: "Change", about: name, text: "0 is any number. Tasks that run go on.", fields }, "put_limit", { name }, `${name} is changed.`),
+      actButton(page, { yes: "Change", about: name, text: "0 means unlimited. Running tasks continue.", fields }, "put_limit", { name }, `${name} is changed.`),
       holding === "limit_closed"
         ? actButton(page, { yes: "Open", about: name, text: "Its tasks can start again." }, "close_limit", { name, pause: 0 }, `${name} is open.`)
-        : actButton(page, { yes: "Close", about: name, text: "None of its tasks starts meanwhile.", fields: closing }, "close_limit", { name }, `${name} is closed.`),
+        : actButton(page, { yes: "Close", about: name, text: "None of its tasks will start during this time.", fields: closing }, "close_limit", { name }, `${name} is closed.`),
     ];
   },
 };
@@ -39,7 +39,7 @@ const BLOCKS = {
   name: ({ name, lane }) => [name, lane && `lane ${lane}`].filter(Boolean).join(" in "),
   why: (one, now) => ["Blocked", until(one, now), one.note && `: ${one.note}`],
   cells: (one, now) => [moment(one.since_wall_ms, now), figure(one.waiting)],
-  acts: (page, { name, lane }) => actButton(page, { yes: "Unblock", about: BLOCKS.name({ name, lane }), text: "The tasks go on from their places." },
+  acts: (page, { name, lane }) => actButton(page, { yes: "Unblock", about: BLOCKS.name({ name, lane }), text: "The tasks keep their positions in the queue." },
     "unblock", { name, lane }, "The block is lifted."),
 };
 
@@ -49,12 +49,12 @@ const LANES = {
   why: (one) => HOLDING[one.holding] ?? one.holding,
   cells: (one) => [count(one.weight), used(one.running, one.concurrency), figure(one.waiting)],
   acts: (page, { lane, weight }) => lane && actButton(page,
-    { yes: "Weigh", about: lane, text: "Its share of the workers' time, in all queues. The usual weight is 1.", fields: [number("weight", "Weight", weight, 1)] },
+    { yes: "Set weight", about: lane, text: "Its share of worker time, in all queues. The default weight is 1.", fields: [number("weight", "Weight", weight, 1)] },
     "weigh_lane", { lane }, `${lane} has its new weight.`),
 };
 
 function section(page, kind, found) {
-  if (!found) return h("section", {}, h("h2", {}, kind.title), h("p", { class: "empty" }, "A key for some queues does not show them."));
+  if (!found) return h("section", {}, h("h2", {}, kind.title), h("p", { class: "empty" }, "Not available to a key that is restricted to some queues."));
   const { now } = page.head;
   const may = page.may("rule");
   const all = `${found.complete ? "" : "the first "}${count(found.count)}`;
@@ -67,21 +67,21 @@ function section(page, kind, found) {
     found.rows.length
       ? h("table", { class: "held" },
         h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Name"), kind.columns.map(([text, look]) => h("th", { scope: "col", class: `num ${look}` }, text)),
-          may && h("th", { scope: "col" }, h("span", { class: "unseen" }, "Act")))),
+          may && h("th", { scope: "col" }, h("span", { class: "unseen" }, "Actions")))),
         h("tbody", {}, found.rows.map(row)))
-      : h("p", { class: "empty" }, page.asked.find ? "None was found." : kind.none));
+      : h("p", { class: "empty" }, page.asked.find ? "No matches." : kind.none));
 }
 
 const BLOCKING = {
-  yes: "Block tasks", text: "Tasks of this name, of this lane, or of both wait in all queues. Tasks that run go on.",
-  fields: [{ name: "name", label: "Name of the task" }, { name: "lane", label: "Lane" }, { name: "until_at", label: "Until (empty: until it is lifted)", type: "datetime-local" }, NOTE],
+  yes: "Block tasks", text: "Tasks that match this name, this lane or both are blocked in all queues. Running tasks continue.",
+  fields: [{ name: "name", label: "Task name" }, { name: "lane", label: "Lane" }, { name: "until_at", label: "Until (optional)", type: "datetime-local" }, NOTE],
 };
 
 export const limits = {
   title: () => "Limits",
   acts: (page) => [
     h("input", {
-      type: "search", "aria-label": "Show limits, blocks and lanes with this in their name", placeholder: "Part of a name", value: page.asked.find ?? "",
+      type: "search", "aria-label": "Filter limits, blocks and lanes by name", placeholder: "Filter by name", value: page.asked.find ?? "",
       onchange: (event) => page.go(page.at("limits", { ...page.asked, find: event.target.value.trim() })),
     }),
     page.may("rule") && actButton(page, BLOCKING, "block", {}, "The tasks are blocked."),

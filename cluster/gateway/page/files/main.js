@@ -72,7 +72,7 @@ async function ask(mine) {
   try {
     const { head, ...data } = await look(page.view, page.asked);
     if (mine !== round) return;
-    if (page.head && head.leader && page.head.leader !== head.leader) say(`${head.leader} leads now.`);
+    if (page.head && head.leader && page.head.leader !== head.leader) say(`${head.leader} is now the leader.`);
     learn(head);
     Object.assign(page, { head, data, trouble: null, login: null, seenAt: Date.now() });
   } catch (error) {
@@ -107,22 +107,22 @@ function say(text) {
   setTimeout(() => { if (page.said === text) { page.said = ""; draw(); } }, SAID_MS);
 }
 
-// How things are, and how many queues need somebody.
+// How things are, and how many queues need attention.
 function sentence(head) {
-  if (!head.leader) return "Nobody leads: tasks wait";
+  if (!head.leader) return "No leader: tasks are waiting";
   const recent = page.curves.completed.slice(-5);
   // At the first look: that of the last minute.
   const speed = recent.length ? recent.reduce((sum, [, value]) => sum + value, 0) / recent.length : head.completed / 60;
   const { ready = 0, leased = 0 } = head.states;
-  const does = speed >= 0.1 ? `${rate(speed)} tasks a second`
-    : leased ? `${counted(leased, "task")} running` : ready ? `${counted(ready, "task")} waiting` : "Nothing to do";
+  const does = speed >= 0.1 ? `${rate(speed)} tasks/s`
+    : leased ? `${counted(leased, "task")} running` : ready ? `${counted(ready, "task")} waiting` : "Idle";
   const needy = [head.need_count > 0 && counted(head.need_count, "queue"), head.level !== "good" && "the cluster"].filter(Boolean);
   const several = needy.length > 1 || head.need_count > 1;
-  const needs = needy.length ? `${needy.join(" and ")} ${several ? "need" : "needs"} somebody` : "all is well";
+  const needs = needy.length ? `${needy.join(" and ")} ${several ? "need" : "needs"} attention` : "no problems";
   return `${does.slice(0, 1).toUpperCase()}${does.slice(1)}, ${needs}`;
 }
 
-// The queues that need somebody, to go there.
+// The queues that need attention, to go there.
 function needy(head) {
   const { needs, need_count: all } = head;
   if (!needs.length) return null;
@@ -134,8 +134,8 @@ function trouble() {
   const { trouble: error, head, seenAt } = page;
   if (!error) return null;
   if (error.status) return h("p", { class: "notice bad", role: "alert" }, error.message);
-  const seen = head ? ` You see what it said ${duration(Date.now() - seenAt)} ago.` : "";
-  return h("p", { class: "notice bad" }, `${head?.node ?? "This node"} does not answer. The page asks again by itself.${seen}`);
+  const seen = head ? ` The data shown is ${duration(Date.now() - seenAt)} old.` : "";
+  return h("p", { class: "notice bad" }, `${head?.node ?? "This node"} is not responding. Retrying.${seen}`);
 }
 
 function draw() {
@@ -146,22 +146,22 @@ function draw() {
   document.title = `${title ?? "Overview"} · taskq`;
   const tab = { queue: "queues", task: "", overview: "" }[view] ?? view;
   patch(root, [
-    h("a", { class: "skip", href: "#title", onclick: (event) => { event.preventDefault(); document.getElementById("title").focus(); } }, "To the content"),
+    h("a", { class: "skip", href: "#title", onclick: (event) => { event.preventDefault(); document.getElementById("title").focus(); } }, "Skip to content"),
     h("header", {}, h("b", {}, "taskq"),
       h("nav", { "aria-label": "Views" }, TABS.map(([path, text]) => h("a", { href: `#/${path}`, "aria-current": view !== "task" && path === tab && "page" }, text))),
       h("form", { role: "search", onsubmit: search }, h("input", { type: "search", name: "id", "aria-label": "Find a task by its id, or a queue", placeholder: "Task id or queue" })),
       head?.login && h("button", { type: "button", onclick: async () => { await logOut(); page.login = { said: "You are logged out." }; draw(); } }, "Log out")),
     h("main", { key: "view" },
       h("div", { class: "top" },
-        h("h1", { id: "title", tabindex: -1 }, title ?? (head ? sentence(head) : "One moment…")),
+        h("h1", { id: "title", tabindex: -1 }, title ?? (head ? sentence(head) : "Loading…")),
         h("p", { class: head?.level === "good" ? "soft" : "warn" }, head && title && [sentence(head), needy(head), ". "], head?.cluster,
-          head && !["", "*"].includes(head.scope) && ` Your key shows the queues ${head.scope}.`),
+          head && !["", "*"].includes(head.scope) && ` Your key is restricted to the queues ${head.scope}.`),
         data && shown.acts && h("div", { class: "acts" }, shown.acts(page))),
       h("p", { key: "said", role: "status", class: page.said ? "notice" : "unseen" }, page.said),
       trouble(),
-      head && head.files !== VERSION && h("p", { class: "notice" }, "This node has another version of the page. ",
-        h("button", { type: "button", onclick: () => location.reload() }, "Load it")),
-      data ? shown.draw(page) : !page.trouble && h("p", { class: "empty" }, "One moment…")),
+      head && head.files !== VERSION && h("p", { class: "notice" }, "This node has a different version of the page. ",
+        h("button", { type: "button", onclick: () => location.reload() }, "Reload")),
+      data ? shown.draw(page) : !page.trouble && h("p", { class: "empty" }, "Loading…")),
   ]);
   for (const one of document.querySelectorAll("[data-grow]")) one.style.flexGrow = one.dataset.grow;
 }

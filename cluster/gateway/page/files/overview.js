@@ -1,4 +1,4 @@
-// The first view: what happens, what needs somebody, what fails, and who serves.
+// The first view: what happens, what needs attention, what fails, and who serves.
 
 import { memberList } from "./cluster.js";
 import { h } from "./dom.js";
@@ -14,9 +14,9 @@ export const overview = {
     return [
       ...plots(page),
       h("section", {}, h("h2", {}, "Queues", h("span", {}, count(page.head.queues)), more && h("a", { href: "#/queues" }, "All queues")),
-        queues.length ? queueTable(page, queues) : h("p", { class: "empty" }, "There are no queues yet. The first task makes its queue.")),
-      h("section", { class: "w8" }, h("h2", {}, "What fails", h("span", {}, "by cause"), failures.groups.length > 0 && h("a", { href: "#/failures" }, "All failures")),
-        failures.groups.length ? failureList(page, failures.groups) : h("p", { class: "empty" }, "Nothing has failed for good, and nothing waits for another try.")),
+        queues.length ? queueTable(page, queues) : h("p", { class: "empty" }, "No queues yet. A queue is created by its first task.")),
+      h("section", { class: "w8" }, h("h2", {}, "Failures", h("span", {}, "by cause"), failures.groups.length > 0 && h("a", { href: "#/failures" }, "All failures")),
+        failures.groups.length ? failureList(page, failures.groups) : h("p", { class: "empty" }, "No dead or retrying tasks.")),
       h("section", { class: "w4" }, h("h2", {}, "Cluster", h("span", {}, `term ${count(term)}`)), memberList(members)),
     ];
   },

@@ -14,8 +14,8 @@ export function pauseButton(page, queue) {
   if (!page.may("act")) return null;
   const { name } = queue;
   const ask = queue.paused
-    ? { title: `Resume ${name}?`, text: "Workers get its tasks again.", yes: "Resume" }
-    : { title: `Pause ${name}?`, text: "Workers get no more of its tasks until it is resumed. Tasks that run go on.", yes: "Pause" };
+    ? { title: `Resume ${name}?`, text: "Workers will receive its tasks again.", yes: "Resume" }
+    : { title: `Pause ${name}?`, text: "Workers will not receive its tasks until it is resumed. Running tasks continue.", yes: "Pause" };
   const run = async () => {
     await act(queue.paused ? "resume" : "pause", { queue: name });
     return queue.paused ? `${name} is resumed.` : `${name} is paused.`;
@@ -24,8 +24,8 @@ export function pauseButton(page, queue) {
 }
 
 const COLUMNS = [
-  ["Waiting", "waiting", "num"], ["Oldest", "", "num"], ["Later", "later", "num wide"], ["Running", "running", "num wide"],
-  ["A second", "", "num wide"], ["Last hour", "", "wide"], ["Failed", "", "num wide"], ["Dead", "dead", "num"],
+  ["Waiting", "waiting", "num"], ["Oldest", "", "num"], ["Scheduled", "later", "num wide"], ["Running", "running", "num wide"],
+  ["Tasks/s", "", "num wide"], ["Last hour", "", "wide"], ["Failed", "", "num wide"], ["Dead", "dead", "num"],
 ];
 
 // "7 high, 40 low" if not all have the usual priority.
@@ -42,7 +42,7 @@ export function queueTable(page, queues, orderAt = null) {
     h("thead", {}, h("tr", {},
       h("th", { scope: "col" }, title("Name", "name")),
       COLUMNS.map(([text, by, kind]) => h("th", { scope: "col", class: kind }, title(text, by))),
-      page.may("act") && h("th", { scope: "col" }, h("span", { class: "unseen" }, "Act")))),
+      page.may("act") && h("th", { scope: "col" }, h("span", { class: "unseen" }, "Actions")))),
     h("tbody", {}, queues.map((queue) => h("tr", { key: queue.name },
       h("th", { scope: "row", class: queue.level }, h("a", { href: queueAt(queue.name) }, queue.name), queue.why && h("small", {}, queue.why)),
       h("td", { class: "num" }, figure(queue.waiting), tiers(queue)),
@@ -67,11 +67,11 @@ export const queues = {
     const to = (change) => page.at("queues", { find, by, page: "", ...change });
     return [
       h("section", {},
-        h("h2", {}, find ? `Queues with “${find}”` : "Queues", h("span", {}, count(all)),
-          h("input", { type: "search", class: "find", "aria-label": "Show queues with this in their name", placeholder: "Part of a name", value: find, onchange: (event) => page.go(to({ find: event.target.value.trim() })) })),
+        h("h2", {}, find ? `Queues matching “${find}”` : "Queues", h("span", {}, count(all)),
+          h("input", { type: "search", class: "find", "aria-label": "Filter queues by name", placeholder: "Filter by name", value: find, onchange: (event) => page.go(to({ find: event.target.value.trim() })) })),
         found.length
           ? queueTable(page, found, (order) => to({ by: order === by ? "" : order }))
-          : h("p", { class: "empty" }, find ? "No queue has this in its name." : "There are no queues yet. The first task makes its queue."),
+          : h("p", { class: "empty" }, find ? "No matching queues." : "No queues yet. A queue is created by its first task."),
         all > size && pages(Number(at), Math.ceil(all / size), (number) => to({ page: String(number) }))),
     ];
   },
@@ -79,7 +79,7 @@ export const queues = {
 
 function pages(at, last, to) {
   return h("nav", { class: "pages", "aria-label": "Pages" },
-    at > 1 && h("a", { href: to(at - 1) }, "Back"), `Page ${at} of ${last}`, at < last && h("a", { href: to(at + 1) }, "Next"));
+    at > 1 && h("a", { href: to(at - 1) }, "Previous"), `Page ${at} of ${last}`, at < last && h("a", { href: to(at + 1) }, "Next"));
 }
 
 export const queue = {
@@ -93,7 +93,7 @@ export const queue = {
     const to = (change) => page.at(`queues/${encodeURIComponent(one.name)}`, { state: "", after: "", ...change });
     const figures = [
       ["Waiting", figure(one.waiting)], ["High priority", figure(one.high)], ["Normal", figure(one.normal)], ["Low", figure(one.low)],
-      ["Oldest waits", one.oldest ? duration(now - one.oldest) : figure(0)], ["Running", figure(one.running)],
+      ["Longest wait", one.oldest ? duration(now - one.oldest) : figure(0)], ["Running", figure(one.running)],
       ["Scheduled", figure(one.scheduled)], ["Retrying", figure(one.retrying)], ["Dead", figure(one.dead)],
     ];
     return [
@@ -101,12 +101,12 @@ export const queue = {
       h("section", {}, h("h2", {}, "Now"), h("dl", { class: "figures" }, figures.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))))),
       ...plots(page),
       h("section", {},
-        h("h2", {}, "Tasks", h("a", { href: page.at("failures", { queue: one.name }) }, "What fails here")),
+        h("h2", {}, "Tasks", h("a", { href: page.at("failures", { queue: one.name }) }, "Failures")),
         h("nav", { class: "tabs", "aria-label": "States" }, Object.entries(STATES).map(([name, text]) =>
           h("a", { href: to({ state: name }), "aria-current": name === state && "true" }, text, counts[name] ? ` ${count(counts[name])}` : ""))),
         taskTable(tasks, now, `No task of this queue is ${STATES[state]}.`),
         (after || page.asked.after) && h("nav", { class: "pages", "aria-label": "Pages" },
-          page.asked.after && h("a", { href: to({ state }) }, "From the first"), after && h("a", { href: to({ state, after }) }, "Next"))),
+          page.asked.after && h("a", { href: to({ state }) }, "First page"), after && h("a", { href: to({ state, after }) }, "Next"))),
     ];
   },
 };
@@ -132,7 +132,7 @@ export function plots(page) {
   const points = (name, part = 1) => (old ? times.map((at, index) => [at, past[name][index] * part]) : page.curves[name]);
   const curves = (title, names, part, unit) => h("section", { key: title, class: "w6" }, h("h2", {}, title, key(...names)),
     plot(title, names.map((name) => ({ name, points: points(SERIES[name] ?? name, part) })), unit));
-  const usual = [curves("Tasks a second", ["submitted", "completed"], 1000 / step), curves("Tasks", ["waiting or scheduled", "running"])];
+  const usual = [curves("Tasks per second", ["submitted", "completed"], 1000 / step), curves("Tasks", ["waiting or scheduled", "running"])];
   if (page.view !== "queue") return usual;
-  return [...usual, curves("Waiting time", ["oldest ready task"], 1, (secs) => duration(1000 * secs)), curves("Failed runs a minute", ["failed"], 60_000 / step)];
+  return [...usual, curves("Waiting time", ["oldest ready task"], 1, (secs) => duration(1000 * secs)), curves("Failed runs per minute", ["failed"], 60_000 / step)];
 }

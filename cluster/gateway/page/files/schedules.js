@@ -22,9 +22,9 @@ function trouble(one) {
 function acts(page, { name, paused }) {
   const button = (yes, act, ask, said) => actButton(page, { yes, about: name, ...ask }, act, { name }, said);
   return h("div", { class: "acts" },
-    button("Run now", "trigger_schedule", { title: `Run ${name} now?`, text: "Its task is submitted once. Its due times stay." }, ({ made }) => (made ? `${name} has submitted its task.` : `${name} made no task: an earlier one has its unique key.`)),
+    button("Run now", "trigger_schedule", { title: `Run ${name} now?`, text: "Its task is submitted once. Its due times do not change." }, ({ made }) => (made ? `${name} has submitted its task.` : `${name} submitted no task: an earlier one has the same unique key.`)),
     paused
-      ? button("Resume", "resume_schedule", { text: "It goes on with its first due time after now." }, `${name} is resumed.`)
+      ? button("Resume", "resume_schedule", { text: "It continues from its next due time." }, `${name} is resumed.`)
       : button("Pause", "pause_schedule", { text: "It submits nothing until it is resumed.", fields: [{ name: "note", label: "Note" }] }, `${name} is paused.`));
 }
 
@@ -50,8 +50,8 @@ export const schedules = {
       h("h2", {}, "Schedules", h("span", {}, "times in your time zone, the newest run last")),
       found.length
         ? h("ul", { class: "rows schedules" }, found.map((one) => row(page, one)))
-        : h("p", { class: "empty" }, "There are no schedules. An app makes them with @app.periodic."),
+        : h("p", { class: "empty" }, "No schedules. An app declares them with @app.periodic."),
       (after || page.asked.after) && h("nav", { class: "pages", "aria-label": "Pages" },
-        page.asked.after && h("a", { href: "#/schedules" }, "From the first"), after && h("a", { href: page.at("schedules", { after }) }, "Next")));
+        page.asked.after && h("a", { href: "#/schedules" }, "First page"), after && h("a", { href: page.at("schedules", { after }) }, "Next")));
   },
 };

@@ -6,7 +6,7 @@ import { queueAt } from "./queues.js";
 import { duration, moment, size, upper } from "./words.js";
 
 const STATES = { ready: "waiting", leased: "running" };
-const OUTCOMES = { lease_expired: "its lease ended", worker_dead: "its worker died", timeout: "took too long" };
+const OUTCOMES = { lease_expired: "lost its lease", worker_dead: "lost its worker", timeout: "timed out" };
 const ENDED = ["completed", "dead", "cancelled", "expired"];
 const last = (text) => text.trimEnd().split("\n").at(-1);
 
@@ -34,7 +34,7 @@ function story(task, now) {
       one.error && h("small", { class: "bad" }, last(one.error)),
       one.error.trim().includes("\n") && h("details", {}, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
       h("small", { title: one.worker }, `Worker ${one.worker.slice(0, 12)}`))),
-    task.state === "leased" && step(task.started, "run", `Attempt ${task.attempt} is running for ${duration(now - task.started)}`, h("small", {}, `Worker ${task.worker_name || task.worker}`)),
+    task.state === "leased" && step(task.started, "run", `Attempt ${task.attempt} has been running for ${duration(now - task.started)}`, h("small", {}, `Worker ${task.worker_name || task.worker}`)),
     ENDED.includes(task.state) && step(task.ended, task.state === "completed" ? "completed" : "failed", upper(task.state)));
 }
 
@@ -50,12 +50,12 @@ function acts(page) {
   }, text);
   if (task.state === "dead") {
     return page.may("act") && [
-      button("Try again", "redrive", { title: "Try this task again?", text: "It can run at once, with all its retries." }, "The task is tried again."),
-      button("Delete", "delete", { title: "Delete this task?", text: "It is gone for good, with its arguments.", danger: true }, "The task is deleted."),
+      button("Retry", "redrive", { title: "Retry this task?", text: "It will be queued again, with its retry count reset." }, "The task is queued again."),
+      button("Delete", "delete", { title: "Delete this task?", text: "It will be deleted permanently, including its arguments.", danger: true }, "The task is deleted."),
     ];
   }
   if (ENDED.includes(task.state) || !page.may("produce")) return null;
-  const text = task.state === "leased" ? "Its worker is asked to stop. The function may go on to its end." : "It will not run.";
+  const text = task.state === "leased" ? "Its worker is asked to stop. The function may still run to completion." : "It will not run.";
   return button("Cancel task", "cancel", { title: "Cancel this task?", text, danger: true },
     (told) => (told.requested ? "The worker is asked to stop." : "The task is cancelled."));
 }
@@ -74,7 +74,7 @@ export const task = {
   draw(page) {
     const { task: one } = page.data;
     const { now } = page.head;
-    const gone = ENDED.includes(one.state) ? "Not kept: the task has ended." : "None.";
+    const gone = ENDED.includes(one.state) ? "Not kept after the task has finished." : "None.";
     const facts = [
       ["Queue", h("a", { href: queueAt(one.queue) }, one.queue)], ["Priority", one.priority], ["Retries", `${one.retries} of ${one.max_retries}`],
       ["Arguments", size(one.size)], ["Id", one.id],
@@ -84,14 +84,14 @@ export const task = {
     return [
       h("p", { class: `notice ${one.state === "dead" ? "bad" : one.why_level}` },
         h("span", { class: `pill ${one.state}` }, STATES[one.state] ?? one.state), " ",
-        one.why || one.reason || (one.state === "completed" ? `It took ${duration(one.ended - one.submitted)} from submit to end.` : ""),
-        one.cancel_requested && " Its cancellation is wanted."),
-      h("section", {}, h("h2", {}, "Its life", h("span", {}, duration((ENDED.includes(one.state) ? one.ended : now) - one.submitted))),
+        one.why || one.reason || (one.state === "completed" ? `It took ${duration(one.ended - one.submitted)} from submission to completion.` : ""),
+        one.cancel_requested && " Cancellation was requested."),
+      h("section", {}, h("h2", {}, "Timeline", h("span", {}, duration((ENDED.includes(one.state) ? one.ended : now) - one.submitted))),
         h("div", { class: "life", "aria-hidden": "true" }, line(one, now).map((part) => h("i", { class: part.kind, "data-grow": growth(part.ms) }))),
         story(one, now)),
-      block("Arguments", one.arguments, one.arguments_hidden ? "For workers alone: the task hides them." : gone),
+      block("Arguments", one.arguments, one.arguments_hidden ? "Hidden: only workers can read them." : gone),
       block("Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ENDED.includes(one.state) ? "None." : "None yet."),
-      h("section", {}, h("h2", {}, "Facts"), h("dl", { class: "figures words" }, facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))))),
+      h("section", {}, h("h2", {}, "Details"), h("dl", { class: "figures words" }, facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))))),
     ];
   },
 };

@@ -19,9 +19,9 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: Nobody leads the taskq cluster in {{ $labels.namespace }}
+            summary: The taskq cluster in {{ $labels.namespace }} has no leader
             description: >-
-              No task is taken or given out. A majority of the nodes has to run and reach each
+              No task can be submitted or claimed. A majority of the nodes must reach each
               other: kubectl get pods, taskq cluster status.
         # Also of pods that have no address, and so are no targets. One alone is never a majority; of
         # more that are none TaskqNoLeader tells.
@@ -31,19 +31,19 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: Most nodes of taskq in {{ $labels.namespace }} do not answer
+            summary: Most nodes of taskq in {{ $labels.namespace }} are down
             description: >-
-              No task is taken or given out. kubectl get pods, kubectl describe pod taskq-0. Where
-              disks are lost for good: docs/operations/quorum-lost.md.
+              No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
+              disks are permanently lost, see docs/operations/quorum-lost.md.
         - alert: TaskqGone
           expr: absent(up{job="taskq-peers",namespace="taskq"})
           for: 2m
           labels:
             severity: critical
           annotations:
-            summary: Prometheus knows no node of taskq in {{ $labels.namespace }}
+            summary: Prometheus finds no taskq node in {{ $labels.namespace }}
             description: >-
-              No pod has an address, or Prometheus may not look: kubectl get pods, kubectl get
+              No pod has an address, or Prometheus lacks permission: kubectl get pods, kubectl get
               endpoints taskq-peers.
         - alert: TaskqNodeDown
           expr: up{job="taskq-peers"} == 0
@@ -51,8 +51,8 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "{{ $labels.pod }} of taskq does not answer"
-            description: Of three nodes one may be away, not two.
+            summary: "{{ $labels.pod }} of taskq is down"
+            description: A cluster of three nodes tolerates only one failure.
         - alert: TaskqNodeBehind
           expr: >-
             max by (namespace) (tq_commit_index) - on (namespace) group_right ()
@@ -61,7 +61,7 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "{{ $labels.pod }} of taskq is far behind and does not catch up"
+            summary: "{{ $labels.pod }} of taskq is far behind and is not catching up"
             description: Its disk is too slow, or it cannot apply what the others have applied.
         # The highest term first: a node whose volume was replaced begins at 0.
         - alert: TaskqManyElections
@@ -69,8 +69,8 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: The leader of taskq in {{ $labels.namespace }} changes again and again
-            description: Nodes do not hear each other in time, because of network, disk or processor.
+            summary: The leader of taskq in {{ $labels.namespace }} changes frequently
+            description: Heartbeats arrive late. Check the network, the disks and the CPU load.
         - alert: TaskqDiskFilling
           expr: predict_linear(tq_disk_free_bytes[1h], 12 * 3600) < 0
           for: 30m
@@ -85,9 +85,9 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: "{{ $labels.pod }} of taskq refuses what grows: its volume is full"
+            summary: "{{ $labels.pod }} of taskq refuses new data: its volume is full"
             description: >-
-              Submits are refused with DISK_FULL while this node leads; completions go on. Enlarge
+              Submits are refused with DISK_FULL while this node is the leader; tasks can still complete. Enlarge
               the claim (kubectl patch pvc).
         - alert: TaskqConnectionsRefused
           expr: rate(tq_connections_refused_total[5m]) > 0
@@ -95,18 +95,18 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "{{ $labels.pod }} of taskq turns clients away"
-            description: More connections than broker.max_connections.
+            summary: "{{ $labels.pod }} of taskq refuses connections"
+            description: The node has reached broker.max_connections.
         - alert: TaskqCertificateEnds
           expr: min by (namespace, pod) (tq_certificate_expiry_seconds) - time() < 7 * 86400
           for: 1h
           labels:
             severity: warning
           annotations:
-            summary: A certificate of {{ $labels.pod }} ends in less than seven days
+            summary: A certificate of {{ $labels.pod }} expires in less than seven days
             description: >-
-              Put new ones into the Secret taskq-tls; nodes take them over while they run. taskq certs
-              show tells which.
+              Put new ones into the Secret taskq-tls; nodes reload them without a restart. taskq certs
+              show prints the expiry dates.
     - name: taskq-tasks
       rules:
         - alert: TaskqOverageLeases
@@ -115,8 +115,8 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: Leases of taskq in {{ $labels.namespace }} are over their end and not taken back
-            description: This must never be. Please report it with the logs of all nodes.
+            summary: Leases of taskq in {{ $labels.namespace }} are overdue and have not been reclaimed
+            description: This is a bug. Please report it with the logs of all nodes.
         - alert: TaskqNobodyWorks
           expr: >-
             max by (namespace) (tq_tasks_by_state{state="ready"}) > 0
@@ -126,7 +126,7 @@ spec:
             severity: warning
           annotations:
             summary: Tasks wait in {{ $labels.namespace }}, and there is no worker
-            description: "taskq workers; kubectl get pods: did workers not start?"
+            description: "Check that the workers have started: taskq workers, kubectl get pods."
         - alert: TaskqNearlyFull
           expr: >-
             max by (namespace) (tq_waiting_bytes) / max by (namespace) (tq_waiting_bytes_limit) > 0.8
@@ -135,22 +135,22 @@ spec:
             severity: warning
           annotations:
             summary: The queues of taskq in {{ $labels.namespace }} are nearly full
-            description: Beyond broker.queue_bytes_threshold submits are refused with QUEUE_FULL.
+            description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
         - alert: TaskqQueuesRunOut
           expr: max by (namespace) (tq_queues_lasting) / max by (namespace) (tq_queues_limit) > 0.8
           for: 5m
           labels:
             severity: warning
           annotations:
-            summary: Taskq in {{ $labels.namespace }} has nearly as many queues as there may be
-            description: Then a submit to a new queue is refused; see docs/operations/queues.md.
+            summary: Taskq in {{ $labels.namespace }} is close to the maximum number of queues
+            description: At the maximum, submits to new queues are refused; see docs/operations/queues.md.
         - alert: TaskqDeadLetters
           expr: max by (namespace) (increase(tq_tasks_total{outcome="dead"}[15m])) > 0
           labels:
             severity: info
           annotations:
-            summary: Tasks of taskq in {{ $labels.namespace }} have failed for good
-            description: "taskq dead list; taskq dead redrive."
+            summary: Tasks of taskq in {{ $labels.namespace }} have failed permanently
+            description: "Inspect them with taskq dead list, and retry them with taskq dead redrive."
     - name: taskq-flow
       rules:
         - alert: TaskqScheduleLate
@@ -160,14 +160,14 @@ spec:
             severity: warning
           annotations:
             summary: A schedule of taskq in {{ $labels.namespace }} is late
-            description: taskq schedules list says which, and what it waits for.
+            description: Run taskq schedules list to see which one, and what it is waiting for.
         - alert: TaskqDueTimesMissed
           expr: max by (namespace) (increase(tq_schedule_due_times_total{outcome="missed"}[15m])) > 0
           labels:
             severity: info
           annotations:
-            summary: Schedules of taskq in {{ $labels.namespace }} have left out due times
-            description: Their catch_up says so. A backfill runs them.
+            summary: Schedules of taskq in {{ $labels.namespace }} have missed runs
+            description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
         # A busy limit has room for a moment after each run, and a scrape may meet that moment.
         - alert: TaskqLimitHoldsWork
           expr: max by (namespace, limit) (max_over_time(tq_limit_held_tasks[2m])) > 0
@@ -176,7 +176,7 @@ spec:
             severity: warning
           annotations:
             summary: The limit {{ $labels.limit }} in {{ $labels.namespace }} has held tasks back for 30 minutes
-            description: More work comes than it allows, or it is closed. See taskq limits list.
+            description: Tasks arrive faster than the limit allows, or it is closed. See taskq limits list.
         - alert: TaskqTasksBlocked
           expr: max by (namespace) (tq_blocked_tasks) > 0
           for: 1h
@@ -184,7 +184,7 @@ spec:
             severity: info
           annotations:
             summary: Tasks in {{ $labels.namespace }} have been blocked for an hour
-            description: Was a block forgotten? The page lists blocks under Limits.
+            description: Check for a forgotten block. The web page lists blocks under Limits.
     - name: taskq-backups
       rules:
         # By kube-state-metrics. A night may be missed, not two.
@@ -197,5 +197,5 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: There is no new backup of taskq in {{ $labels.namespace }}
-            description: "kubectl get jobs, kubectl logs job/...: is the claim taskq-backups full?"
+            summary: There is no recent backup of taskq in {{ $labels.namespace }}
+            description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."

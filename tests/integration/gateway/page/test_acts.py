@@ -82,14 +82,14 @@ def test_a_group_of_failures_is_tried_again(browser: Browser, office: Office) ->
     with looking(browser, office.url) as page:
         log_in(page, "boss")
         page.get_by_role("link", name="Failures", exact=True).click()
-        page.get_by_role("button", name="Try again: ValueError: page # has no text").click()
+        page.get_by_role("button", name="Retry: ValueError: page # has no text").click()
         dialog = page.get_by_role("dialog")
         dialog.get_by_text(f"{DEAD} dead tasks of send").wait_for()
-        dialog.get_by_role("button", name="Leave it").click()
+        dialog.get_by_role("button", name="Dismiss").click()
         assert office.client.stats().states["dead"] == DEAD + 1
-        page.get_by_role("button", name="Try again: ValueError: page # has no text").click()
-        confirm(page, "Try again")
-        page.get_by_text(f"{DEAD} tasks are tried again.").wait_for()
+        page.get_by_role("button", name="Retry: ValueError: page # has no text").click()
+        confirm(page, "Retry")
+        page.get_by_text(f"{DEAD} tasks are queued again.").wait_for()
     assert [task.id for task in office.client.dead()] == [other.id]
     lines = office.audited("RedriveDead")
     assert {line["who"] for line in lines} == {"boss"}
@@ -143,7 +143,7 @@ def test_what_people_wrote_stays_text(browser: Browser, office: Office) -> None:
             page.get_by_text("<b>bold</b>").first.wait_for()
             assert page.locator("img, main b b").count() == 0
         page.goto(f"{office.url}#/queues?find={HOSTILE}")
-        page.get_by_text(f"Queues with “{HOSTILE}”").wait_for()
+        page.get_by_text(f"Queues matching “{HOSTILE}”").wait_for()
     office.client.delete_dead([task.id])
 
 

@@ -57,13 +57,13 @@ def test_work_is_held_back_and_let_go(browser: Browser, ask: Door) -> None:
                 page.get_by_role("dialog").get_by_label(label).fill(text)
             confirm(page, button)
 
-        act("Change", "openai", ("Running at once", "20"))
+        act("Change", "openai", ("Concurrency", "20"))
         page.get_by_role("row", name="0 of 500 in 1 min 0 of 20").wait_for()
         act("Close", "openai", ("Note", "quota"))
         page.get_by_text(": quota").wait_for()
         act("Open", "openai")
-        act("Weigh", HOSTILE, ("Weight", "3"))
-        act("Block tasks", "", ("Name of the task", "sum"), ("Until", "2999-01-01T12:00"))
+        act("Set weight", HOSTILE, ("Weight", "3"))
+        act("Block tasks", "", ("Task name", "sum"), ("Until", "2999-01-01T12:00"))
         page.get_by_role("rowheader", name="sum Blocked until").wait_for()
         assert page.locator("img, main b").count() == 0
         page.get_by_role("table").get_by_role("link", name="texts").click()

@@ -40,7 +40,7 @@ def test_a_thousand_queues_come_in_pages(browser: Browser, url: str) -> None:
         assert page.locator("tbody tr").count() == 50
         page.get_by_role("link", name="Next").click()
         page.get_by_text("Page 2 of 20").wait_for()
-        page.get_by_label("Show queues with this in their name").fill("queue-12")
+        page.get_by_label("Filter queues by name").fill("queue-12")
         page.keyboard.press("Enter")
         page.get_by_role("link", name="queue-129").wait_for()
         assert page.locator("tbody tr").count() == 10
@@ -71,7 +71,7 @@ def test_a_queue_is_paused_by_keyboard_alone(browser: Browser, url: str) -> None
         button.wait_for()
         page.keyboard.press("Tab")
         page.keyboard.press("Enter")  # to the content
-        for _ in range(10):  # past the links to queues that need somebody
+        for _ in range(10):  # past the links to queues that need attention
             page.keyboard.press("Tab")
             if button.evaluate("one => one === document.activeElement"):
                 break

@@ -37,7 +37,7 @@ def test_every_view_shows_what_there_is_without_a_barrier(
 
     with looking(browser, shop.pages["n2"], color_scheme=scheme, viewport=viewport) as page:
         (dead,) = httpx.get(f"{shop.pages['n2']}v1/dead?limit=1", timeout=30).json()["tasks"]
-        for address, text in {**VIEWS, f"#/tasks/{dead['task_id']}": "Its life"}.items():
+        for address, text in {**VIEWS, f"#/tasks/{dead['task_id']}": "Timeline"}.items():
             page.goto(shop.pages["n2"] + address)
             page.get_by_text(text).first.wait_for()
             found = Axe().run(page)
@@ -54,4 +54,4 @@ def test_the_back_button_leads_back(browser: Browser, shop: Stage) -> None:
         page.go_back()
         page.get_by_role("heading", name="Queues", level=1).wait_for()
         page.go_back()
-        page.get_by_role("heading", name="two queues need somebody").wait_for()
+        page.get_by_role("heading", name="two queues need attention").wait_for()

@@ -95,11 +95,11 @@ def test_a_node_that_ends_is_started_again_on_its_port(cluster: Any, clock: Cloc
     first.status = 70
     clock.now += 1
     (told,) = cluster.look()
-    assert told.startswith("node2 ended (exit 70). Its log: ")
+    assert told.startswith("node2 exited (status 70). Its log: ")
     assert told.endswith("out of luck")
     assert cluster.look() == []
     clock.now += 0.3
-    assert cluster.look() == ["node2 is started again."]
+    assert cluster.look() == ["Restarting node2."]
     assert cluster.nodes[1].process is not first
     assert (cluster.nodes[1].process.port, cluster.nodes[1].process.member) == (7002, first.member)
     assert cluster.look() == []
@@ -109,9 +109,9 @@ def test_a_node_that_was_killed_is_no_mishap(cluster: Any, clock: Clock) -> None
     cluster.kill("node3")
     assert cluster.look() == ["node3 was killed."]
     clock.now += 0.3
-    assert cluster.look() == ["node3 is started again."]
+    assert cluster.look() == ["Restarting node3."]
     cluster.nodes[2].process.status = -11
-    assert cluster.look()[0].startswith("node3 ended (signal 11).")
+    assert cluster.look()[0].startswith("node3 exited (signal 11).")
 
 
 def lives(cluster: Any, clock: Clock, secs: float, count: int) -> list[str]:
@@ -128,7 +128,7 @@ def lives(cluster: Any, clock: Clock, secs: float, count: int) -> list[str]:
 
 def test_a_node_that_never_lives_long_is_given_up(cluster: Any, clock: Clock) -> None:
     (told,) = lives(cluster, clock, 1.0, SHORT_LIVES_MAX)
-    assert f"ended (exit 1) {SHORT_LIVES_MAX} times and is not started again" in told
+    assert f"exited (status 1) {SHORT_LIVES_MAX} times and will not be restarted" in told
     clock.now += 1000
     assert cluster.look() == []
     assert not cluster.given_up
@@ -144,7 +144,7 @@ def test_pauses_grow_and_a_long_life_forgets_them(cluster: Any, clock: Clock) ->
     clock.now += 4.9
     assert cluster.look() == []
     clock.now += 0.2
-    assert cluster.look() == ["node1 is started again."]
+    assert cluster.look() == ["Restarting node1."]
     lives(cluster, clock, LIVED_SECS + 1, 2 * SHORT_LIVES_MAX)
     assert not cluster.nodes[0].given_up
 
@@ -200,7 +200,7 @@ def test_an_unreadable_note_is_said(tmp_path: Path, text: str) -> None:
 
 def test_a_later_format_is_refused(tmp_path: Path) -> None:
     (tmp_path / "cluster.json").write_text(json.dumps({"format": 2, "nodes": 3}))
-    with pytest.raises(Failure, match="later version"):
+    with pytest.raises(Failure, match="newer version"):
         nodes_in(tmp_path)
 
 
@@ -261,4 +261,4 @@ def test_the_usual_ports_or_any(monkeypatch: pytest.MonkeyPatch, capsys: Any) ->
 def test_an_even_number_of_nodes_is_refused(taskq: Any) -> None:
     failed = taskq("up", "--nodes", "4")
     assert failed.exit_code == 2
-    assert "must be odd: 4 nodes survive no more failures than 3" in failed.output
+    assert "must be odd: 4 nodes tolerate no more failures than 3" in failed.output

@@ -58,7 +58,7 @@ def test_members_are_shown_with_what_is_known(fake: Any, taskq: Any) -> None:
     assert "unreachable" in lost
     assert "not heard of since 12:00" in lost
     assert "leader        node1, term 5" in shown.stdout
-    assert lines[-1] == "2 of 3 members serve; the loss of another one stops the cluster."
+    assert lines[-1] == "2 of 3 nodes are healthy; the cluster stops if one more fails."
 
 
 def test_members_that_run_pure_python_are_named(fake: Any, taskq: Any) -> None:
@@ -79,10 +79,10 @@ def test_a_whole_cluster_says_what_it_can_lose(fake: Any, taskq: Any) -> None:
         serve(fake, status(members=members))
         sentences.append(taskq("cluster", "status").stdout.splitlines()[-1])
     assert sentences == [
-        "All 3 members serve; the cluster goes on without any one of them.",
-        "All 5 members serve; the cluster goes on without any 2 of them.",
-        "All 2 members serve; the loss of one stops the cluster.",
-        "The only member serves; its loss stops the cluster.",
+        "All 3 nodes are healthy; one may fail.",
+        "All 5 nodes are healthy; 2 may fail.",
+        "All 2 nodes are healthy; the cluster stops if one fails.",
+        "The only node is healthy; the cluster stops if it fails.",
     ]
 
 
@@ -121,7 +121,7 @@ def test_the_members_are_asked_where_a_removed_node_answers(fake: Any, taskq: An
     assert "leader        node1, term 5" in shown.stdout
     assert any(line.split()[:2] == ["node9", "removed"] for line in lines)
     assert lines[-2:] == [
-        "2 of 3 members serve; the loss of another one stops the cluster.",
+        "2 of 3 nodes are healthy; the cluster stops if one more fails.",
         f"node9 has no vote: {GONE}.",
     ]
     document = json.loads(taskq("cluster", "status", "--json").stdout)
@@ -145,7 +145,7 @@ def test_the_members_are_asked_for_what_they_know_where_nobody_leads(
     shown = taskq("cluster", "status")
     assert shown.exit_code == 1, shown.output
     assert shown.stdout.splitlines()[-1] == f"node9 has no vote: {GONE}."
-    assert ("NOBODY LEADS" in shown.stdout) is (other is not None)
+    assert ("NO LEADER" in shown.stdout) is (other is not None)
 
 
 def test_a_member_is_not_said_to_be_none_yet(fake: Any, taskq: Any) -> None:
@@ -155,7 +155,7 @@ def test_a_member_is_not_said_to_be_none_yet(fake: Any, taskq: Any) -> None:
     serve(fake, status(members=two))
     shown = taskq("cluster", "status").stdout
     assert "no member yet" not in shown
-    assert "All 2 members serve" in shown
+    assert "All 2 nodes are healthy" in shown
     document = json.loads(taskq("cluster", "status", "--json").stdout)
     assert [one["state"] for one in document["members"]] == ["", ""]
     serve(fake, status(members=[two[0], two[1]._replace(role=MemberRole.LEARNER.value)]))
@@ -167,14 +167,14 @@ def test_a_learner_is_not_counted(fake: Any, taskq: Any) -> None:
     three = [member(1, MemberRole.LEADER), member(2, MemberRole.FOLLOWER)]
     serve(fake, status(members=[*three, member(3, MemberRole.LEARNER, None, "cannot be reached")]))
     shown = taskq("cluster", "status").stdout
-    assert shown.splitlines()[-1] == "All 2 members serve; the loss of one stops the cluster."
+    assert shown.splitlines()[-1] == "All 2 nodes are healthy; the cluster stops if one fails."
 
 
 def test_no_leader_is_said_and_is_1(fake: Any, taskq: Any) -> None:
     serve(fake, status(leader=""))
     shown = taskq("cluster", "status")
     assert shown.exit_code == 1
-    assert "NOBODY LEADS: requests wait. 2 of 3 members can be counted on; 2 must" in shown.stdout
+    assert "NO LEADER: requests are waiting. 2 of 3 nodes available; 2 must" in shown.stdout
     document = taskq("cluster", "status", "--json")
     assert document.exit_code == 1
     assert json.loads(document.stdout)["leader"] == ""
@@ -188,7 +188,7 @@ def test_founding_is_said(fake: Any, taskq: Any) -> None:
     assert shown.exit_code == 1
     assert "cluster       being founded" in shown.stdout
     assert waiting in shown.stdout
-    assert "as soon as all its first members are there" in shown.stdout
+    assert "once all founding members have started" in shown.stdout
 
 
 def test_document(fake: Any, taskq: Any) -> None:
@@ -249,7 +249,7 @@ def test_watching_as_json_is_a_document_a_line(taskq: Any) -> None:
 
 def test_transfer_says_who_leads(fake: Any, taskq: Any) -> None:
     serve(fake, status(), Transferred("node2", 6))
-    assert taskq("cluster", "transfer", "node2").stdout == "node2 leads now (term 6).\n"
+    assert taskq("cluster", "transfer", "node2").stdout == "node2 is now the leader (term 6).\n"
     document = taskq("cluster", "transfer", "--json").stdout
     assert json.loads(document) == {"leader": "node2", "term": 6}
     sent = [args[0] for _, args, _ in fake.calls]
@@ -261,7 +261,7 @@ def test_transfer_says_who_leads(fake: Any, taskq: Any) -> None:
     ("node", "why"),
     [
         ("node9", "node9 is not a member of the cluster; the members are node1, node2 and node3."),
-        ("node3", "node3 cannot lead now: it is unreachable."),
+        ("node3", "node3 cannot become the leader now: it is unreachable."),
     ],
 )
 def test_transfer_to_a_node_that_cannot_lead(fake: Any, taskq: Any, node: str, why: str) -> None:

@@ -61,7 +61,7 @@ def test_adding_goes_on_until_it_is_done_and_tells_how_far_it_is(fake: Any, task
     assert shown.exit_code == 0, shown.output
     assert shown.stdout == (
         "node4 is now a member: the members are node1, node2, node3 and node4.\n"
-        "Before a member is restarted, set its raft.peers to all members: node1=10.0.0.1:6380,"
+        "Before you restart a member, list all members in its raft.peers: node1=10.0.0.1:6380,"
         "node2=10.0.0.2:6380,node3=10.0.0.3:6380,node4=10.0.0.4:6380\n"
     )
     assert shown.stderr.splitlines() == [
@@ -79,12 +79,12 @@ def test_adding_goes_on_until_it_is_done_and_tells_how_far_it_is(fake: Any, task
         (
             ["node1"],
             "node1=HOST:PORT,node2=10.0.0.2:6380,node3=10.0.0.3:6380",
-            "Replace HOST:PORT by the address of the Raft port of node1.",
+            "Replace HOST:PORT with the address of the Raft port of node1.",
         ),
         (
             ["node1", "node2"],
             "node1=HOST:PORT,node2=HOST:PORT,node3=10.0.0.3:6380",
-            "Replace HOST:PORT by the addresses of the Raft ports of node1 and node2.",
+            "Replace HOST:PORT with the addresses of the Raft ports of node1 and node2.",
         ),
     ],
 )
@@ -96,7 +96,7 @@ def test_an_address_that_the_cluster_does_not_know_is_to_be_put_in(
     answers(fake, MemberChange("node3", "done", None, known))
     shown = taskq("cluster", "add", "node3", "10.0.0.3:6380")
     assert shown.stdout.splitlines()[1:] == [
-        f"Before a member is restarted, set its raft.peers to all members: {peers}",
+        f"Before you restart a member, list all members in its raft.peers: {peers}",
         words,
     ]
 
@@ -174,7 +174,7 @@ def test_ctrl_c_says_what_becomes_of_it(
     assert ended.stderr.splitlines() == [
         "node2: connecting",
         "",
-        "If the change has begun, it goes on; the same command shows its progress" + rest,
+        "If the change has started, it continues; the same command shows its progress" + rest,
     ]
 
 
@@ -215,5 +215,5 @@ def test_time_is_over_and_the_same_command_goes_on(fake: Any, taskq: Any) -> Non
     fake.answers["call"] = MemberChange("node4", "catching up", 7, THREE)
     failed = taskq("cluster", "add", "node4", "10.0.0.4:6380", "--timeout", "5s")
     assert failed.exit_code == 1
-    assert "Not done after" in failed.stderr
+    assert "Not finished after" in failed.stderr
     assert "catching up, 7 entries to go" in failed.stderr

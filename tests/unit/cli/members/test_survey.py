@@ -52,8 +52,8 @@ def test_who_serves_counts_more_than_who_hears_nobody(monkeypatch: pytest.Monkey
     assert found.status.leader == "n2"
     first = MemberView(*found.status.members[0])
     assert (first.role, first.address) == ("unreachable", "n1:6379")
-    assert first.state.startswith("answers here, but is cut off from n2")
-    assert said(found) == "2 of 3 members serve; the loss of another one stops the cluster."
+    assert first.state.startswith("is reachable from here, but cannot reach n2")
+    assert said(found) == "2 of 3 nodes are healthy; the cluster stops if one more fails."
 
 
 def test_a_node_that_answers_is_not_said_to_be_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,7 +72,7 @@ def test_losing_data_is_offered_when_all_were_asked_and_nothing_else_is_known(
     assert "taskq cluster recover" in said(found)
     found = asked(monkeypatch, told_by_blind(), n1=told_by_blind())
     assert "recover" not in said(found)
-    assert "n2 and n3 were not asked" in said(found)
+    assert "n2 and n3 were not queried" in said(found)
     blind = told_by_blind(Condition.OTHER_SECRET.value)
     found = asked(monkeypatch, blind, n1=blind, n2=None, n3=None)
     assert "recover" not in said(found)
@@ -81,7 +81,7 @@ def test_losing_data_is_offered_when_all_were_asked_and_nothing_else_is_known(
 def test_nodes_that_are_there_count_though_nobody_leads(monkeypatch: pytest.MonkeyPatch) -> None:
     second = told("n2", "", member("n1", GONE), member("n2", FOLLOWER), member("n3", GONE))
     found = asked(monkeypatch, told_by_blind(), n1=told_by_blind(), n2=second, n3=None)
-    assert said(found).startswith("NOBODY LEADS: requests wait. 2 of 3 members can be counted on")
+    assert said(found).startswith("NO LEADER: requests are waiting. 2 of 3 nodes available")
     assert "recover" not in said(found)
 
 
@@ -94,7 +94,7 @@ def test_a_copy_and_a_node_of_another_cluster_are_named(monkeypatch: pytest.Monk
     assert found.status.leader == "n2"
     assert found.remarks == [
         "n7 at n7:6379 belongs to another cluster, other.",
-        "n1 runs twice: stop the copy at copy:6379.",
+        "n1 is running twice: stop the duplicate at copy:6379.",
     ]
 
 
@@ -115,8 +115,8 @@ def test_only_members_to_rely_on_are_counted(
     """Also as nodes of version 0.1.0 tell it, which send no condition."""
     members = [member("n1", FOLLOWER), member("n2", LEADER), member("n3", FOLLOWER)]
     whole = told("n2", "n2", *members)
-    assert said(asked(monkeypatch, whole, n2=whole)).startswith("All 3 members serve")
+    assert said(asked(monkeypatch, whole, n2=whole)).startswith("All 3 nodes are healthy")
     members[2] = members[2]._replace(**wrong)
     partly = told("n2", "n2", *members)
     found = asked(monkeypatch, partly, n2=partly)
-    assert said(found) == "2 of 3 members serve; the loss of another one stops the cluster."
+    assert said(found) == "2 of 3 nodes are healthy; the cluster stops if one more fails."

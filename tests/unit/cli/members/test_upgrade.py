@@ -29,7 +29,7 @@ def status(*builds: Any, level: int = 1, possible: int = 0) -> ClusterStatus:
         (status(OLD, OLD, possible=1), "1"),
         (status(NEW, OLD, NEW, possible=1), "1; node2 cannot run 2 yet"),
         (status(NEW, NEW, possible=2), "1; all members can run 2: taskq cluster upgrade raises it"),
-        (status(NEW, SILENT, SILENT), "1 (node2 and node3 not heard from)"),
+        (status(NEW, SILENT, SILENT), "1 (no response from node2 and node3)"),
         (status(NEW, NEW), "1"),
         (status(NEW, NEW, level=2, possible=2), "2"),
     ],
@@ -71,7 +71,9 @@ def test_it_asks_before_what_cannot_be_undone(fake: Any, taskq: Any) -> None:
     sent = serve(fake, status(NEW, NEW, possible=2), Upgraded(1, 2))
     failed = taskq("cluster", "upgrade")
     assert failed.exit_code == 1
-    assert "Nothing was changed; --yes raises it without asking." in failed.stderr
+    assert (
+        "Nothing was changed. Pass --yes to raise the level without confirmation." in failed.stderr
+    )
     assert [type(one) for one in sent] == [GetCluster]
 
 

@@ -67,7 +67,7 @@ def test_nothing_is_overwritten_and_the_authority_stays(taskq: Any, tmp_path: Pa
     outcome = taskq("certs", "init", str(tmp_path), *NODES)
     assert outcome.exit_code == 1
     assert "node1.pem" in outcome.stderr
-    assert "exists already; nothing was changed" in outcome.stderr
+    assert "already exists; nothing was changed" in outcome.stderr
     assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
     made = init(taskq, tmp_path, "--node", "node2=h", "--client", "c")
     assert not made["new_authority"]
@@ -81,12 +81,12 @@ def test_nothing_is_overwritten_and_the_authority_stays(taskq: Any, tmp_path: Pa
         (["--node", "node1"], "expected NODE_ID=HOST"),
         (["--node", "node1="], "expected NODE_ID=HOST"),
         (["--node", "no de=h"], "expected NODE_ID=HOST"),
-        (["--node", "n=h", "--node", "n=g"], "n is named twice"),
-        (["--client", "../x"], "allowed are 1 to 64"),
+        (["--node", "n=h", "--node", "n=g"], "n is specified twice"),
+        (["--client", "../x"], "must be 1 to 64"),
         (["--node", "n=h", "--days", "0"], "1<=x<=3650"),
         (["--node", "n=a b"], "neither a host name nor an address"),
-        (["--node", "n=h", "--client", "n"], "n: each name once"),
-        (["--client", "ca"], "ca: each name once"),
+        (["--node", "n=h", "--client", "n"], "n: names must be unique"),
+        (["--client", "ca"], "ca: names must be unique"),
     ],
 )
 def test_what_makes_no_sense(taskq: Any, tmp_path: Path, arguments: list[str], words: str) -> None:
@@ -115,7 +115,7 @@ def test_show_says_what_a_file_says(taskq: Any, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("target", "words"),
-    [("ca.key", "holds no certificate"), ("nowhere:port", "neither a file nor HOST:PORT")],
+    [("ca.key", "contains no certificate"), ("nowhere:port", "neither a file nor HOST:PORT")],
 )
 def test_show_where_there_is_none(taskq: Any, tmp_path: Path, target: str, words: str) -> None:
     init(taskq, tmp_path, *NODES)

@@ -43,7 +43,7 @@ def checked(taskq: Any, certs: Path, settings: dict[str, Any], *options: str) ->
 
 def test_files_that_fit_can_be_used(taskq: Any, certs: Path) -> None:
     shown = checked(taskq, certs, raft(certs) | api(certs), "--check")
-    assert (shown.exit_code, shown.stdout) == (0, "The configuration can be used.\n"), shown.output
+    assert (shown.exit_code, shown.stdout) == (0, "The configuration is valid.\n"), shown.output
 
 
 @pytest.mark.parametrize(
@@ -75,9 +75,9 @@ def test_everything_that_is_wrong_with_the_files_is_told_at_once(taskq: Any, cer
         f"raft.cert_file: {certs}/node2.pem is for node2, 127.0.0.1",
         "it must be for node1",
         f"raft.key_file: {certs}/nowhere.key: No such file or directory",
-        f"raft.ca_file: {certs}/ca.pem holds a damaged certificate",
-        f"api.cert_file: {certs}/node1.key holds no certificate (PEM), but PRIVATE KEY",
-        f"api.key_file: {certs}/node1.pem holds no private key (PEM), but CERTIFICATE\n",
+        f"raft.ca_file: {certs}/ca.pem contains a damaged certificate",
+        f"api.cert_file: {certs}/node1.key contains no certificate (PEM), but PRIVATE KEY",
+        f"api.key_file: {certs}/node1.pem contains no private key (PEM), but CERTIFICATE\n",
     ]
 
 

@@ -35,7 +35,7 @@ def _narrow(taskq: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_status_says_why_and_shows_the_call(fake: Any, taskq: Any) -> None:
     fake.answers["status"] = WAITING
     shown = taskq("status", str(ID)).stdout
-    assert "4 tasks are before it; all 2 workers are busy." in shown
+    assert "4 tasks are ahead of it; all 2 workers are busy." in shown
     assert "'Ann', times=2" in shown
     document = json.loads(taskq("status", str(ID), "--json").stdout)
     assert (document["waits"]["code"], document["waits"]["ahead"]) == ("queued", 4)
@@ -66,7 +66,7 @@ def test_nothing_is_cancelled_while_an_id_is_not_clear(fake: Any, taskq: Any) ->
     assert outcome.exit_code == 1
     assert "Several ids begin with 01a1" in outcome.stderr
     assert [name for name, *_ in fake.calls] == ["find"]
-    assert "nor the beginning of one" in taskq("status", "task-1").stderr
+    assert "or a prefix of one" in taskq("status", "task-1").stderr
 
 
 def test_queues_say_why_their_tasks_wait(fake: Any, taskq: Any) -> None:

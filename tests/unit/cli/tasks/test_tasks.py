@@ -197,7 +197,7 @@ def test_result_of_a_task_that_has_not_ended_is_5(fake: Any, taskq: Any) -> None
     fake.answers["call"] = view(TaskState.LEASED)
     outcome = taskq("result", str(ID))
     assert (outcome.exit_code, outcome.stdout) == (5, "")
-    assert "it is leased. --wait waits for its end" in outcome.stderr
+    assert "it is leased. Pass --wait to wait for it" in outcome.stderr
 
 
 def test_result_is_written_as_it_is(fake: Any, taskq: Any) -> None:
@@ -213,7 +213,7 @@ def test_waiting_too_short_is_5(fake: Any, taskq: Any) -> None:
     fake.answers["result"] = TimeoutError("x")
     outcome = taskq("result", str(ID), "--timeout", "2s")
     assert outcome.exit_code == 5
-    assert f"Task {ID} has not ended within 2 s." in outcome.stderr
+    assert f"Task {ID} did not finish within 2 s." in outcome.stderr
 
 
 def test_result_of_a_cancelled_task_is_1(fake: Any, taskq: Any) -> None:
@@ -304,14 +304,14 @@ def test_redrive_of_a_whole_queue(fake: Any, taskq: Any) -> None:
 def test_redrive_needs_exactly_one_choice(arguments: list[str], fake: Any, taskq: Any) -> None:
     outcome = taskq("dead", "redrive", *arguments)
     assert outcome.exit_code == 2
-    assert "either ids of tasks, or --queue NAME, or --all" in outcome.stderr
+    assert "task ids, --queue NAME or --all" in outcome.stderr
 
 
 def test_delete_asks_first(fake: Any, taskq: Any) -> None:
     fake.answers |= {"dead": [status()], "delete_dead": [None]}
     outcome = taskq("dead", "delete", "--all", stdin="y\n")  # not a terminal: nobody is there
     assert outcome.exit_code == 1
-    assert "--yes deletes without asking" in outcome.stderr
+    assert "Pass --yes to delete" in outcome.stderr
     assert [name for name, *_ in fake.calls] == ["dead"]
     assert taskq("dead", "delete", "--all", "--yes").stdout == "1 task deleted.\n"
 
@@ -327,7 +327,7 @@ def test_purge_asks_first(fake: Any, taskq: Any) -> None:
     fake.answers |= {"queues": [queue(ready_low=2, scheduled=1)], "purge_queue": 3}
     outcome = taskq("queues", "purge", "mails")
     assert outcome.exit_code == 1
-    assert "--yes purges without asking" in outcome.stderr
+    assert "Pass --yes to purge" in outcome.stderr
     assert [name for name, *_ in fake.calls] == ["queues"]
     assert taskq("queues", "purge", "mails", "--yes").stdout == (
         "Queue mails purged, 3 tasks cancelled.\n"

@@ -15,7 +15,7 @@ def test_variables_as_docker_hands_them_on(
     monkeypatch.setenv("TASKQ_WORKER__CONCURENCY", "9")
     params = worker_command.make_context("worker", ["shop:app"]).params
     assert (params["concurrency"], params["max_inactivity"]) == (8, 120)
-    assert "no setting for the variable TASKQ_WORKER__CONCURENCY; did you mean" in (
+    assert "TASKQ_WORKER__CONCURENCY is not a worker setting; did you mean" in (
         capsys.readouterr().err
     )
 

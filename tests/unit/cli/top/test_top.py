@@ -123,7 +123,7 @@ def test_it_fills_80_by_24_and_says_what_matters() -> None:
     assert max(map(len, lines)) <= 80
     assert lines[0].startswith("taskq top  cluster c0ffee12  leader node2  term 7")
     assert lines[0].endswith("every 2 s  22:31:05")
-    assert lines[1] == "All 3 members serve; the cluster goes on without any one of them."
+    assert lines[1] == "All 3 nodes are healthy; one may fail."
     text = "\n".join(lines)
     rows = {line.split()[0]: line.split() for line in lines if line.strip()}
     assert rows["ready"][:5] == ["ready", "104,230", "submitted", "2,500", "/s"]
@@ -171,7 +171,7 @@ def test_without_a_leader_it_says_so_in_full() -> None:
     assert "leader none" in lines[0]
     told = " ".join(lines[1:4]).split("  ")[0]
     assert told.rstrip() == verdict(LOST, [MemberView(*one) for one in LOST.members])
-    assert told.startswith("NOBODY LEADS: requests wait. 1 of 2 members can be counted on; 2 must")
+    assert told.startswith("NO LEADER: requests are waiting. 1 of 2 nodes available; 2 must")
     assert any(line.split() == ["node1", "unreachable", "1", "min"] for line in lines)
 
 

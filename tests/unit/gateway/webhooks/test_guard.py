@@ -140,7 +140,7 @@ async def test_other_answers_are_failures(status: int) -> None:
 @pytest.mark.parametrize(
     ("key", "value", "said"),
     [
-        ("allowed_hosts", "*.example.com", "webhooks.secret.*needed"),
+        ("allowed_hosts", "*.example.com", "webhooks.secret.*required"),
         ("allowed_hosts", "example.com/done", "expected https://HOST"),
         ("secret", "short", "hidden"),
         ("secret", "whsec_this is not base64 at all!", "hidden"),

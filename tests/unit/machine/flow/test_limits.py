@@ -29,7 +29,7 @@ def test_a_limit_holds_over_queues_and_wakes_them(twins):
     (run,) = twins.claim(queue="other")
     assert run.headers == {"taskq-limits": "db"}
     assert twins.machine.ready_count("q") == 0
-    assert twins.why(waiting) == "It waits for its limit db (1 of 1 running)."
+    assert twins.why(waiting) == "It is waiting for its limit db (1 of 1 running)."
     assert twins.machine.ask(ExplainQueues(["q"])).causes[0].code == "limit_full"
     twins.complete(run)
     assert "q" in twins.applied.opened["db"]
@@ -69,7 +69,7 @@ def test_a_full_lane_holds_back_no_other(twins):
     twins.submit(b"b", lane="b")
     twins.submit(b"c")
     assert twins.payloads() == b"abc"
-    assert twins.why(ids[1]) == "It waits for its lane acme (1 of 1 running)."
+    assert twins.why(ids[1]) == "It is waiting for its lane acme (1 of 1 running)."
 
 
 def test_blocked_tasks_go_on_from_their_places(twins):

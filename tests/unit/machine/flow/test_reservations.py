@@ -103,7 +103,7 @@ def test_room_is_not_kept_for_a_task_that_cannot_start(command):
     twins.complete(of_a)
     task_id, _ = twins.submit(b"next", **A)
     assert twins.payloads() == b""
-    assert "The last room in its limit a is reserved" in twins.why(task_id)
+    assert "The last slot in its limit a is reserved" in twins.why(task_id)
     twins.wait(30_000) if command is None else twins.do(command)
     assert twins.payloads() == b"next"
 

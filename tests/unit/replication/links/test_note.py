@@ -97,5 +97,5 @@ def test_a_condition_of_a_later_version_is_kept_and_counts_against_the_node() ->
 
 @pytest.mark.parametrize("data", [b"", b"\x90", b"\xc0", msgpack.packb([*"abcdefghijkl"])])
 def test_anything_else_is_a_value_error(data: Any) -> None:
-    with pytest.raises(ValueError, match="note"):
+    with pytest.raises(ValueError, match="status message"):
         decode_note(data)

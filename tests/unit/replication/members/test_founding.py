@@ -23,7 +23,7 @@ from cluster.replication.members.founding_record import FoundingRecord, Stage
 
 MEMBERS = {"a": "h1:1", "b": "h2:1", "c": "h3:1"}
 SET = tuple(MEMBERS)
-SAME = "raft.peers must name the same nodes on all of them"
+SAME = "raft.peers must list the same nodes on all of them"
 PREPARED = FoundingRecord(Stage.PREPARED, "c1")
 DISKS = {"a": "disk-a", "b": "disk-b", "c": "disk-c"}
 FORMED = FoundingRecord(Stage.FORMED, "c1", DISKS)
@@ -158,7 +158,7 @@ def test_a_disk_that_would_vote_wants_the_same_members() -> None:
     with capture_logs() as logs:
         told = hears(founding, "a", Formed("c1", DISKS))
     assert told == [("a", Differ(("a", "c", "d")))]
-    assert "raft.peers must name the same nodes on all of them" in logs[0]["reason"]
+    assert "raft.peers must list the same nodes on all of them" in logs[0]["reason"]
     assert not founding.formed
 
 
@@ -206,7 +206,7 @@ def test_a_node_alone_in_its_set_listens_and_then_founds() -> None:
     founding = node("a", members=("a",))
     alone = FoundingRecord(Stage.FORMED, "c1", {"a": "disk-a"})
     assert founding.wake(5.0) == founding.wake(4.9 + LISTEN_SECS) == []
-    assert "older one" in founding.obstacle
+    assert "existing one" in founding.obstacle
     assert shown(founding.wake(5.0 + LISTEN_SECS)) == [FoundingRecord(Stage.PREPARED, "c1"), alone]
     assert founding.listed
     again = node("a", FoundingRecord(Stage.PREPARED, "c1"), members=("a",))

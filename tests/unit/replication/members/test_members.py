@@ -62,7 +62,7 @@ def test_one_change_waits_for_the_other(group: Group) -> None:
     assert change(group, "n1", RemoveMember("n3")).stage == ChangeStage.CHANGING
     refused = change(group, "n1", RemoveMember("n2"))
     assert isinstance(refused, Refusal)
-    assert "another change of members is under way" in refused.message
+    assert "another membership change is in progress" in refused.message
     assert group["n1"].raft.others == ("n2",), "the newest set counts, committed or not"
 
 
@@ -163,7 +163,7 @@ def test_what_would_leave_no_majority_is_refused_and_a_dead_node_may_leave(group
     group.tick(0.4)
     refused = change(group, "n1", RemoveMember("n2"))
     assert isinstance(refused, Refusal)
-    assert "first bring back or remove n3" in refused.message
+    assert "first restart or remove n3" in refused.message
     removed(group, "n3")
     removed(group, "n2")
     assert group["n1"].raft.majority == 1

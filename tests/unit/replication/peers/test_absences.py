@@ -36,9 +36,9 @@ class Diary:
         return [(one["log_level"], one["event"], one["member"]) for one in lines]
 
 
-AWAY = ("info", "a member is away", "n2")
-STAYS = ("warning", "a member stays away", "n2")
-BACK = ("info", "a member is back", "n2")
+AWAY = ("info", "a member is unreachable", "n2")
+STAYS = ("warning", "a member is still unreachable", "n2")
+BACK = ("info", "a member is reachable again", "n2")
 LOST_TO, LOST_FROM = ("lost", Way.TO), ("lost", Way.FROM)
 BACK_TO, BACK_FROM = ("back", Way.TO), ("back", Way.FROM)
 
@@ -85,9 +85,9 @@ def test_absences_are_counted_and_everything_else_is_said_for_people() -> None:
         for kind in ("unreachable", "lost", "left", "secret", "other_cluster"):
             tally.note(kind, "n2", "why")
     assert all(tally.counts[kind] == 1 for kind in ("unreachable", "lost", "left"))
-    secret = "another raft.secret"
+    secret = "a node has a different raft.secret and cannot connect"
     assert [(one["log_level"], one["event"].partition(":")[0]) for one in lines] == [
-        ("info", "a member is away"),
+        ("info", "a member is unreachable"),
         ("warning", secret),
         ("warning", "a connection between nodes was refused"),
     ]

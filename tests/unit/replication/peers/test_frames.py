@@ -103,7 +103,7 @@ def test_a_frame_out_of_its_place_is_refused(order: tuple[int, ...]) -> None:
     opener = Opener(KEY)
     for position in order[:-1]:
         opener.open(frames[position])
-    with pytest.raises(FrameError, match="does not match its seal"):
+    with pytest.raises(FrameError, match="failed authentication"):
         opener.open(frames[order[-1]])
 
 

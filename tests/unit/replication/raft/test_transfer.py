@@ -284,7 +284,7 @@ def test_a_leader_that_leads_again_did_not_hand_over(led: Group) -> None:
     assert led["n1"].raft.is_leader
     (refusal,) = heard
     assert refusal is not None
-    assert "leads again" in refusal.message
+    assert "is the leader again" in refusal.message
     led.submit("n1", [1])
     assert 1 in led["n1"].accepted(), "nothing is held"
 

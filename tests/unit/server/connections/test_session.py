@@ -97,7 +97,7 @@ def test_clients_of_other_protocols_get_a_line_that_they_can_read(said: bytes, p
             assert peer.pipe.lost
     assert len(rig.server.sessions) == 0
     assert len(logs) == 1
-    assert "it speaks" in logs[0]["why"]
+    assert "it uses" in logs[0]["why"]
 
 
 def test_a_hello_that_is_refused_ends_the_connection() -> None:

@@ -54,7 +54,7 @@ def test_the_leader_is_asked_for_commands_and_reads_but_not_for_stale_ones() -> 
         refusal = peer.answer(request_id)
         assert (refusal.code, refusal.unknown) == ("NO_LEADER", False)
         assert refusal.retry_after_ms > 0
-        assert "node2 leads" in refusal.message
+        assert "the leader node2" in refusal.message
     stats = peer.ask(commands.GetStats(stale=True))
     assert (stats.leader, stats.node_id, stats.applied_index) == ("node2", "node1", 1)
     assert peer.ask(commands.Ping()).leader == "node2"
