@@ -1,4 +1,4 @@
-# The front door: `make run` to see it work, `make test` to test it. Both do all set-up.
+# Start here: `make run` to see it work, `make test` to test it. Both do all set-up.
 
 VENV := .venv
 BIN := $(VENV)/bin

@@ -29,7 +29,7 @@ from bench.report.record import circumstances
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/celery.md"
 LONG_SECS = 600
-PATIENCE_SECS = 300
+TIMEOUT_SECS = 300
 
 app = Celery("bench")
 app.conf.update(task_acks_late=True, worker_proc_alive_timeout=60)
@@ -75,18 +75,18 @@ def worker(url: str, queue: str) -> Any:
 def rates(url: str, count: int) -> list[str]:
     """Sent a second, run a second, and the time from sending to having the result."""
     with Celery(broker=url, backend=url) as caller:
-        caller.connection_for_write().ensure_connection(timeout=PATIENCE_SECS).close()
+        caller.connection_for_write().ensure_connection(timeout=TIMEOUT_SECS).close()
         began = time.perf_counter()
         results = [caller.send_task("now") for _ in range(count)]
         sent = count / (time.perf_counter() - began)
         with worker(url, "celery"):
             while not results[-1].ready():
                 time.sleep(0.2)
-            ran = sorted(result.get(PATIENCE_SECS) for result in results)
+            ran = sorted(result.get(TIMEOUT_SECS) for result in results)
             spans = []
             for _ in range(max(count // 10, 2)):
                 began = time.perf_counter()
-                caller.send_task("now").get(PATIENCE_SECS)
+                caller.send_task("now").get(TIMEOUT_SECS)
                 spans.append((time.perf_counter() - began) * 1000)
     cuts = quantiles(spans, n=100, method="inclusive")
     return [
@@ -101,7 +101,7 @@ def after_a_kill(url: str, secs: float) -> str:
     with Celery(broker=url, backend=url) as caller, tempfile.NamedTemporaryFile() as file:
         starts = Path(file.name)
         task_id = caller.send_task("long", [file.name], queue="long").id
-        deadline = time.monotonic() + PATIENCE_SECS
+        deadline = time.monotonic() + TIMEOUT_SECS
         with worker(url, "long"):
             while not starts.read_text():
                 if time.monotonic() > deadline:

@@ -113,7 +113,7 @@ async def idle_cost(beside: Broker, alone: Broker, pairs: int) -> dict[str, Any]
     return found
 
 
-async def door_rates(beside: Broker, grpc_address: str, secs: float, runs: int) -> dict[str, Any]:
+async def api_rates(beside: Broker, grpc_address: str, secs: float, runs: int) -> dict[str, Any]:
     """Tasks per second. `..._us`: processor time that the gateway spends on a task."""
     found: dict[str, Any] = {}
     (gateway,) = psutil.Process(beside.pid).children()
@@ -153,8 +153,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         rest = {"api.enable_rest": "true", "api.rest_port": free_port()}
         port = free_port()
-        doors = {**rest, "api.enable_grpc": "true", "api.grpc_port": port}
-        beside = Broker(Path(directory) / "beside", {**room, **doors})
+        apis = {**rest, "api.enable_grpc": "true", "api.grpc_port": port}
+        beside = Broker(Path(directory) / "beside", {**room, **apis})
         alone = Broker(Path(directory) / "alone", {**room, "api.enable_grpc": "false"})
         try:
             beside.wait()
@@ -162,7 +162,7 @@ def main() -> None:
             # Its gateway has started when it answers.
             asyncio.run(submits(beside.rest, TASK, 0.1))
             found = asyncio.run(idle_cost(beside, alone, given.pairs))
-            found |= asyncio.run(door_rates(beside, f"127.0.0.1:{port}", given.secs, given.runs))
+            found |= asyncio.run(api_rates(beside, f"127.0.0.1:{port}", given.secs, given.runs))
         finally:
             beside.stop()
             alone.stop()

@@ -28,7 +28,7 @@ BURST_GOAL_SECS = 1.0
 BURST_COUNT = 3
 # Puts under way at once.
 WINDOW = 500
-PATIENCE_SECS = 60
+TIMEOUT_SECS = 60
 # Each leader lives at least this long: one that has fired nothing shows nothing.
 WORK_SECS = 0.3
 
@@ -43,13 +43,13 @@ async def put_all(client: AsyncClient, queue: str, count: int, **options: Any) -
 
 async def kills(cluster: LiveCluster, count: int, kill_count: int) -> dict[str, Any]:
     """Counts the tasks of all whole seconds from before the first kill until after the last."""
-    async with AsyncClient(cluster.url, timeout=PATIENCE_SECS) as client:
+    async with AsyncClient(cluster.url, timeout=TIMEOUT_SECS) as client:
         await put_all(client, "kills", count, cron="* * * * * *", catch_up="all")
         began = time.time()
         for number in range(1, kill_count + 1):
             await client.stats()  # a leader serves
             await asyncio.sleep(max(began + number - time.time(), WORK_SECS))
-            leader = await cluster.leader(timeout_secs=PATIENCE_SECS)
+            leader = await cluster.leader(timeout_secs=TIMEOUT_SECS)
             cluster.kill(leader)
             cluster.start([leader])
         ended = time.time()
@@ -79,7 +79,7 @@ async def kills(cluster: LiveCluster, count: int, kill_count: int) -> dict[str, 
 async def _pause_after(client: AsyncClient, second: int) -> int:
     """Pauses the schedules once they are past a due time. Returns how many due times came up a
     second time: their ids would hide that."""
-    async with asyncio.timeout(PATIENCE_SECS):
+    async with asyncio.timeout(TIMEOUT_SECS):
         while True:
             found = await client.schedules.list(queue="kills")
             if all(one.next[0].timestamp() > second for one in found):
@@ -92,7 +92,7 @@ async def _pause_after(client: AsyncClient, second: int) -> int:
 async def burst(cluster: LiveCluster, count: int) -> dict[str, Any]:
     """Seconds from a due time until the leader tells a client that all tasks are there."""
     spent = []
-    async with AsyncClient(cluster.url, timeout=PATIENCE_SECS) as client:
+    async with AsyncClient(cluster.url, timeout=TIMEOUT_SECS) as client:
         start = datetime.now(UTC) + timedelta(seconds=2 + count / 1000)
         await put_all(
             client, "burst", count, cron="*/5 * * * * *", timezone="Europe/Berlin", start=start
@@ -101,7 +101,7 @@ async def burst(cluster: LiveCluster, count: int) -> dict[str, Any]:
             raise SystemExit("The machine is too busy: schedules were due before all were made.")
         for number, due in enumerate(await client.schedules["burst-0"].next(BURST_COUNT), 1):
             await asyncio.sleep(due.timestamp() - time.time())
-            async with asyncio.timeout(PATIENCE_SECS):
+            async with asyncio.timeout(TIMEOUT_SECS):
                 while (await client.stats()).states["ready"] < number * count:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
             spent.append(round(time.time() - due.timestamp(), 3))

@@ -37,7 +37,7 @@ from bench.harness.broker import free_port
 from bench.harness.earlier import ROOT, cluster_of, export
 from bench.report.record import circumstances, save
 
-PATIENCE_SECS = 180.0
+TIMEOUT_SECS = 180.0
 LOOK_SECS = 0.02
 # Slower systems get this many times fewer tasks, so that all runs take about as long.
 FEWER = {"taskq_lanes": 10, "celery": 10, "rq": 20, "dramatiq": 3}
@@ -290,7 +290,7 @@ def _measure(
 
 
 def _until(worker: subprocess.Popen[bytes], done: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECS
+    deadline = time.monotonic() + TIMEOUT_SECS
     while not done():
         if worker.poll() is not None or time.monotonic() > deadline:
             raise TimeoutError

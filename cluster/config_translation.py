@@ -102,7 +102,7 @@ def _trust_of(raft: Raft) -> Trust:
     return trust_loopback()
 
 
-def doors_of(config: Config) -> tuple[GroupSettings | None, PortCertificates | None]:
+def port_security_of(config: Config) -> tuple[GroupSettings | None, PortCertificates | None]:
     """The group of this node, and the certificates of the ports for clients.
 
     Raises CertificatesRefused with the errors of all files."""

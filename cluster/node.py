@@ -27,7 +27,7 @@ from cluster.certificates.care import CertificateCare
 from cluster.certificates.errors import CertificatesRefused
 from cluster.config import Config, ConfigError, load_config
 from cluster.config_reload import ConfigReload
-from cluster.config_translation import disk_policy_of, doors_of, settings_of
+from cluster.config_translation import disk_policy_of, port_security_of, settings_of
 from cluster.gateway.ports import PortTaken
 from cluster.gateway.process import Gateway
 from cluster.gateway.webhooks.guard import Guard
@@ -118,7 +118,7 @@ async def serve(
     """
     persistence = config.persistence
     try:
-        group, api = doors_of(config)
+        group, api = port_security_of(config)
         raft = None if group is None else group.trust.certificates
         care = CertificateCare(asyncio.get_running_loop(), api, raft)
     except CertificatesRefused as error:
@@ -244,8 +244,8 @@ async def _serve(
         address = await _listen(config, replica, server, care)
         if gateway is not None:
             await _open_gateway(gateway, server)
-        doors = ("", "") if gateway is None else (gateway.rest, gateway.grpc)
-        addresses = Addresses(address, monitoring.address, *doors)
+        apis = ("", "") if gateway is None else (gateway.rest, gateway.grpc)
+        addresses = Addresses(address, monitoring.address, *apis)
         runner.start()
         care.start(files)
         files.start()

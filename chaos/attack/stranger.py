@@ -12,7 +12,7 @@ from taskq.protocol.codec import Reply
 from taskq.protocol.connection import ClientConnection
 
 # Far beyond what any answer takes, on a machine that is busy with the attack itself. Seconds.
-PATIENCE_SECS = 20.0
+TIMEOUT_SECS = 20.0
 
 
 class Closed(Exception):
@@ -33,7 +33,7 @@ class Stranger:
     ) -> Stranger:
         """With TLS where there is a context, to a server of that name. Raises Closed."""
         try:
-            async with asyncio.timeout(PATIENCE_SECS):
+            async with asyncio.timeout(TIMEOUT_SECS):
                 return cls(
                     *await asyncio.open_connection(
                         "127.0.0.1", port, ssl=context, server_hostname=name if context else None
@@ -71,7 +71,7 @@ class Stranger:
     async def throw(self, data: bytes) -> None:
         """Sends bytes as they are. Raises Closed."""
         try:
-            async with asyncio.timeout(PATIENCE_SECS):
+            async with asyncio.timeout(TIMEOUT_SECS):
                 self._writer.write(data)
                 await self._writer.drain()
         except OSError as error:
@@ -79,7 +79,7 @@ class Stranger:
 
     async def _answer(self, request_id: int) -> Any:
         try:
-            async with asyncio.timeout(PATIENCE_SECS):
+            async with asyncio.timeout(TIMEOUT_SECS):
                 while request_id not in self._answers:
                     self._take(await self.read())
         except (OSError, ProtocolError) as error:
@@ -103,7 +103,7 @@ class Stranger:
             raise Closed("closed")
         return data
 
-    async def rest(self, within_secs: float = PATIENCE_SECS) -> bytes | None:
+    async def rest(self, within_secs: float = TIMEOUT_SECS) -> bytes | None:
         """All that comes until the node closes the connection; None where it does not."""
         parts = []
         try:
@@ -115,7 +115,7 @@ class Stranger:
         except TimeoutError:
             return None
 
-    async def is_closed(self, within_secs: float = PATIENCE_SECS) -> bool:
+    async def is_closed(self, within_secs: float = TIMEOUT_SECS) -> bool:
         """Whether the node ends the connection in time."""
         return await self.rest(within_secs) is not None
 

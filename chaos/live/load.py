@@ -90,7 +90,7 @@ class Load:
         again = self._specs and self._random.random() < 0.15
         spec = self._random.choice(self._specs) if again else self._new_spec()
         fields = {name: getattr(spec, name) for name in TaskSpec.__slots__}
-        request = client.submit(**fields, timeout=self._patience())
+        request = client.submit(**fields, timeout=self._timeout())
         await self._recorder.run(client, "submit", _submitted(spec), request, _nothing)
 
     async def _batches(self, client: AsyncClient) -> None:
@@ -98,7 +98,7 @@ class Load:
             specs = [self._new_spec() for _ in range(self._random.randint(2, 12))]
             if len(self._specs) > 50:
                 specs.append(self._random.choice(self._specs[-50:-20]))
-            request = client.submit_many(specs, timeout=self._patience())
+            request = client.submit_many(specs, timeout=self._timeout())
             members = [_submitted(spec) for spec in specs]
             await self._recorder.batch(client, "submit", members, request, _nothing)
 
@@ -157,7 +157,7 @@ class Load:
             chance.randint(1, 8),
             wait=chance.choice((0.0, 0.2)),
             lease=lease_secs,
-            timeout=self._patience(),
+            timeout=self._timeout(),
         )
         await self._recorder.run(client, "claim", args, request, read)
         return tasks
@@ -186,7 +186,7 @@ class Load:
             await run(client, "release", args, session.release(task, delay), _state)
         elif chance < 0.84:
             args = {"worker": session.worker_id.hex(), "tokens": [task.token]}
-            request = session.heartbeat([task.token], timeout=self._patience())
+            request = session.heartbeat([task.token], timeout=self._timeout())
             await run(client, "heartbeat", args, request, _beaten)
             await self._complete(client, session, task)
         elif chance < 0.88:
@@ -220,7 +220,7 @@ class Load:
         self, client: AsyncClient, session: AsyncWorkerSession, task: ClaimedTask
     ) -> None:
         args = _outcome(task, result=_result(task).decode())
-        request = session.complete(task, _result(task), timeout=self._patience())
+        request = session.complete(task, _result(task), timeout=self._timeout())
         await self._recorder.run(client, "complete", args, request, _state)
 
     # --- the others --------------------------------------------------------------------------
@@ -234,7 +234,7 @@ class Load:
                     client,
                     "cancel",
                     {"id": task_id.hex(), "force": force},
-                    client.cancel(task_id, force=force, timeout=self._patience()),
+                    client.cancel(task_id, force=force, timeout=self._timeout()),
                     lambda reply: {"state": reply.state.name, "requested": reply.requested},
                 )
 
@@ -246,7 +246,7 @@ class Load:
                     client,
                     "status",
                     {"id": task_id.hex()},
-                    client.call(QueryStatus(task_id), self._patience()),
+                    client.call(QueryStatus(task_id), self._timeout()),
                     viewed,
                 )
 
@@ -255,7 +255,7 @@ class Load:
         assert isinstance(task_id, bytes)
         return task_id
 
-    def _patience(self) -> float:
+    def _timeout(self) -> float:
         return HASTY_SECS if self._random.random() < self._hasty else PATIENT_SECS
 
     async def _go_on(self, slower: float = 1.0) -> bool:

@@ -10,12 +10,12 @@ from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.results import ChangeStage, MemberChange
 
-PATIENCE_SECS = 60.0
+TIMEOUT_SECS = 60.0
 AGAIN_SECS = 0.1
 
 
 async def change(
-    cluster: LiveCluster, wanted: AddMember | RemoveMember, *, timeout_secs: float = PATIENCE_SECS
+    cluster: LiveCluster, wanted: AddMember | RemoveMember, *, timeout_secs: float = TIMEOUT_SECS
 ) -> MemberChange:
     """Asks one running node after the other until it is done. Raises RequestRefused where the
     leader says no, NotWhole where it takes too long."""

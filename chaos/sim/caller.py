@@ -76,9 +76,9 @@ class Caller:
 
     async def attempt(self, request: Any) -> Any:
         """The reply; None if it was refused, or if the client gave up."""
-        patience = HASTY_SECS if self._chance.random() < HASTY_CHANCE else PATIENT_SECS
+        timeout = HASTY_SECS if self._chance.random() < HASTY_CHANCE else PATIENT_SECS
         kind, args = type(request).__name__, request._asdict()
-        call, reply = await self.call(kind, request, args, lambda one: one._asdict(), patience)
+        call, reply = await self.call(kind, request, args, lambda one: one._asdict(), timeout)
         return reply if call.ok else None
 
     async def _repeat(self, call: Call, request: Any, deadline: float) -> Any:

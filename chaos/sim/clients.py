@@ -88,7 +88,7 @@ class Actors(Crowd):
     def _actors(self) -> list[Actor]:
         return [*[self._producer] * 2, *[self._worker] * 4, self._asker]
 
-    def _patience(self, chance: random.Random) -> float:
+    def _timeout(self, chance: random.Random) -> float:
         return HASTY_SECS if chance.random() < HASTY_CHANCE else PATIENT_SECS
 
     # --- producers --------------------------------------------------------------------------------
@@ -104,8 +104,8 @@ class Actors(Crowd):
             for _ in range(BURST if chance.random() < BURST_CHANCE else 1):
                 again = self._specs and chance.random() < 0.15
                 spec = chance.choice(self._specs) if again else self._new_spec(chance)
-                patience = self._patience(chance)
-                await caller.call("submit", spec, submitted(spec), _nothing, patience)
+                timeout_secs = self._timeout(chance)
+                await caller.call("submit", spec, submitted(spec), _nothing, timeout_secs)
 
     def _new_spec(self, chance: random.Random) -> commands.SubmitTask:
         spec = new_task(chance, WALL_START_SECS + self._world.now)
@@ -120,29 +120,29 @@ class Actors(Crowd):
             if not await worker.register():
                 continue
             while await self._go_on(chance, 1.6):
-                for held in await worker.claim(self._patience(chance)):
+                for held in await worker.claim(self._timeout(chance)):
                     await self._work(worker, held, chance)
                 if chance.random() < 0.05:  # goes, or vanishes with what it holds
                     if chance.random() < 0.5:
-                        await worker.deregister(self._patience(chance))
+                        await worker.deregister(self._timeout(chance))
                     break
 
     async def _work(self, worker: _Worker, held: Held, chance: random.Random) -> None:
-        drawn, patience = chance.random(), self._patience(chance)
+        drawn, timeout_secs = chance.random(), self._timeout(chance)
         if drawn < 0.08:
             return  # never heard of again
         if drawn < 0.2:
             await asyncio.sleep(held.lease_secs + chance.uniform(-0.3, 1.0))
         elif drawn < 0.25:
-            await worker.heartbeat(held, patience)
+            await worker.heartbeat(held, timeout_secs)
         elif drawn < 0.3:
-            await worker.extend(held, patience)
+            await worker.extend(held, timeout_secs)
         if drawn < 0.4:
-            await worker.fail(held, patience)
+            await worker.fail(held, timeout_secs)
         elif drawn < 0.5:
-            await worker.release(held, chance.choice((0, 0, 400)), patience)
+            await worker.release(held, chance.choice((0, 0, 400)), timeout_secs)
         else:
-            await worker.complete(held, patience, twice=chance.random() < 0.15)
+            await worker.complete(held, timeout_secs, twice=chance.random() < 0.15)
 
     # --- the others -------------------------------------------------------------------------------
 
@@ -156,13 +156,13 @@ class Actors(Crowd):
                 force = chance.random() < 0.3
                 request: Any = commands.CancelTask(task_id, force)
                 args = {"id": task_id.hex(), "force": force}
-                await caller.call("cancel", request, args, _cancelled, self._patience(chance))
+                await caller.call("cancel", request, args, _cancelled, self._timeout(chance))
             else:
                 stale = chance.random() < 0.3
                 request = commands.QueryStatus(task_id, 0 if stale else chance.choice(WAIT_MS))
                 request = request._replace(stale=stale)
                 kind, args = "stale status" if stale else "status", {"id": task_id.hex()}
-                await caller.call(kind, request, args, viewed, self._patience(chance))
+                await caller.call(kind, request, args, viewed, self._timeout(chance))
 
 
 class _Worker:
@@ -182,7 +182,7 @@ class _Worker:
         call, _ = await self._caller.call("register", request, args, _nothing, PATIENT_SECS)
         return call.ok
 
-    async def claim(self, patience: float) -> list[Held]:
+    async def claim(self, timeout_secs: float) -> list[Held]:
         """Takes tasks; sometimes asks the same once more, which must change nothing."""
         chance = self._chance
         self._claims += 1
@@ -199,11 +199,11 @@ class _Worker:
             lease_ms=lease,
         )
         args = {"worker": self.id.hex(), "dead_secs": 2 * HEARTBEAT_MS / 1000 / RATE_MAX}
-        call, reply = await self._caller.call("claim", request, args, _granted, patience)
+        call, reply = await self._caller.call("claim", request, args, _granted, timeout_secs)
         if not call.ok:
             return []
         if call.reply["grants"] and chance.random() < 0.15:
-            again, _ = await self._caller.call("claim again", request, args, _granted, patience)
+            again, _ = await self._caller.call("claim again", request, args, _granted, timeout_secs)
             if broken := repeated_claim(call, again):
                 self._world.violate(f"P4: {broken}")
             if not again.ok:
@@ -213,13 +213,13 @@ class _Worker:
             Held(task.task_id, task.token, task.lease_ms / 1000 / RATE_MAX) for task in reply.tasks
         ]
 
-    async def complete(self, held: Held, patience: float, *, twice: bool) -> None:
+    async def complete(self, held: Held, timeout_secs: float, *, twice: bool) -> None:
         result = f"{held.task_id.hex()} by {held.token}"
         request = commands.TaskResult(held.task_id, held.token, True, result.encode())
         args = _outcome(held, result=result)
-        call, _ = await self._caller.call("complete", request, args, _state, patience)
+        call, _ = await self._caller.call("complete", request, args, _state, timeout_secs)
         if call.ok and twice:
-            again, _ = await self._caller.call("complete", request, args, _state, patience)
+            again, _ = await self._caller.call("complete", request, args, _state, timeout_secs)
             if again.code not in ("", "LOST", "NOT_SENT") or (
                 again.ok and again.reply != call.reply
             ):
@@ -227,32 +227,32 @@ class _Worker:
                     f"P4: {args} answered {call.reply}, repeated {again.code} {again.reply}"
                 )
 
-    async def fail(self, held: Held, patience: float) -> None:
+    async def fail(self, held: Held, timeout_secs: float) -> None:
         request = commands.TaskResult(held.task_id, held.token, False, None, "no luck")
         args = _outcome(held, backoff_secs=BACKOFF_MS / 1000 / RATE_MAX)
-        await self._caller.call("fail", request, args, _state, patience)
+        await self._caller.call("fail", request, args, _state, timeout_secs)
 
-    async def release(self, held: Held, delay_ms: int, patience: float) -> None:
+    async def release(self, held: Held, delay_ms: int, timeout_secs: float) -> None:
         # With a delay, every other one is that of a worker which does not know the task.
         unknown = delay_ms > 0 and held.token % 2 == 0
         request = commands.Nack(held.task_id, held.token, delay_ms, unknown)
         args = _outcome(held, delay_secs=delay_ms / 1000 / RATE_MAX)
-        await self._caller.call("release", request, args, _state, patience)
+        await self._caller.call("release", request, args, _state, timeout_secs)
 
-    async def extend(self, held: Held, patience: float) -> None:
+    async def extend(self, held: Held, timeout_secs: float) -> None:
         lease_ms = round(held.lease_secs * RATE_MAX * 1000)
         request = commands.ExtendLease(held.task_id, held.token, lease_ms)
-        await self._caller.call("extend", request, _outcome(held), _nothing, patience)
+        await self._caller.call("extend", request, _outcome(held), _nothing, timeout_secs)
 
-    async def deregister(self, patience: float) -> None:
+    async def deregister(self, timeout_secs: float) -> None:
         args = {"worker": self.id.hex()}
         request = commands.DeregisterWorker(self.id)
-        await self._caller.call("deregister", request, args, _nothing, patience)
+        await self._caller.call("deregister", request, args, _nothing, timeout_secs)
 
-    async def heartbeat(self, held: Held, patience: float) -> None:
+    async def heartbeat(self, held: Held, timeout_secs: float) -> None:
         request = commands.Heartbeat(self.id, [held.token], self._claims)
         args = {"worker": self.id.hex(), "tokens": [held.token]}
-        await self._caller.call("heartbeat", request, args, _beaten, patience)
+        await self._caller.call("heartbeat", request, args, _beaten, timeout_secs)
 
 
 # --- what is written down -------------------------------------------------------------------------

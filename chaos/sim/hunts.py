@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from chaos.sim.fabric import Fabric
 from chaos.sim.member_hunts import MemberHunts
-from chaos.sim.rivals import PATIENCE_SECS, Rivals
+from chaos.sim.rivals import TIMEOUT_SECS, Rivals
 from chaos.sim.world import World
 
 if TYPE_CHECKING:
@@ -36,9 +36,9 @@ class Hunts:
         self.fabric: Fabric = machines[0].fabric
         self.may_lose = may_lose
 
-    def when(self, happened: Callable[[], bool], then: Callable[[], None], patience: float) -> None:
+    def when(self, happened: Callable[[], bool], then: Callable[[], None], timeout: float) -> None:
         """Calls `then` once it has happened, if it does in time."""
-        end = self.world.now + patience
+        end = self.world.now + timeout
 
         def look() -> None:
             if happened():
@@ -108,7 +108,7 @@ class Hunts:
                 return
             self.world.note(f"lone copy: {loss}", loser.name)
             other.kill()
-            other.boot_later(1.6 * PATIENCE_SECS)
+            other.boot_later(1.6 * TIMEOUT_SECS)
             if loss == "damage":
                 loser.kill()
                 loser.disk.damage(("log-middle", "log-cut", "log-end")[number % 3])
@@ -120,7 +120,7 @@ class Hunts:
             self.heal([late], [leader, holder])
 
         self.world.after(0.3, strike)
-        self.world.after(2 * PATIENCE_SECS, self.mend)
+        self.world.after(2 * TIMEOUT_SECS, self.mend)
         return True
 
     # --- a deposed leader and a wiped node --------------------------------------------------------
@@ -151,8 +151,8 @@ class Hunts:
             self.heal([leader], [third])
             third.boot_later(0.0)
 
-        self.when(elected, strike, PATIENCE_SECS)
-        self.world.after(2 * PATIENCE_SECS, self.mend)
+        self.when(elected, strike, TIMEOUT_SECS)
+        self.world.after(2 * TIMEOUT_SECS, self.mend)
         return True
 
     # --- a node that forgets what it has forgotten ------------------------------------------------
@@ -176,7 +176,7 @@ class Hunts:
             self.heal([lagging], [leader, third])
             third.boot_later(0.0)
             third.until(opened)
-            self.world.after(2 * PATIENCE_SECS, self.mend)
+            self.world.after(2 * TIMEOUT_SECS, self.mend)
 
         def opened(process: Process) -> bool:
             core = process.core
@@ -190,7 +190,7 @@ class Hunts:
             third.kill()
             third.boot_later(0.02)
 
-        end = self.world.now + 3 * PATIENCE_SECS
+        end = self.world.now + 3 * TIMEOUT_SECS
         self.world.after(1.5, lose)
         return True
 
@@ -217,7 +217,7 @@ class Hunts:
             new = next((one for one in rest if one.leads), None)
             if new is not None and new.process is not None:
                 new.process.transfer(leader.name)
-            self.when(lambda: leader.leads, strike, PATIENCE_SECS)
+            self.when(lambda: leader.leads, strike, TIMEOUT_SECS)
 
         def strike() -> None:
             self.world.note("leads again", leader.name)
@@ -233,8 +233,8 @@ class Hunts:
                 one.boot_later(2.0)
             self.mend()
 
-        self.when(deposed, hand_back, PATIENCE_SECS)
-        self.world.after(4 * PATIENCE_SECS, self.mend)
+        self.when(deposed, hand_back, TIMEOUT_SECS)
+        self.world.after(4 * TIMEOUT_SECS, self.mend)
         return True
 
     # --- members ----------------------------------------------------------------------------------
@@ -262,7 +262,7 @@ class Hunts:
 
         def found(_: Process) -> bool:
             if not formed():
-                return self.world.now > PATIENCE_SECS
+                return self.world.now > TIMEOUT_SECS
             self.world.at(self.world.now, deaf.kill)
             self.world.after(2.0, lose)
             return True
@@ -276,7 +276,7 @@ class Hunts:
                 third.kill()
                 third.disk.wipe()
                 third.boot_later(0.2)
-            self.when(formed, leave, PATIENCE_SECS)
+            self.when(formed, leave, TIMEOUT_SECS)
 
         def leave() -> None:
             minter.kill()

@@ -136,8 +136,8 @@ class Machine:
 
     # --- moments ----------------------------------------------------------------------------------
 
-    def in_a_write(self, act: Callable[[], None], patience_secs: float) -> None:
-        """Does it in the middle of the next work on the disk, or when patience ends."""
+    def in_a_write(self, act: Callable[[], None], timeout_secs: float) -> None:
+        """Does it in the middle of the next work on the disk, or after the time-out."""
 
         def once() -> None:
             if self._awaited is once:
@@ -145,7 +145,7 @@ class Machine:
                 act()
 
         self._awaited = once
-        self.world.after(patience_secs, once)
+        self.world.after(timeout_secs, once)
 
     def until(self, happened: Callable[[Process], bool]) -> None:
         """Asks after each turn of its loop, in any life, until the answer is yes."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from chaos.sim.rivals import PATIENCE_SECS
+from chaos.sim.rivals import TIMEOUT_SECS
 from taskq.commands import AddMember, RemoveMember
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class MemberHunts:
             leader.process.loop.call_soon(act, *arguments)
 
     def _mend_later(self) -> bool:
-        self._world.after(PATIENCE_SECS, self._hunts.mend)
+        self._world.after(TIMEOUT_SECS, self._hunts.mend)
         return True
 
     def rush(self, leader: Machine, others: list[Machine]) -> bool:
@@ -76,7 +76,7 @@ class MemberHunts:
             if leader.process is not None:
                 leader.process.burden(TOLD)
 
-        hunts.when(followed, strike, PATIENCE_SECS)
+        hunts.when(followed, strike, TIMEOUT_SECS)
         return self._mend_later()
 
     def leaving(self, leader: Machine, others: list[Machine]) -> bool:
@@ -122,5 +122,5 @@ class MemberHunts:
             hunts.cut([leader], others, back=True)
             self._mend_later()
 
-        hunts.when(lambda: not leader.leads, strike, PATIENCE_SECS)
+        hunts.when(lambda: not leader.leads, strike, TIMEOUT_SECS)
         return True

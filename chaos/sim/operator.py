@@ -20,7 +20,7 @@ from taskq.results import ChangeStage, MemberChange
 
 ASK_SECS = 1.0
 PAUSE_SECS = 0.2
-PATIENCE_SECS = 12.0
+TIMEOUT_SECS = 12.0
 # Asking again changes nothing.
 FINAL = frozenset(
     {
@@ -106,7 +106,7 @@ class Operator:
     async def _carry_out(self, change: Change) -> bool:
         """Whether it is done. Each time another node is asked: all pass it on to the leader."""
         world = self._world
-        end = world.now + PATIENCE_SECS
+        end = world.now + TIMEOUT_SECS
         text = f"{type(change).__name__} {change.node_id}"
         while world.now < end:
             line = self._lines.to(self._chance.choice(self._names))

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from chaos.sim.process import Process
 
 # It gives up after so long. Seconds.
-PATIENCE_SECS = 2.5
+TIMEOUT_SECS = 2.5
 
 
 class Rivals:
@@ -28,7 +28,7 @@ class Rivals:
         self._damage = damage
         self._hung: Process | None = None  # the slow one's, while its disk hangs
         self._term = 0
-        self._end = self._world.now + PATIENCE_SECS
+        self._end = self._world.now + TIMEOUT_SECS
 
     def begin(self, leader: Machine) -> None:
         """The voter's log falls behind."""
@@ -36,7 +36,7 @@ class Rivals:
         self._hunts.cut([self._voter], [self._slow, self._quick], back=True)
         leader.process.burden(10)
         self._world.after(0.25, self._depose, leader)
-        self._world.after(PATIENCE_SECS + 0.7, self._mend)
+        self._world.after(TIMEOUT_SECS + 0.7, self._mend)
 
     def _depose(self, leader: Machine) -> None:
         voter, slow, quick = self._voter, self._slow, self._quick
@@ -81,7 +81,7 @@ class Rivals:
         if self._damage and self._hunts.may_lose(voter):
             voter.disk.damage("log-end")
         voter.boot_later(0.001)
-        self._hunts.when(self._linked, self._release, PATIENCE_SECS / 2)
+        self._hunts.when(self._linked, self._release, TIMEOUT_SECS / 2)
 
     def _linked(self) -> bool:
         voter, hung = self._voter, self._hung

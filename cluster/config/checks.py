@@ -1,4 +1,4 @@
-"""What no key can tell by itself: contradictions, open doors, and what this version lacks."""
+"""Checks across several keys: contradictions and insecure settings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def cross_check(config: Config) -> list[Mistake]:
     """Every contradiction between keys that are valid by themselves."""
-    checks = (_ports, _disk, _raft, _raft_door, _members, _api, _auth, _webhooks, _worker)
+    checks = (_ports, _disk, _raft, _raft_authentication, _members, _api, _auth, _webhooks, _worker)
     return [mistake for check in checks for mistake in check(config)]
 
 
@@ -83,7 +83,7 @@ def _raft(config: Config) -> Iterator[Mistake]:
         )
 
 
-def _raft_door(config: Config) -> Iterator[Mistake]:
+def _raft_authentication(config: Config) -> Iterator[Mistake]:
     raft = config.raft
     files = (raft.cert_file, raft.key_file, raft.ca_file)
     paths = ("raft.cert_file", "raft.key_file", "raft.ca_file")
@@ -173,7 +173,7 @@ def _worker(config: Config) -> Iterator[Mistake]:
 
 
 def warnings_of(config: Config) -> list[str]:
-    """What is allowed but leaves a door open, one sentence each."""
+    """Settings that are valid but risky, one sentence each."""
     found: list[str] = []
     host = config.broker.host
     if is_open(host) and not config.auth.enabled:

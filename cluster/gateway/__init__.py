@@ -4,5 +4,5 @@
     process.py  --starts, watches, ends-->      server.py
     sessions    <--connections (channel.py)--   broker.py  <--  rest/ ...  <--  http/  <--  clients
 
-`docs/internals/gateway.md` says how to add a door.
+`docs/internals/gateway.md` says how to add an interface.
 """

@@ -14,9 +14,9 @@ import structlog
 from cluster.certificates.errors import CertificatesRefused
 from cluster.gateway.broker import Broker
 from cluster.gateway.channel import read_settings, tell_ready
-from cluster.gateway.door import Context, Door
-from cluster.gateway.http.door import HttpDoor
+from cluster.gateway.http.interface import HttpInterface
 from cluster.gateway.http.port import certificates_of
+from cluster.gateway.interface import Context, Interface
 from cluster.gateway.settings import GatewaySettings
 from cluster.logging import set_up_logging
 from cluster.watched_files import WatchedFiles
@@ -60,34 +60,34 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
         log.error("the gateway cannot use the certificates", why=str(error))
         return
     context = Context(settings, broker, certificates, files, stopping)
-    doors = _doors(context)
-    for door in doors:
-        await door.start()
+    interfaces = _interfaces(context)
+    for interface in interfaces:
+        await interface.start()
     files.start()
     tell_ready(node)
     await stopping.wait()
     loop.remove_reader(node)
     files.stop()
-    await asyncio.gather(*(door.stop() for door in doors))
+    await asyncio.gather(*(interface.stop() for interface in interfaces))
     broker.stop()
     await asyncio.sleep(0)  # transports close their sockets in the next round
 
 
-def _doors(context: Context) -> list[Door]:
+def _interfaces(context: Context) -> list[Interface]:
     """Everything that the gateway runs, in the order of starting."""
-    doors: list[Door] = []
+    interfaces: list[Interface] = []
     if context.settings.rest:
-        doors.append(HttpDoor(context))
+        interfaces.append(HttpInterface(context))
     if context.settings.grpc:
         # It takes memory and time to load, and may not be installed.
-        from cluster.gateway.grpc.door import GrpcDoor
+        from cluster.gateway.grpc.interface import GrpcInterface
 
-        doors.append(GrpcDoor(context))
+        interfaces.append(GrpcInterface(context))
     if context.settings.webhooks.allowed_hosts:
         from cluster.gateway.webhooks.dispatcher import WebhookDispatcher
 
-        doors.append(WebhookDispatcher(context))
-    return doors
+        interfaces.append(WebhookDispatcher(context))
+    return interfaces
 
 
 if __name__ == "__main__":

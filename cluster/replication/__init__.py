@@ -1,4 +1,4 @@
-"""Replication: PySyncObj behind our own journal, driver and applier. Its door is `Replica`."""
+"""Replication: PySyncObj behind our own journal, driver and applier. Used through `Replica`."""
 
 import _socket
 import socket

@@ -12,7 +12,7 @@ from taskq.results import ClusterStatus, MemberView
 log = structlog.get_logger(__name__)
 
 # Elections and the founding of a cluster take less. Seconds.
-PATIENCE_SECS = 5.0
+WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0
 # This node may be the one that is cut off, while the others serve.
 REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
@@ -30,7 +30,7 @@ class LeaderWatch:
     def look(self, leader: str, now: float) -> None:
         """Twice a second. `leader`: empty if none is known. `now`: loop time."""
         if not leader:
-            if now - self._since >= PATIENCE_SECS:
+            if now - self._since >= WARN_AFTER_SECS:
                 self._say(now)
             return
         if self._said_at is not None:

@@ -180,8 +180,8 @@ async def hung(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]:
     os.kill(process.pid, signal.SIGSTOP)
     restarts = pod.restarts
     probe = pod.plan.liveness
-    patience = (probe.period_secs + probe.timeout_secs) * probe.failures_max
-    await until(lambda: pod.restarts > restarts, "restarted by its live probe", patience + 60)
+    timeout = (probe.period_secs + probe.timeout_secs) * probe.failures_max
+    await until(lambda: pod.restarts > restarts, "restarted by its live probe", timeout + 60)
     await cluster.set.until_rolled_out(ROLL_SECS)
     yield
 

@@ -218,14 +218,14 @@ def url_option(function: Function) -> Function:
 
 def cluster_options(function: Function) -> Function:
     """Adds the options of every command that talks to a cluster."""
-    patience = click.option(
+    request_timeout = click.option(
         "--request-timeout",
         type=DURATION,
         default=REQUEST_TIMEOUT,
         show_default=True,
         help="How long to wait for an answer from the cluster.",
     )
-    return url_option(patience(json_option(function)))
+    return url_option(request_timeout(json_option(function)))
 
 
 def _wrong_place(text: str) -> click.BadParameter:

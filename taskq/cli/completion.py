@@ -17,7 +17,7 @@ PROGRAM = "taskq"
 VARIABLE = "_TASKQ_COMPLETE"
 SHELLS = ("bash", "zsh", "fish")
 # How long a shell waits for names after a key was pressed. Without an answer it proposes none.
-PATIENCE_SECS = 0.5
+COMPLETION_TIMEOUT_SECS = 0.5
 QUEUE_COUNT_MAX = 500
 
 
@@ -55,7 +55,7 @@ def queue_names(
     """Names of queues that begin with `incomplete`; none if no node answers in time."""
     url: Any = context.params.get("url")
     try:
-        with connected(url, PATIENCE_SECS) as client:
+        with connected(url, COMPLETION_TIMEOUT_SECS) as client:
             # Starts before the first name that can match, so that one request is enough.
             before = incomplete.encode()[:-1] or None
             page = client.call(ListQueues(after=before, limit=QUEUE_COUNT_MAX))

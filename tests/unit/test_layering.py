@@ -379,7 +379,7 @@ GOOD = [
     ("taskq/worker/plain.py", "try:\n    import psutil\nexcept ImportError:\n    psutil = None"),
     ("taskq/cli/local/up.py", "def up():\n    from cluster.node import main\n    main()"),
     ("cluster/storage/log.py", "import plyvel"),
-    ("cluster/gateway/grpc/door.py", "import grpc.aio"),
+    ("cluster/gateway/grpc/interface.py", "import grpc.aio"),
     ("cluster/replication/driver.py", "import pysyncobj.syncobj"),
     ("taskq/client/shell.py", "from taskq.telemetry.points import sending"),
     ("taskq/telemetry/spans.py", "from opentelemetry import trace"),

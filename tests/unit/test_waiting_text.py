@@ -48,7 +48,11 @@ SENTENCES = [
         "More than 1,000 tasks are ahead of it; 20,000 workers serve the queue.",
         "20,000 workers serve the queue",
     ),
-    (QUEUED._replace(ahead=1, workers=1, busy=1), "1 task is ahead of it; its worker is busy.", None),
+    (
+        QUEUED._replace(ahead=1, workers=1, busy=1),
+        "1 task is ahead of it; its worker is busy.",
+        None,
+    ),
     (QUEUED._replace(ahead=0, busy=2), "It is next; 2 of 3 workers busy.", "2 of 3 workers busy"),
     (Cause("queued", "q"), "It is waiting for a worker.", ""),
     (

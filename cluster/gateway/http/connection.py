@@ -23,10 +23,10 @@ RETRY_AFTER_SECS = 1
 
 
 class HttpConnection(H11Protocol):
-    """See the module. `count_max` and `patience_secs` are set by the port before the first one."""
+    """See the module. `count_max` and `timeout_secs` are set by the port before the first one."""
 
     count_max = 1000
-    patience_secs = 30.0
+    timeout_secs = 30.0
 
     def __init__(self, *given: Any, **named: Any) -> None:
         super().__init__(*given, **named)
@@ -42,13 +42,13 @@ class HttpConnection(H11Protocol):
             )
             self._refuse(503, "TOO_MANY_CONNECTIONS", text)
             return
-        self._arriving = self.loop.call_later(self.patience_secs, self._too_slow)
+        self._arriving = self.loop.call_later(self.timeout_secs, self._too_slow)
 
     def data_received(self, data: bytes) -> None:
         if self.transport.is_closing():
             return
         if self._arriving is None and self._awaits_request():
-            self._arriving = self.loop.call_later(self.patience_secs, self._too_slow)
+            self._arriving = self.loop.call_later(self.timeout_secs, self._too_slow)
         super().data_received(data)
         if not self._awaits_request():
             self._has_arrived()
@@ -61,7 +61,7 @@ class HttpConnection(H11Protocol):
     def pause_writing(self) -> None:
         super().pause_writing()
         if self._unread is None:
-            self._unread = self.loop.call_later(self.patience_secs, self.transport.abort)
+            self._unread = self.loop.call_later(self.timeout_secs, self.transport.abort)
 
     def resume_writing(self) -> None:
         if self._unread is not None:
@@ -98,7 +98,7 @@ class HttpConnection(H11Protocol):
         if silent or (self._has_answered() and self.conn.their_state is h11.SEND_BODY):
             self.transport.close()  # there is nothing that could be answered
             return
-        text = f"the request did not arrive within {self.patience_secs:g} s"
+        text = f"the request did not arrive within {self.timeout_secs:g} s"
         self._refuse(408, "DEADLINE_EXCEEDED", text)
 
     def _refuse(self, status: int, code: str, text: str) -> None:

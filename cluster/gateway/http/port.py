@@ -65,7 +65,7 @@ class HttpPort:
         kind = type(
             "Connection",
             (HttpConnection,),
-            {"count_max": api.max_connections, "patience_secs": api.request_timeout_secs},
+            {"count_max": api.max_connections, "timeout_secs": api.request_timeout_secs},
         )
         config = uvicorn.Config(
             application,

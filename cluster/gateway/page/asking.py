@@ -18,8 +18,8 @@ Asked = Mapping[str, str]
 # Rows of a list that are shown at once.
 PAGE_COUNT = 50
 # The node gives up a question after this time, and then says what it knows by itself. Seconds.
-PATIENCE_SECS = 1.5
-ACT_SECS = 20.0
+VIEW_TIMEOUT_SECS = 1.5
+ACTION_TIMEOUT_SECS = 20.0
 # What went on during a minute is known when it is over.
 MINUTE_MS = 60_000
 PAST_SECS = 20.0
@@ -44,7 +44,7 @@ class Asker:
 
     async def rights(self) -> tuple[str, str]:
         """Role and queues of the person's key; both empty if nobody needs one."""
-        reply: PingReply = await self._broker.call(self.caller, Ping(), PATIENCE_SECS)
+        reply: PingReply = await self._broker.call(self.caller, Ping(), VIEW_TIMEOUT_SECS)
         return reply.role, reply.queues
 
     async def history(self, queues: Sequence[str], now_wall_ms: int, hours: int) -> History:
@@ -64,18 +64,18 @@ class Asker:
         """The reply to a question. Raises what `Broker.call` raises."""
         if not self.stale:
             try:
-                return await self._broker.call(self.caller, command, PATIENCE_SECS)
+                return await self._broker.call(self.caller, command, VIEW_TIMEOUT_SECS)
             except (ConnectionFailed, OutcomeUnknown):
                 self.stale = True
             except RequestRefused as error:
                 if error.code not in _NOBODY:
                     raise
                 self.stale = True
-        return await self._broker.call(self.caller, command._replace(stale=True), PATIENCE_SECS)
+        return await self._broker.call(self.caller, command._replace(stale=True), VIEW_TIMEOUT_SECS)
 
     async def act(self, command: Any) -> Any:
         """The reply to a command that changes something."""
-        return await self._broker.call(self.caller, command, ACT_SECS)
+        return await self._broker.call(self.caller, command, ACTION_TIMEOUT_SECS)
 
 
 def cursor_of(text: str | None) -> bytes | None:

@@ -10,10 +10,10 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from cluster.gateway.broker import Caller
-from cluster.gateway.door import Context
 from cluster.gateway.http.application import Resource
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.acts import ACTS
+from cluster.gateway.interface import Context
+from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.asking import Asker
 from cluster.gateway.page.files import Files
 from cluster.gateway.page.session import Sessions, key_of
@@ -105,7 +105,7 @@ class Page:
     async def act(self, request: Request) -> Response:
         """Carries out what somebody has confirmed."""
         caller = self._sessions.caller(request)
-        act = ACTS.get(request.path_params["act"])
+        act = ACTIONS.get(request.path_params["act"])
         if act is None:
             raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such action")
         try:

@@ -18,9 +18,9 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from cluster.gateway.broker import GATEWAY, Broker, Caller
-from cluster.gateway.door import Context
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.problem import Problem
+from cluster.gateway.interface import Context
 from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead
 from cluster.gateway.rest.documents import fields_by_name, write_reply
 from cluster.gateway.rest.requests import check_accept

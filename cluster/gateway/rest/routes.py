@@ -16,11 +16,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 
 from cluster.gateway.broker import Caller
-from cluster.gateway.door import Context
 from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.ids import id_field_of, with_ids
+from cluster.gateway.interface import Context
 from cluster.gateway.rest.claims import Claims
 from cluster.gateway.rest.documents import (
     fields_by_name,

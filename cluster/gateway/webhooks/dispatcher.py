@@ -15,7 +15,7 @@ from pydantic import ValidationError
 
 from cluster.config.webhooks import key_of
 from cluster.gateway.broker import GATEWAY
-from cluster.gateway.door import Context
+from cluster.gateway.interface import Context
 from cluster.gateway.node_client import NodeClient
 from cluster.gateway.rest.contents import write_json
 from cluster.gateway.webhooks.event import Ended, body_of, signed

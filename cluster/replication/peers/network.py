@@ -19,13 +19,13 @@ import structlog
 
 from cluster.replication.peers.absences import Way
 from cluster.replication.peers.dialler import Dialler, Obstacle
-from cluster.replication.peers.door import Door
 from cluster.replication.peers.introduction import (
     INCARNATION_SIZE,
     NONCE_SIZE,
     Introduction,
     encode_introduction,
 )
+from cluster.replication.peers.listener import Listener
 from cluster.replication.peers.names import Names, Resolver, look_up, parse_address
 from cluster.replication.peers.sending import SendingLink
 from cluster.replication.peers.tally import Tally
@@ -93,7 +93,7 @@ class PeerNetwork:
         self._tally = Tally(self._loop.time)
         self._diallers: dict[str, Dialler] = {}
         self._ready: dict[str, SendingLink] = {}
-        self._door = Door(
+        self._listener = Listener(
             own=lambda: self._own,
             known=self._diallers,
             trust=trust,
@@ -115,7 +115,7 @@ class PeerNetwork:
         Raises OSError. Raises ValueError if other machines can reach `host` and `trust` does not
         allow that. Nothing runs after an error.
         """
-        taken = await self._door.open(host, port)
+        taken = await self._listener.open(host, port)
         self._running = True
         for dialler in self._diallers.values():
             dialler.start()
@@ -137,7 +137,7 @@ class PeerNetwork:
             await asyncio.wait([link.lost for link in links], timeout=CLOSE_SECS)
         for link in links:
             link.abort()
-        await self._door.close()
+        await self._listener.close()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._names.stop()
         await asyncio.sleep(0)  # closed transports leave the loop in its next round
@@ -171,7 +171,7 @@ class PeerNetwork:
         for peer_id in [one for one in self._diallers if one not in addresses]:
             self._diallers.pop(peer_id).stop()
             self._hang_up(peer_id)
-            self._door.pause(peer_id, False)
+            self._listener.pause(peer_id, False)
             self._tally.absences.forget(peer_id)
         for peer_id, address in addresses.items():
             if peer_id != self._own.node_id:
@@ -206,14 +206,14 @@ class PeerNetwork:
         """This node now belongs to that cluster. All connections are made again with its id."""
         if cluster_id != self._own.cluster_id:
             self._own = self._own._replace(cluster_id=cluster_id)
-            for peer_id in {*self._diallers, *self._door.heard()}:
+            for peer_id in {*self._diallers, *self._listener.heard()}:
                 self._hang_up(peer_id)
 
     def _hang_up(self, peer_id: str) -> None:
         link = self._ready.get(peer_id)
         if link is not None:
             link.abort()
-        self._door.shut_out(peer_id)
+        self._listener.shut_out(peer_id)
 
     def _introduce(self) -> Introduction:
         self._own = self._own._replace(generation=self._own.generation + 1)
@@ -242,11 +242,11 @@ class PeerNetwork:
         """Delivers no messages of this peer until `resume_reading`. Unread messages wait in the
         buffers of both systems, then at the peer. If that takes longer than `Timings.stall_secs`,
         the peer closes the connection, and the messages in it are lost."""
-        self._door.pause(peer_id, True)
+        self._listener.pause(peer_id, True)
 
     def resume_reading(self, peer_id: str) -> None:
         """Ends `pause_reading`. Messages may be delivered before this returns."""
-        self._door.pause(peer_id, False)
+        self._listener.pause(peer_id, False)
 
     def connected(self) -> set[str]:
         """Peers to which messages can be sent."""
@@ -254,7 +254,7 @@ class PeerNetwork:
 
     def heard_from(self) -> set[str]:
         """Peers that can send to this node."""
-        return self._door.heard()
+        return self._listener.heard()
 
     def obstacle(self, peer_id: str) -> Obstacle | None:
         """Why this node cannot reach a peer, or None. A copy of the peer that is turned away is
@@ -262,7 +262,7 @@ class PeerNetwork:
         dialler = self._diallers.get(peer_id)
         if dialler is not None and dialler.obstacle is not None:
             return dialler.obstacle
-        copy = self._door.copy_of(peer_id)
+        copy = self._listener.copy_of(peer_id)
         return Obstacle("twice", copy) if copy else None
 
     def _found(self, peer_id: str) -> tuple[bytes, str] | None:
@@ -280,7 +280,7 @@ class PeerNetwork:
     @property
     def unauthenticated_count(self) -> int:
         """Connections to the port that are not authenticated yet."""
-        return self._door.unauthenticated_count
+        return self._listener.unauthenticated_count
 
     # --- called by the links ----------------------------------------------------------------------
 

@@ -18,17 +18,17 @@ from cluster.replication.peers.handshake import Accepting, Verdict
 from cluster.replication.peers.tally import UNAUTHENTICATED
 
 if TYPE_CHECKING:
-    from cluster.replication.peers.door import Door
+    from cluster.replication.peers.listener import Listener
 
 
 class ReceivingLink(asyncio.Protocol):
     """See the module."""
 
-    def __init__(self, door: Door, accepting: Accepting, address: str) -> None:
+    def __init__(self, listener: Listener, accepting: Accepting, address: str) -> None:
         self.accepting = accepting
         self.address = address
         self.ssl_object: ssl.SSLObject | None = None
-        self._door = door
+        self._listener = listener
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader()
         self._opener: Opener | None = None
@@ -56,7 +56,7 @@ class ReceivingLink(asyncio.Protocol):
         """Continues the handshake, or delivers the messages that `data` completes."""
         if self._closed:
             return
-        self.heard_at = self._door.now()
+        self.heard_at = self._listener.now()
         self._reader.feed(data)
         self._go_on()
 
@@ -68,7 +68,7 @@ class ReceivingLink(asyncio.Protocol):
         """Undelivered messages are dropped."""
         self._transport = None
         self._closed = True
-        self._door.left(self, exc)
+        self._listener.left(self, exc)
 
     # --- frames -----------------------------------------------------------------------------------
 
@@ -84,9 +84,9 @@ class ReceivingLink(asyncio.Protocol):
                 if self._opener is None:
                     self._greet(self.accepting.receive(frame))
                 else:
-                    self._door.deliver(self, self._opener.open(frame))
+                    self._listener.deliver(self, self._opener.open(frame))
         except FrameError as error:
-            self._door.offended(self, error)
+            self._listener.offended(self, error)
         finally:
             self._in_delivery = False
 
@@ -101,17 +101,17 @@ class ReceivingLink(asyncio.Protocol):
         if self._reader.pending:
             # A node waits for the verdict.
             raise FrameError("unexpected data after the authentication proof")
-        verdict = self._door.judge(self)
+        verdict = self._listener.judge(self)
         transport.write(self.accepting.verdict(verdict))
         if verdict is Verdict.WELCOME:
             self._opener = Opener(self.accepting.message_key)
             self._reader.size_max = FRAME_SIZE_MAX
-            self._door.admit(self)
+            self._listener.admit(self)
         else:
             self._closed = True
             transport.close()
 
-    # --- called by the door -----------------------------------------------------------------------
+    # --- called by the listener -------------------------------------------------------------------
 
     def pause(self, paused: bool) -> None:
         """Pauses or resumes reading and delivering."""

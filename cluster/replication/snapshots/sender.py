@@ -38,7 +38,7 @@ log = structlog.get_logger(__name__)
 # Each transfer may use a whole core at times, and keeps old data from being compacted.
 STREAM_COUNT_MAX = 2
 # A11: a transfer keeps entries in the log. Without progress it may do that for this long.
-PATIENCE_SECS = 30.0
+STALL_TIMEOUT_SECS = 30.0
 # The first and the longest pause before the next try. A lost connection is back within 0.3 s; a
 # full disk takes longer.
 PAUSE_SECS = (0.3, 10.0)
@@ -147,7 +147,7 @@ class SnapshotSender:
         """Called regularly: repeats failed transfers, and ends those without progress. `now`: loop
         time."""
         for peer_id, need in list(self._needs.items()):
-            stalled = need.moved_at is not None and now - need.moved_at >= PATIENCE_SECS
+            stalled = need.moved_at is not None and now - need.moved_at >= STALL_TIMEOUT_SECS
             if stalled and self._needs.get(peer_id) is need:
                 self._end(peer_id, Why.STALLED)
         self._start_due()

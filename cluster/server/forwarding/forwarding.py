@@ -97,13 +97,13 @@ class Forwarding:
             session.answer(tag, _stopping())
             return
         arrival, request = tag
-        self._enter(Forwarded(session, tag, arrival + _patience_ms(request) / 1000, self._expire))
+        self._enter(Forwarded(session, tag, arrival + _timeout_ms(request) / 1000, self._expire))
 
     def take_again(self, session: Requester, tag: Tag) -> None:
         """Takes a claim that was in this node's log when it stopped leading, or when its disk
         failed."""
         arrival, request = tag
-        deadline = arrival + _patience_ms(request) / 1000
+        deadline = arrival + _timeout_ms(request) / 1000
         self._hold(Forwarded(session, tag, deadline, self._expire, doubtful=True))
 
     def take_remote(self, session: Requester, tag: Tag) -> None:
@@ -367,7 +367,7 @@ def _may_repeat(one: Forwarded) -> bool:
     return _is_question(one) or type(one.tag.request.command) is ClaimTask
 
 
-def _patience_ms(request: Request) -> int:
+def _timeout_ms(request: Request) -> int:
     """How long after its arrival a client waits for the answer."""
     wait_ms: int = getattr(request.command, "wait_ms", 0)
     return request.deadline_ms or DEADLINE_MS_DEFAULT + wait_ms

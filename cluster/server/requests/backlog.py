@@ -45,7 +45,7 @@ class Backlog:
         late: list[Request] = []
         fresh: list[Request | Rejected] = []
         for request in self._requests:
-            if isinstance(request, Request) and waited_ms > _patience_ms(request):
+            if isinstance(request, Request) and waited_ms > _timeout_ms(request):
                 late.append(request)
             else:
                 fresh.append(request)
@@ -58,7 +58,7 @@ class Backlog:
         self.size = 0
 
 
-def _patience_ms(request: Request) -> int:
+def _timeout_ms(request: Request) -> int:
     return request.deadline_ms or DEADLINE_MS_DEFAULT
 
 

@@ -1,4 +1,4 @@
-"""The door to the replicated state, as the server and the monitors see it.
+"""The interface to the replicated state, as the server and the monitors see it.
 
 Implemented by `cluster/replication`; everything here is called on the node's one loop.
 """

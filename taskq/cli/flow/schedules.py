@@ -13,7 +13,7 @@ from click.shell_completion import CompletionItem
 from taskq.app.periodic import send_declaration
 from taskq.cli import exits
 from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
-from taskq.cli.completion import PATIENCE_SECS, queue_names
+from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.tasks.app_submission import load_app
@@ -45,7 +45,7 @@ from taskq.worker.declaration import sentences
 def _names(context: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
     """Names of schedules that begin with `incomplete`; none if no node answers in time."""
     try:
-        with connected(context.params.get("url"), PATIENCE_SECS) as client:
+        with connected(context.params.get("url"), COMPLETION_TIMEOUT_SECS) as client:
             page = client.call(ListSchedules(after=incomplete.encode()[:-1] or None))
     except (TaskqError, click.UsageError):
         return []

@@ -195,7 +195,7 @@ def _run_broker(
     told = [
         f"Broker on {served['broker']}, tasks in {data}. Ctrl-C stops it.",
         *([f"Metrics: http://{metrics}/metrics"] if metrics else []),
-        *_doors([served]),
+        *_api_lines([served]),
         f"In another terminal: export TASKQ_URL={broker.url}",
     ]
     with Client(broker.url, name="taskq up") as client:
@@ -218,7 +218,7 @@ def _node(node_id: str, address: str, served: Mapping[str, str]) -> dict[str, An
     }
 
 
-def _doors(served: Iterable[Mapping[str, str]]) -> list[str]:
+def _api_lines(served: Iterable[Mapping[str, str]]) -> list[str]:
     """A line each for REST, gRPC and the web page, with the first node that serves it."""
     nodes = list(served)
     rest = [f"http://{one['rest']}" for one in nodes if one.get("rest")]
@@ -265,7 +265,7 @@ def _run_cluster(
         told = [
             f"Cluster of {len(ports)} nodes, tasks and logs in {data}. Ctrl-C stops it.",
             *(f"  {one['node_id']}  {one['address']}  metrics {one['metrics']}" for one in nodes),
-            *_doors(served.values()),
+            *_api_lines(served.values()),
             f"{leader} is the leader." if leader else "THERE IS NO LEADER YET: see the logs.",
             f"In another terminal: export TASKQ_URL={cluster.url}",
         ]

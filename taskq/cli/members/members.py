@@ -21,7 +21,7 @@ from taskq.text.duration import duration_text
 AGAIN_SECS = 0.3
 # Progress is printed when it has changed, at most this often. Seconds.
 TELL_SECS = 1.0
-PATIENCE = "10m"
+TIMEOUT = "10m"
 # How long to wait for a leader. An election takes a few seconds, a restart of all nodes a few more.
 LEADERLESS_SECS = 30.0
 NO_LEADER = (
@@ -31,11 +31,11 @@ NO_LEADER = (
 # Takes the place of an address in raft.peers that the cluster does not know.
 PLACE = "HOST:PORT"
 
-patience_option = click.option(
+timeout_option = click.option(
     "--timeout",
-    "patience",
+    "timeout",
     type=DURATION,
-    default=PATIENCE,
+    default=TIMEOUT,
     show_default=True,
     help="How long to wait. The change may still complete after that.",
 )
@@ -44,10 +44,10 @@ patience_option = click.option(
 @click.command("add", cls=Command)
 @click.argument("node")
 @click.argument("address")
-@patience_option
+@timeout_option
 @cluster_options
 def add_member(
-    node: str, address: str, patience: float, url: str | None, request_timeout: float, as_json: bool
+    node: str, address: str, timeout: float, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
     """Make NODE a member. ADDRESS is its Raft port (host:port).
 
@@ -56,7 +56,7 @@ def add_member(
     caught up.
     """
     with connected(url, request_timeout) as client:
-        done = _insist(client, AddMember(node, address), patience)
+        done = _insist(client, AddMember(node, address), timeout)
     _tell(done, f"{node} is now a member", as_json)
     if not as_json:
         print_text(_advice(done))
@@ -64,10 +64,10 @@ def add_member(
 
 @click.command("remove", cls=Command)
 @click.argument("node")
-@patience_option
+@timeout_option
 @cluster_options
 def remove_member(
-    node: str, patience: float, url: str | None, request_timeout: float, as_json: bool
+    node: str, timeout: float, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
     """Remove NODE from the cluster, or stop adding it.
 
@@ -75,7 +75,7 @@ def remove_member(
     member takes over first. A removed node serves no requests; you can stop it at any time.
     """
     with connected(url, request_timeout) as client:
-        done = _insist(client, RemoveMember(node), patience)
+        done = _insist(client, RemoveMember(node), timeout)
     _tell(done, f"{node} was removed", as_json)
 
 
@@ -83,13 +83,13 @@ def remove_member(
 @click.argument("old")
 @click.argument("new")
 @click.argument("address")
-@patience_option
+@timeout_option
 @cluster_options
 def replace_member(
     old: str,
     new: str,
     address: str,
-    patience: float,
+    timeout: float,
     url: str | None,
     request_timeout: float,
     as_json: bool,
@@ -101,9 +101,9 @@ def replace_member(
     """
     if old == new:
         raise click.UsageError("OLD and NEW must differ: a new node needs a new id")
-    until = time.monotonic() + patience
+    until = time.monotonic() + timeout
     with connected(url, request_timeout) as client:
-        _insist(client, AddMember(new, address), patience)
+        _insist(client, AddMember(new, address), timeout)
         try:
             done = _insist(client, RemoveMember(old), until - time.monotonic())
         except NotFound:
@@ -115,11 +115,11 @@ def replace_member(
         print_text(_advice(done))
 
 
-def _insist(client: Client, change: AddMember | RemoveMember, patience: float) -> MemberChange:
+def _insist(client: Client, change: AddMember | RemoveMember, timeout: float) -> MemberChange:
     """Repeats the request until the change is done. Raises TaskqError if the leader refuses it, if
     there is no leader, or after a time-out."""
     try:
-        return _asked_until_done(client, change, patience)
+        return _asked_until_done(client, change, timeout)
     except KeyboardInterrupt:
         note("")
         text = "If the change has started, it continues; the same command shows its progress"
@@ -130,10 +130,10 @@ def _insist(client: Client, change: AddMember | RemoveMember, patience: float) -
 
 
 def _asked_until_done(
-    client: Client, change: AddMember | RemoveMember, patience: float
+    client: Client, change: AddMember | RemoveMember, timeout: float
 ) -> MemberChange:
     answered = time.monotonic()
-    until = answered + patience
+    until = answered + timeout
     teller = _Teller(change.node_id)
     leaderless = False
     while True:
@@ -154,7 +154,7 @@ def _asked_until_done(
             teller.trouble(text)
         if time.monotonic() >= until:
             raise Failure(
-                f"Not finished after {duration_text(patience)} ({change.node_id}: {text}). The"
+                f"Not finished after {duration_text(timeout)} ({change.node_id}: {text}). The"
                 " change may still complete. Run the same command again to wait for it."
             )
         time.sleep(AGAIN_SECS)

@@ -69,9 +69,9 @@ def config_command(path: Path | None, example: bool, check: bool, as_json: bool)
 def _check_certificates(config: Config) -> None:
     """Raises Failure, with the node's message, if a node would not start with them."""
     from cluster.certificates.errors import CertificatesRefused
-    from cluster.config_translation import doors_of
+    from cluster.config_translation import port_security_of
 
     try:
-        doors_of(config)
+        port_security_of(config)
     except CertificatesRefused as error:
         raise Failure(f"The certificates cannot be used: {error}") from error

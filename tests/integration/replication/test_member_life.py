@@ -209,7 +209,7 @@ async def test_messages_for_a_closed_core_are_not_logged(
 async def test_a_member_without_a_majority_knows_of_no_leader_and_says_why(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(leader_watch_module, "PATIENCE_SECS", 0.5)
+    monkeypatch.setattr(leader_watch_module, "WARN_AFTER_SECS", 0.5)
     async with members(tmp_path) as group:
         await group.submit(1)
         await group.all_hold(1)

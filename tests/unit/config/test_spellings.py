@@ -206,8 +206,8 @@ def test_the_home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     (tmp_path / "~/tasks").mkdir(parents=True)  # where an earlier version kept them
     (found,) = mistakes("persistence:\n  data_dir: ~/tasks\n")
     assert (
-        f"expands to {tmp_path}/home/tasks, but an earlier version created a folder with this literal"
-        f" name in {tmp_path}" in found
+        f"expands to {tmp_path}/home/tasks, but an earlier version created a folder with"
+        f" this literal name in {tmp_path}" in found
     )
     assert written("persistence.data_dir", "./~/tasks") == Path("~/tasks")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from structlog.testing import capture_logs
 
-from cluster.replication.leader_watch import AGAIN_SECS, PATIENCE_SECS, LeaderWatch
+from cluster.replication.leader_watch import AGAIN_SECS, WARN_AFTER_SECS, LeaderWatch
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 LOST = "lost its log; does not vote until it is whole"
@@ -41,21 +41,21 @@ class Cluster:
 
 def test_an_election_is_not_logged() -> None:
     cluster = Cluster()
-    assert cluster.look(PATIENCE_SECS - 0.5) == []
+    assert cluster.look(WARN_AFTER_SECS - 0.5) == []
     assert cluster.look(1.0, leader="n1") == []
-    assert cluster.look(PATIENCE_SECS - 0.5) == []
+    assert cluster.look(WARN_AFTER_SECS - 0.5) == []
 
 
 def test_it_is_said_once_and_again_after_a_while() -> None:
     cluster = Cluster()
-    assert cluster.look(PATIENCE_SECS) == ["n2 cannot be reached"]
+    assert cluster.look(WARN_AFTER_SECS) == ["n2 cannot be reached"]
     assert cluster.look(AGAIN_SECS - 0.5) == []
     assert cluster.look(0.5) == ["n2 cannot be reached"]
 
 
 def test_one_down_and_one_wiped_is_said_plainly() -> None:
     cluster = Cluster()
-    cluster.look(PATIENCE_SECS)
+    cluster.look(WARN_AFTER_SECS)
     cluster.members[2] = view("n3", MemberRole.NON_VOTING, LOST)
     assert cluster.look(1.0) == [f"n2 cannot be reached; n3 {LOST}"]
 
@@ -65,13 +65,13 @@ def test_a_node_that_may_be_cut_off_sends_nobody_to_what_loses_data() -> None:
     for place, offered in ((1, False), (2, True)):
         cluster.members[place] = view(f"n{place + 1}", MemberRole.UNREACHABLE)
         with capture_logs() as said:
-            cluster.look_on(PATIENCE_SECS)
+            cluster.look_on(WARN_AFTER_SECS)
         assert [("taskq cluster status" in str(line.get("remedy"))) for line in said] == [offered]
         assert "recover" not in str(said)
 
 
 def test_its_end_is_said_where_its_beginning_was() -> None:
     cluster = Cluster()
-    cluster.look(PATIENCE_SECS)
+    cluster.look(WARN_AFTER_SECS)
     assert cluster.look(1.0, leader="n3") == ["there is a leader again"]
-    assert cluster.look(PATIENCE_SECS - 0.5) == []
+    assert cluster.look(WARN_AFTER_SECS - 0.5) == []

@@ -21,7 +21,9 @@ from cluster.replication.raft.messages import (
     encode,
 )
 
-REFUSED = "invalid Raft message|not a kind|fields instead of|with the field|invalid entry|malformed entry"
+REFUSED = (
+    "invalid Raft message|not a kind|fields instead of|with the field|invalid entry|malformed entry"
+)
 NUMBERS = st.integers(0, 2**63 - 1)
 ENTRIES = st.lists(st.tuples(NUMBERS, st.binary(max_size=50)), max_size=5)
 

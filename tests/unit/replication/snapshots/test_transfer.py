@@ -17,7 +17,7 @@ from cluster.replication.snapshots.messages import (
     Taken,
     Why,
 )
-from cluster.replication.snapshots.sender import PATIENCE_SECS, PAUSE_SECS
+from cluster.replication.snapshots.sender import PAUSE_SECS, STALL_TIMEOUT_SECS
 from cluster.replication.snapshots.window import CHUNK_SIZE, COUNT_MAX, SIZE_MAX
 from cluster.storage.errors import DataDamaged, StorageFailed
 from tests.unit.replication.snapshots.rig import Node, World, ends
@@ -363,7 +363,7 @@ def test_a_failed_install_is_not_answered(world: World) -> None:
     leader, follower = world.nodes.values()
     follower.installs = False
     leader.sender.begin("n2", 5)
-    world.advance(PATIENCE_SECS + 1)
+    world.advance(STALL_TIMEOUT_SECS + 1)
     assert follower.events == [("ready", 40)]
     assert world.said(Installed) == []
     assert ends(leader) == [Why.STALLED]
@@ -605,7 +605,7 @@ def test_what_does_not_move_ends_and_lets_the_log_be_cut(world: World) -> None:
     leader.sender.begin("n2", 5)
     world.run(until=lambda: len(world.said(Taken)) == 2)
     follower.desk.held = True
-    world.advance(PATIENCE_SECS - 1)
+    world.advance(STALL_TIMEOUT_SECS - 1)
     assert leader.sender.held_index == 40
     world.advance(2)
     assert leader.events == [("ended", "n2", Why.STALLED, 0)]
@@ -620,7 +620,7 @@ def test_slow_but_moving_it_goes_on(world: World) -> None:
     follower.desk.held = True
     leader.sender.begin("n2", 5)
     for _ in range(20):
-        world.advance(PATIENCE_SECS / 2 - 1)
+        world.advance(STALL_TIMEOUT_SECS / 2 - 1)
         follower.desk.held = False
         follower.desk.step()
         follower.desk.held = True

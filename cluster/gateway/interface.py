@@ -1,4 +1,4 @@
-"""What each door of the gateway is given, and what it has to be."""
+"""The protocol that each interface of the gateway implements, and the context that it gets."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from cluster.watched_files import WatchedFiles
 
 
 class Context(NamedTuple):
-    """What all doors share. `certificates`: None if the ports speak in the clear. `files` tells
-    when a file has changed. `stopping` is set when the node stops: end what goes on for long."""
+    """Shared by all interfaces. `certificates` is None without TLS. `files` reports changed files.
+    `stopping` is set when the node stops: long requests must end then."""
 
     settings: GatewaySettings
     broker: Broker
@@ -22,7 +22,7 @@ class Context(NamedTuple):
     stopping: asyncio.Event
 
 
-class Door(Protocol):
+class Interface(Protocol):
     """Something that serves clients or works by itself, from `start` to `stop`."""
 
     async def start(self) -> None:

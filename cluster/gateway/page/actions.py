@@ -4,7 +4,7 @@ them, and steer schedules, limits, lanes and blocks.
 The node writes a line of the audit log for each command of an admin. It writes none for what
 programs do all day, such as a cancellation: the line for one from the page is written here.
 
-An act on a group of failures goes through the dead tasks piece by piece. Each answer says where to
+An action on a group of failures goes through the dead tasks in pieces. Each answer says where to
 go on, so that the page can show how far it is, and stops when it is closed.
 """
 
@@ -42,7 +42,7 @@ audit = structlog.get_logger("audit")
 PIECE_COUNT = 500
 
 Asked = Mapping[str, Any]
-Act = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
+Action = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
 
 
 async def pause(asker: Asker, asked: Asked) -> dict[str, Any]:
@@ -74,8 +74,8 @@ async def delete(asker: Asker, asked: Asked) -> dict[str, Any]:
     return await _on_dead(asker, asked, DeleteDead)
 
 
-def _sending(shape: type) -> Act:
-    """An act that is one command, with the fields that it has in REST."""
+def _sending(shape: type) -> Action:
+    """An action that is one command, with the fields that it has in REST."""
 
     async def act(asker: Asker, asked: Asked) -> dict[str, Any]:
         await _audited(asker, _command(shape, asked), asked)
@@ -97,7 +97,7 @@ async def trigger_schedule(asker: Asker, asked: Asked) -> dict[str, Any]:
     return {"made": (await _audited(asker, command, asked)).task_id == command.id}
 
 
-ACTS: dict[str, Act] = {
+ACTIONS: dict[str, Action] = {
     "pause": pause,
     "resume": resume,
     "cancel": cancel,

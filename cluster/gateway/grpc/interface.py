@@ -1,4 +1,4 @@
-"""The door for gRPC: every command as a call, the stream of workers, health and reflection."""
+"""The interface for gRPC: every command as a call, the stream of workers, health and reflection."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import structlog
 from grpc_health.v1 import health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from cluster.gateway.door import Context
 from cluster.gateway.grpc.calls import Calls
 from cluster.gateway.grpc.health import SERVICES, Health
 from cluster.gateway.grpc.messages import POOL, class_of
 from cluster.gateway.grpc.port import GrpcCertificates
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE, WORK_CALL
 from cluster.gateway.grpc.work import Work
+from cluster.gateway.interface import Context
 from taskq.limits import FRAME_SIZE_MAX
 
 log = structlog.get_logger(__name__)
@@ -28,7 +28,7 @@ PING_MS = 20_000
 PING_ANSWER_MS = 10_000
 
 
-class GrpcDoor:
+class GrpcInterface:
     """See the module."""
 
     def __init__(self, context: Context) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.acts import PIECE_COUNT, delete, redrive
+from cluster.gateway.page.actions import PIECE_COUNT, delete, redrive
 from cluster.gateway.page.asking import Asker
 from cluster.gateway.page.shared import Shared
 from taskq import AsyncClient

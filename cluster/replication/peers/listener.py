@@ -60,7 +60,7 @@ class Receiver(Protocol):
         """The peer's connection is closed, and it has no newer one."""
 
 
-class Door:
+class Listener:
     """See the module.
 
     `own()`: introduces this node as it is now.

@@ -1,20 +1,20 @@
-"""The door for everything that speaks HTTP: REST, and what else has routes."""
+"""The interface for everything that speaks HTTP: REST, and what else has routes."""
 
 from __future__ import annotations
 
 import socket
 
-from cluster.gateway.door import Context
 from cluster.gateway.http.admission import Admission
 from cluster.gateway.http.application import Application
 from cluster.gateway.http.port import HttpPort
+from cluster.gateway.interface import Context
 from cluster.gateway.page.routes import page_routes
 from cluster.gateway.rest.routes import rest_routes
 
 FINISH_SECS = 1.0
 
 
-class HttpDoor:
+class HttpInterface:
     """See the module. A further set of routes is added in `__init__`."""
 
     def __init__(self, context: Context) -> None:
