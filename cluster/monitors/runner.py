@@ -94,7 +94,6 @@ class Runner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self.proposed: dict[str, int] = dict.fromkeys(self._duties, 0)
-        self.lost_leases = 0
         replica.subscribe(self._applied)
         replica.on_leadership(self._leadership)
 
@@ -125,7 +124,6 @@ class Runner:
         if not self._running:
             return
         for lost in applied.lost:
-            self.lost_leases += 1
             log.warning(
                 "a worker lost its lease on a task; the task is retried or becomes a dead letter",
                 task=lost.task_id.hex(),

@@ -75,7 +75,6 @@ class Upkeep:
         self._compact_secs = compact_secs
         self._executor = ThreadPoolExecutor(1, "upkeep")
         self.compactions = 0
-        self.scrubbed_tables = 0
 
     async def run(self) -> None:
         """Until cancelled. Raises DataDamaged when the scrub finds damage."""
@@ -142,7 +141,6 @@ class Upkeep:
                 for store in (self._core.log, self._core.state):
                     tables = store.scrub()
                     while await loop.run_in_executor(self._executor, next, tables, None):
-                        self.scrubbed_tables += 1
                         await asyncio.sleep(SCRUB_PAUSE_SECS)
             except DataDamaged:
                 raise

@@ -182,15 +182,6 @@ class DataDirectory:
                 "the newest batches of the state are missing",
             )
 
-    def renew_log(self, flags: dict[str, int]) -> LogStore:
-        """Set log and witness aside, and begin an empty log with `flags` (rule A8).
-
-        Raises StorageFailed and DataDamaged. After a crash in between the log is missing.
-        """
-        self.set_log_aside()
-        LogStore.create(self.log, self.witness, flags)
-        return self.open_log()
-
     def set_log_aside(self) -> list[Path]:
         """Set log and witness aside, and return their new paths. Raises StorageFailed.
 

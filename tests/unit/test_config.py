@@ -143,8 +143,8 @@ def test_all_mistakes_in_one_message() -> None:
         "  api.data_dir (command line): unknown key; did you mean persistence.data_dir?",
         "  broker.port = 99999 (taskq.yaml line 2): must be a port from 1 to 65535, or 0 for"
         " any free port",
-        "  raft.node_id = a b (environment variable TASKQ_RAFT__NODE_ID): must be 1 to 64 of"
-        " A-Z a-z 0-9 . _ -",
+        "  raft.node_id = a b (environment variable TASKQ_RAFT__NODE_ID): must be 1 to 64"
+        " characters from A-Z a-z 0-9 . _ -",
         "  monitoring.log_level = loud (environment variable TASKQ_MONITORING__LOG_LEVEL): allowed"
         " is debug, info, warning or error",
         "  worker.concurrency = 0 (command line): must be an integer from 1 to 10000",

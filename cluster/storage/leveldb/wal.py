@@ -56,12 +56,6 @@ class Scan:
     later_survives: bool
 
 
-def unmask(masked: int) -> int:
-    """The crc32c behind LevelDB's masked form (rotated by 15 bits, plus a constant)."""
-    rotated = (masked - 0xA282EAD8) & 0xFFFFFFFF
-    return ((rotated >> 17) | (rotated << 15)) & 0xFFFFFFFF
-
-
 def masked_crc(data: bytes) -> int:
     """LevelDB's masked crc32c of `data`."""
     crc: int = google_crc32c.value(data)

@@ -133,7 +133,7 @@ def test_unknown_task_is_refused(work: Any) -> None:
 
 def test_nobody_there_is_3(shell: Any) -> None:
     lost = shell.run("stats", "--url", "taskq://127.0.0.1:1", "--request-timeout", "300ms", code=3)
-    assert "--url or TASKQ_URL names its address" in lost.stderr
+    assert "Set its address with --url or TASKQ_URL" in lost.stderr
     assert "Traceback" not in lost.stderr
 
 

@@ -64,7 +64,7 @@ async def test_a_taken_port_is_named_with_its_setting(filled: Filled) -> None:
             ended = await start(node)
             assert ended is not None
             assert ended.returncode == 1
-            assert f"port {port} on 127.0.0.1 is taken" in ended.why
+            assert f"port {port} on 127.0.0.1 is in use" in ended.why
             assert "broker.port" in ended.why
             assert "Traceback" not in node.log_tail()
         settings = {"monitoring.prometheus_port": port}

@@ -33,7 +33,7 @@ def test_due_times_whose_tasks_are_kept(broker):
     put(broker).backfill(START - timedelta(days=1))
     said = typed(broker, BACKFILL)
     assert said.stdout == "Schedule s: 5 due times, 3 tasks made.\n"
-    assert "2 due times had a task already" in said.stderr
+    assert "2 due times already had a task" in said.stderr
     again = json.loads(typed(broker, f"{BACKFILL} --json").stdout)
     assert (len(set(again["ids"])), again["made"], again["replaced"]) == (5, 0, 0)
 

@@ -205,7 +205,9 @@ def test_a_crash_while_the_first_log_is_made_leaves_a_usable_folder(tmp_path: Pa
 def test_a_renewed_log_carries_its_flags_from_the_first_batch_on(tmp_path: Path) -> None:
     root = filled(tmp_path / "data")
     with DataDirectory.open(root, "n1") as directory:
-        log = directory.renew_log({"non_voting": 1})
+        directory.set_log_aside()
+        LogStore.create(directory.log, directory.witness, {"non_voting": 1})
+        log = directory.open_log()
         assert (log.flags, log.last_index, log.term) == ({"non_voting": 1}, 0, 0)
         log.write(LogBatch(term=4))
         log.close()
@@ -228,7 +230,9 @@ def test_a_crash_while_the_log_is_renewed_is_still_a_missing_log(tmp_path: Path)
     with DataDirectory.open(root, "n1") as directory:
         with pytest.raises(DataDamaged):
             directory.open_log()
-        directory.renew_log({"non_voting": 1}).close()
+        directory.set_log_aside()
+        LogStore.create(directory.log, directory.witness, {"non_voting": 1})
+        directory.open_log().close()
 
 
 def test_an_interrupted_swap_is_finished_or_dropped(tmp_path: Path) -> None:

@@ -211,7 +211,7 @@ def test_a_leader_under_another_name_is_told_of_and_done_without(
             until(lambda: caplog.records, "it tries to go to the leader")
             client.submit("q")
     (line,) = [one.getMessage() for one in caplog.records if one.name == "taskq.client"]
-    assert "is out of reach: the node's certificate is not for 'localhost'" in line
+    assert "is unreachable: the node's certificate is not for 'localhost'" in line
 
 
 def follower_of(cluster: TlsCluster) -> LiveNode:

@@ -68,7 +68,7 @@ def test_files_are_read_when_a_client_is_made(files: Files, tmp_path: Path) -> N
         ({"ca_file": tmp_path / "no.pem"}, r"ca_file: .*no\.pem: No such file"),
         ({"ca_file": key}, r"ca_file: .* contains no certificate"),
         ({"cert_file": cert, "key_file": other}, r"are not a certificate and its key"),
-        ({"key_file": key}, "needs cert_file beside it"),
+        ({"key_file": key}, "requires cert_file"),
     ]
     for arguments, words in wrong:
         for kind in (Client, AsyncClient):

@@ -96,7 +96,6 @@ def test_a_lost_lease_is_a_warning() -> None:
     (line,) = [one for one in logs if one["event"].startswith("a worker lost its lease")]
     assert line["log_level"] == "warning"
     assert (line["task"], line["why"]) == (task_id(1).hex(), "lease_expired")
-    assert bench.runner.lost_leases == 1
     assert bench.state(1) == 2
 
 
@@ -108,8 +107,9 @@ def test_what_arrived_during_a_pause_is_proposed_before_an_expiry() -> None:
     bench.loop.call_soon(
         lambda: bench.replica.propose(commands.Heartbeat(b"w" * 16, [1]), Nobody(), None)
     )
-    bench.loop.settle()
-    assert bench.runner.lost_leases == 0
+    with structlog.testing.capture_logs() as logs:
+        bench.loop.settle()
+    assert not [one for one in logs if one["event"].startswith("a worker lost its lease")]
     assert bench.state(1) == 3
 
 

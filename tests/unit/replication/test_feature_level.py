@@ -220,7 +220,7 @@ def test_a_version_refuses_what_it_cannot_run() -> None:
         refuse_state(Build("9", 2, 3), 1)
     refuse_cluster(NEW, 2, "n1", NEW)
     refuse_cluster(Build("9", 2, 3), 1, "n1", OLD)  # n1 may be behind
-    with pytest.raises(OtherVersionNeeded, match=r"n1 \(taskq 0.2.0\) tells .* level 2"):
+    with pytest.raises(OtherVersionNeeded, match=r"n1 \(taskq 0.2.0\) reports .* level 2"):
         refuse_cluster(OLD, 2, "n1", NEW)
 
 

@@ -17,7 +17,6 @@ from cluster.storage.leveldb.wal import (
     masked_crc,
     readable_records,
     scan_data,
-    unmask,
 )
 
 PATH = Path("000007.log")
@@ -43,9 +42,9 @@ def test_a_known_file_reads_as_leveldb_wrote_it() -> None:
     assert (found.count, found.first_sequence, found.next_sequence, found.bad) == (2, 1, 3, None)
 
 
-def test_masking_is_undone() -> None:
-    crc = unmask(masked_crc(b"123456789"))
-    assert crc == 0xE3069283  # the check value of CRC-32C
+def test_the_checksum_is_masked_as_in_leveldb() -> None:
+    # 0xE3069283, the check value of CRC-32C, rotated by 15 bits, plus 0xA282EAD8.
+    assert masked_crc(b"123456789") == 0xC78AB0E5
 
 
 @given(st.lists(st.integers(0, 70_000), max_size=4))

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.integration.gateway.page.test_acts import HOSTILE
 
 from tests.integration.gateway.page.looking import confirm, looking
+from tests.integration.gateway.page.test_actions import HOSTILE
 from tests.integration.gateway.rest_node import rest_node, until
 from tests.integration.gateway.test_flow import Door
 
