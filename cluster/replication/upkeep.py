@@ -140,7 +140,9 @@ class Upkeep:
             try:
                 for store in (self._core.log, self._core.state):
                     tables = store.scrub()
-                    while await loop.run_in_executor(self._executor, next, tables, None):
+                    while True:
+                        if not await loop.run_in_executor(self._executor, next, tables, None):
+                            break
                         await asyncio.sleep(SCRUB_PAUSE_SECS)
             except DataDamaged:
                 raise

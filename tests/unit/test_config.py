@@ -145,8 +145,8 @@ def test_all_mistakes_in_one_message() -> None:
         " any free port",
         "  raft.node_id = a b (environment variable TASKQ_RAFT__NODE_ID): must be 1 to 64"
         " characters from A-Z a-z 0-9 . _ -",
-        "  monitoring.log_level = loud (environment variable TASKQ_MONITORING__LOG_LEVEL): allowed"
-        " is debug, info, warning or error",
+        "  monitoring.log_level = loud (environment variable TASKQ_MONITORING__LOG_LEVEL): must"
+        " be debug, info, warning or error",
         "  worker.concurrency = 0 (command line): must be an integer from 1 to 10000",
     ]
 

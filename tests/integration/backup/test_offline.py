@@ -162,7 +162,7 @@ def test_a_restore_that_fails_leaves_nothing_and_can_be_done_again(
     command = ["backup", "restore", "--data-dir", str(folder), "--form", "single"]
     failed = CliRunner().invoke(cli, [*command, str(tmp_path / "damaged")])
     assert failed.exit_code == 1, failed.output
-    assert "checksum" in failed.stderr or "middle" in failed.stderr or "damaged" in failed.stderr
+    assert "checksum" in failed.stderr or "truncated" in failed.stderr or "damaged" in failed.stderr
     assert folder.exists() is there
     assert not there or [one.name for one in folder.iterdir()] == ["lost+found"]
     done = CliRunner().invoke(cli, [*command, str(backup[0])])

@@ -49,7 +49,7 @@ async def test_port_is_where_it_listens_and_who_else_wants_it_is_told(tmp_path: 
     async with running(tmp_path / "one", {"broker.port": port}) as node:
         assert node.addresses.broker == f"127.0.0.1:{port}"
         await node.client.submit("q")
-        with pytest.raises(CannotStart, match=rf"{port} .* taken .*: change broker\.port"):
+        with pytest.raises(CannotStart, match=rf"{port} .* in use .*: change broker\.port"):
             async with running(tmp_path / "two", {"broker.port": port}):
                 pass
 

@@ -131,7 +131,7 @@ tests:
             exp_annotations:
               summary: A certificate of taskq-0 expires in less than seven days
               description: >-
-                Put new ones into the Secret taskq-tls; nodes take them over while they run. taskq
+                Put new ones into the Secret taskq-tls; nodes reload them without a restart. taskq
                 certs show prints the expiry dates.
 
   - name: all nodes run, but none answers

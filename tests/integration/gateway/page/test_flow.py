@@ -37,7 +37,7 @@ def test_a_schedule_is_paused_and_run(browser: Browser, ask: Door) -> None:
         page.get_by_text("report has submitted its task.").wait_for()
         page.get_by_role("button", name="Run now report").click()
         confirm(page, "Run now")
-        page.get_by_text("report made no task").wait_for()
+        page.get_by_text("report submitted no task").wait_for()
         page.get_by_role("button", name="Resume report").click()
         confirm(page, "Resume")
         page.get_by_role("link", name=": waiting").click()
