@@ -41,9 +41,16 @@ class AppOptions(TaskOptions):
     )
 
 
+# The signature and docstring of `Task.options`.
 @keywords
 class CallOptions(AppOptions, SubmitOptions):
-    """The keywords of `Task.options`."""
+    """The same task with other [options](reference.md#options-of-a-task). Those that are left
+    out keep their values. None also clears the options that depend on the one it is given for.
+
+    `timeout` is another name for `run_timeout`, the limit of one run; `at` for `run_at`.
+
+    Raises TypeError or ValueError, naming the option.
+    """
 
     queue: str = option("The queue of the task. By default that of the app.", default="")
 

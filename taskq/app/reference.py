@@ -15,6 +15,7 @@ from enum import Enum
 from typing import Any
 
 import taskq
+from taskq import errors
 from taskq.app.options import BatchOptions, CallOptions
 from taskq.client.handle import BaseHandle
 from taskq.client.keywords import LIST_HEADING, options_of
@@ -78,24 +79,7 @@ CHAPTERS = {
         "Failures",
         "Failure",
     ],
-    "Errors": [
-        "TaskqError",
-        "RequestRefused",
-        "InvalidRequest",
-        "NotFound",
-        "StaleToken",
-        "QueueFull",
-        "PermissionDenied",
-        "Unavailable",
-        "ConnectionFailed",
-        "OutcomeUnknown",
-        "ProtocolError",
-        "TaskError",
-        "TaskFailed",
-        "TaskCancelled",
-        "TaskExpired",
-        "ErrorCode",
-    ],
+    "Errors": [name for name in vars(errors) if name in taskq.__all__],
 }
 # Methods that only other modules of this package call.
 INSIDE = {

@@ -61,13 +61,6 @@ class Submission(Generic[P, Result]):
 
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Submission[P, Result]:
-        """The same task with other [options](reference.md#options-of-a-task). Those that are left
-        out keep their values. None also clears the options that depend on the one it is given for.
-
-        `timeout` is another name for `run_timeout`, the limit of one run; `at` for `run_at`.
-
-        Raises TypeError or ValueError, naming the option.
-        """
         settings = self._settings.changed(options, self._name)
         settings.check(self._name, self._arguments)
         return Submission(self._app, self._name, self._arguments, settings)

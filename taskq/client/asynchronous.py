@@ -178,15 +178,6 @@ class AsyncClient:
         retry_full: bool = False,
         **options: Any,
     ) -> AsyncTaskHandle:
-        """Puts a task into a queue. When it returns, the task is on disk on a majority of nodes.
-
-        `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
-        limits one run of the task. With `retry_full`, the request waits for room within `timeout`
-        instead of raising QueueFull. The other keywords are the
-        [options of a task](reference.md#options-of-a-task).
-
-        Raises ValueError or TypeError if an argument is invalid.
-        """
         return await self._submit(make_command(queue, payload, name, options), timeout, retry_full)
 
     async def submit_spec(

@@ -85,9 +85,9 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
             if one.name not in signature.parameters
         ]
         method.__signature__ = signature.replace(parameters=own + more)  # type: ignore[attr-defined]
-        if method.__doc__:
-            rows = [f"- `{name}`: {one.meaning}" for name, one in options_of(table).items()]
-            method.__doc__ = inspect.cleandoc(method.__doc__) + LIST_HEADING + "\n".join(rows)
+        rows = [f"- `{name}`: {one.meaning}" for name, one in options_of(table).items()]
+        text = inspect.cleandoc(method.__doc__ or table.__doc__)
+        method.__doc__ = text + LIST_HEADING + "\n".join(rows)
         return method
 
     return describe
@@ -96,7 +96,8 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
 def takes(
     table: Callable[P, Any], default: object = MISSING
 ) -> Callable[[Callable[..., Value]], Callable[Concatenate[Any, P], Value]]:
-    """As `documents`, and type checkers see the fields of `table` as all its arguments."""
+    """As `documents`, and type checkers see the fields of `table` as all its arguments.
+    Editors show the docstring of `table`, so the method needs none."""
     return documents(table, default)
 
 

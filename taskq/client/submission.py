@@ -37,9 +37,18 @@ class _Content:
     name: str = ""
 
 
+# The signature and docstring of `Client.submit`.
 @keywords
 class SubmitArguments(SubmitOptions, _Content):
-    """The signature of `Client.submit`."""
+    """Puts a task into a queue. When it returns, the task is on disk on a majority of nodes.
+
+    `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
+    limits one run of the task. With `retry_full`, the request waits for room within `timeout`
+    instead of raising QueueFull. The other keywords are the
+    [options of a task](reference.md#options-of-a-task).
+
+    Raises ValueError or TypeError if an argument is invalid.
+    """
 
     queue: str = field(kw_only=False)
     payload: bytes = field(default=b"", kw_only=False)

@@ -118,13 +118,9 @@ class Enqueued(NamedTuple):
 class Enqueue(NamedTuple):
     """Submits tasks with terms, answered one by one in order. The same id again is answered alike.
 
-    Terms are texts; numbers are written in digits. `lane`: a tenant. `lane_concurrency`: how many
-    tasks of the lane may run. `limits`: names of limits, with commas. `unique`: a key that one task
-    of the queue has at a time, and a completed one until `unique_for_ms` after its submit.
-    `on_conflict`: `join`, `refuse` or `replace`. `debounce_ms`, `debounce_max_ms`: the task starts
-    so long after the last, and at most so long after the first submit of its key. `notify`: a URL.
-    `submitted_by` (feature level 3): the tokens of the run that submits, such as `7,9-12`; the
-    submit does not join the task of that run.
+    Terms are strings: numbers are written in digits, and lists with commas. "Options of a task" in
+    `docs/reference.md` has their names and meanings. One more, `submitted_by` (feature level 3),
+    has the tokens of the run that submits, such as `7,9-12`; the submit does not join its task.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

@@ -124,8 +124,8 @@ class Broker:
 
     def connect(
         self,
-        send: Callable[[bytes], None],
-        hang_up: Callable[[], None],
+        send: Callable[[bytes], object],
+        hang_up: Callable[[], object],
         later: Callable[[float, Callable[[], None]], object],
     ) -> BrokerEnd:
         """A connection of a client: for `taskq.testing.transport` and `port`."""

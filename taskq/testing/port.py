@@ -56,9 +56,10 @@ class _PortConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._all.add(self)
+        on_loop: Callable[..., object] = self._loop.call_soon_threadsafe
         self._line = self._broker.connect(
-            partial(self._on_loop, self._transport.write),
-            partial(self._on_loop, self._transport.close),
+            partial(on_loop, self._transport.write),
+            partial(on_loop, self._transport.close),
             self._loop.call_later,
         )
 
@@ -75,6 +76,3 @@ class _PortConnection(asyncio.Protocol):
         """Closes it, on the loop."""
         assert self._transport is not None
         self._transport.close()
-
-    def _on_loop(self, act: Callable[..., None], *arguments: bytes) -> None:
-        self._loop.call_soon_threadsafe(act, *arguments)

@@ -27,8 +27,8 @@ class MemorySession:
     def __init__(
         self,
         engine: Engine,
-        send: Callable[[bytes], None],
-        hang_up: Callable[[], None],
+        send: Callable[[bytes], object],
+        hang_up: Callable[[], object],
         later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self.workers: set[bytes] = set()

@@ -8,9 +8,9 @@ from functools import cache
 from typing import Any
 
 from cluster.gateway.http.problem import problem_from
+from cluster.gateway.rest import terms
 from cluster.gateway.rest.contents import read_content, read_payload, write_content
 from cluster.gateway.rest.fields import Field, Schema, fields_of
-from cluster.gateway.rest.terms import TERM_FIELDS, TERM_SCHEMAS, TERMS, shown_terms, take_terms
 from taskq.client.forms import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
@@ -86,7 +86,7 @@ def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
                 for written, cause in zip(document[name], value, strict=True):
                     written["text"] = waiting_text(cause, reply.wall_ms)
         else:
-            document[name] = shown_terms(value)
+            document[name] = terms.shown_terms(value)
     return document
 
 
@@ -146,9 +146,14 @@ def _take_task(shape: type, given: dict[str, Any]) -> dict[str, Any]:
     """Takes the fields of a new task out of `given` that are made of several properties."""
     if not _makes_task(shape):
         return {}
+    terms.rename_aliases(given, fields_by_name(shape))
     headers = dict(fields_by_name(shape)["headers"].read(given.pop("headers", {})))
     values = {"headers": headers, "payload": read_payload(given, headers)}
-    return {**values, TERMS: take_terms(given)} if TERMS in kinds_of(shape) else values
+    return (
+        {**values, terms.TERMS: terms.take_terms(given)}
+        if terms.TERMS in kinds_of(shape)
+        else values
+    )
 
 
 def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
@@ -189,7 +194,7 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
         elif is_content(kind) and name not in fixed:
             names += [name, f"{name}_base64"]
         elif isinstance(kind, TermTexts):
-            names += TERM_FIELDS
+            names += terms.TERM_FIELDS
     return names + (["args", "kwargs"] if _makes_task(shape) else [])
 
 
@@ -218,8 +223,9 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
             }
             required.append(name)
         elif isinstance(kind, TermTexts):
-            properties |= TERM_SCHEMAS
+            properties |= terms.TERM_SCHEMAS
     if _makes_task(shape):
+        properties |= {a: properties[to] for a, to in terms.ALIASES.items() if to in properties}
         properties["args"] = {"type": "array", "description": "Arguments of the function"}
         properties["kwargs"] = {"type": "object", "description": "Named arguments of the function"}
     if shape is PutLimit:
@@ -264,7 +270,7 @@ def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
             properties[name] = {"type": "array", "items": schema_of_reply(inner, schemas)}
             required.append(name)
         elif isinstance(kind, TermTexts):
-            properties[name] = {"type": "object", "properties": TERM_SCHEMAS}
+            properties[name] = {"type": "object", "properties": terms.TERM_SCHEMAS}
     if shape is Cause:
         properties["text"] = {"type": "string", "description": "The same in one sentence"}
     schemas[shape.__name__] = {

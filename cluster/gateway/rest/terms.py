@@ -1,25 +1,43 @@
-"""The terms of a task in JSON. On the wire they are a map of texts; here they have types, and in a
-request they stand beside the task's other options."""
+"""The terms of a task in JSON. On the wire they are a map of strings. Here they have types, and the
+names and meanings of their options."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Annotated, Any, NamedTuple
 
 from cluster.gateway.rest.fields import fields_of
-from taskq.fields import ListOf, Maybe
+from taskq.client.options import OPTION_OF_TERM, OPTIONS
+from taskq.fields import JsonName, ListOf, Maybe
 from taskq.terms import RULES, Terms, limit_names, read_terms, write_terms
 
 # The field of messages that holds them.
 TERMS = "terms"
+# Other names that a request may use, as in Python -> the field.
+ALIASES = {"run_timeout": "timeout", "at": "run_at"}
 
-_HINTS = [(term, Annotated[Any, Maybe(rule.kind)]) for term, rule in RULES.items()]
+_HINTS = [
+    (term, Annotated[Any, Maybe(rule.kind), JsonName(OPTION_OF_TERM[term])])
+    for term, rule in RULES.items()
+]
 _Typed = NamedTuple("_Typed", _HINTS)  # type: ignore[misc]
 _LISTS = [term for term, rule in RULES.items() if isinstance(rule.kind, ListOf)]
 
 TERM_FIELDS = {field.name: field for field in fields_of(_Typed, frozenset(RULES))}
-TERM_SCHEMAS = {name: field.form.schema for name, field in TERM_FIELDS.items()}
+TERM_SCHEMAS = {
+    name: {**field.form.schema, "description": OPTIONS[name].meaning}
+    for name, field in TERM_FIELDS.items()
+}
+
+
+def rename_aliases(given: dict[str, Any], fields: Container[str]) -> None:
+    """Gives the properties of a request the names of their `fields`. Raises ValueError."""
+    for alias, name in ALIASES.items():
+        if alias in given and name in fields:
+            if name in given:
+                raise ValueError(f"{alias}: is another name for {name}; pass only one of them")
+            given[name] = given.pop(alias)
 
 
 def take_terms(given: dict[str, Any]) -> dict[str, str]:
@@ -32,7 +50,7 @@ def take_terms(given: dict[str, Any]) -> dict[str, str]:
     try:
         read_terms(written)
     except ValueError as error:
-        raise ValueError(re.sub(r"_ms\b", "", str(error))) from None
+        raise ValueError(re.sub(r"(_wall)?_ms\b", "", str(error))) from None
     return written
 
 

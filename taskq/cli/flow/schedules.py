@@ -31,12 +31,7 @@ from taskq.client.submission import TaskSpec
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import zone_of
 from taskq.errors import TaskqError
-from taskq.messages.schedules import (
-    CATCH_UPS,
-    OVERLAPS,
-    TIME_COUNT_MAX,
-    ListSchedules,
-)
+from taskq.messages.schedules import CATCH_UPS, OVERLAPS, TIME_COUNT_MAX, ListSchedules
 from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.worker.declaration import sentences

@@ -11,7 +11,8 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from contextlib import AbstractContextManager
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.errors import ConnectionFailed, OutcomeUnknown
@@ -55,7 +56,7 @@ def result_patience(default: float, timeout: Duration | None) -> Patience:
     return Patience(seconds_of(timeout, "timeout") or default, times_out=True)
 
 
-class Watch(Generic[Reply]):
+class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
     """Runs a coroutine on the loop of another thread. That thread calls `on_end` at the end.
 
     The two threads share no lock; see `Bell`.
@@ -85,9 +86,6 @@ class Watch(Generic[Reply]):
         self._raised: BaseException | None = None
         self._is_abandoned = False
         self.is_done = False
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         if error_type is not None:

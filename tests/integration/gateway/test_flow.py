@@ -54,6 +54,7 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
     ("given", "said"),
     [
         ({"debounce": 5}, "debounce: requires unique"),
+        ({"timeout": 1, "run_timeout": 1}, "run_timeout: is another name for timeout"),
         ({"limits": "openai"}, "limits: must be an array"),
         ({"unique": ""}, "unique: must be a string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),
