@@ -131,6 +131,7 @@ def show_schedule(
     type=click.Choice(CATCH_UPS, case_sensitive=False),
     help="Which due times to run after an outage. Default: last.",
 )
+@click.option("--grace", type=DURATION, help="A run at most this late still runs. Default: 10s.")
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags(*SET_BY_SCHEDULE)
