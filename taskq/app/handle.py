@@ -11,7 +11,7 @@ from taskq.client import Client
 from taskq.client.calls.moment import Duration
 from taskq.client.handle import BaseHandle
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import call_patience, result_patience
+from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 
@@ -37,11 +37,11 @@ async def on_client_loop(
     """Runs a coroutine of a client on the loop that all clients of a process share, and waits for
     it on the caller's. `timeout`: the deadline of the call, if it is not the client's."""
     try:
-        patience = call_patience(client.core.channel.timeout, timeout)
+        stall = call_stall_timeout(client.core.channel.timeout, timeout)
     except (TypeError, ValueError):
         coroutine.close()
         raise
-    return await loop_thread().run_async(coroutine, patience)
+    return await loop_thread().run_async(coroutine, stall)
 
 
 class _AppHandle(BaseHandle[Client], Generic[Result]):
@@ -79,8 +79,8 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         return partial(read_result, data, codec, task.rules.types)
 
     async def _result(self, timeout: Duration | None) -> Result:
-        patience = result_patience(self._client.core.channel.timeout, timeout)
-        read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), patience)
+        stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
+        read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), stall)
         return read()
 
     def __await__(self) -> Generator[Any, None, Result]:
@@ -104,8 +104,8 @@ class Handle(_AppHandle[Result]):
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, or NotFound.
         """
-        patience = result_patience(self._client.core.channel.timeout, timeout)
-        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout), patience)
+        stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
+        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout), stall)
         return read()
 
     def status(self) -> TaskStatus:

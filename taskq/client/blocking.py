@@ -24,7 +24,7 @@ from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.network.tls import FilePath
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import Patience, call_patience, result_patience
+from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
@@ -101,7 +101,7 @@ class Client:
         thread = loop_thread()
         if thread.runs(link.loop):
             with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
-                thread.run(link.close(), Patience(0.0))
+                thread.run(link.close(), StallTimeout(0.0))
         if not link.closed:
             link.loop.call_soon_threadsafe(link.end)
 
@@ -117,7 +117,7 @@ class Client:
     explain = blocking(AsyncClient.explain)
     explain_queues = blocking(AsyncClient.explain_queues)
     failures = blocking(AsyncClient.failures)
-    result = blocking(AsyncClient.result, result_patience)
+    result = blocking(AsyncClient.result, result_stall_timeout)
     cancel = blocking(AsyncClient.cancel)
     stats = blocking(AsyncClient.stats)
     queues = blocking(AsyncClient.queues)
@@ -210,5 +210,6 @@ class WorkerSession:
     release = blocking(AsyncWorkerSession.release)
     extend = blocking(AsyncWorkerSession.extend)
     heartbeat = blocking(
-        AsyncWorkerSession.heartbeat, lambda _, timeout: call_patience(HEARTBEAT_SECONDS, timeout)
+        AsyncWorkerSession.heartbeat,
+        lambda _, timeout: call_stall_timeout(HEARTBEAT_SECONDS, timeout),
     )

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import Patience, call_patience
+from taskq.client.runtime.watch import StallTimeout, call_stall_timeout
 
 # Records asked for at once by listings.
 PAGE_COUNT = 500
@@ -21,16 +21,16 @@ Core = TypeVar("Core")
 
 def blocking(
     method: Callable[Concatenate[Core, P], Coroutine[Any, Any, Reply]],
-    patience: Callable[..., Patience] = call_patience,
+    stall: Callable[..., StallTimeout] = call_stall_timeout,
 ) -> Callable[Concatenate[Any, P], Reply]:
-    """A method of a blocking class that runs `method` of its asyncio core and waits. `patience`
+    """A method of a blocking class that runs `method` of its asyncio core and waits. `stall`
     gets the client's time-out, and the call's `timeout` and `wait`."""
     timeout_of = _timeout_reader(method)
 
     @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Reply:
         waiting = (kwargs["wait"],) if "wait" in kwargs else ()
-        allowed = patience(_client_timeout(self.core), timeout_of(args, kwargs), *waiting)
+        allowed = stall(_client_timeout(self.core), timeout_of(args, kwargs), *waiting)
         return loop_thread().run(method(self.core, *args, **kwargs), allowed)
 
     return waits
@@ -38,7 +38,7 @@ def blocking(
 
 def run_for(core: Any, coroutine: Coroutine[Any, Any, Reply]) -> Reply:
     """Runs a coroutine of `core` that takes no `timeout`, and waits."""
-    return loop_thread().run(coroutine, Patience(_client_timeout(core)))
+    return loop_thread().run(coroutine, StallTimeout(_client_timeout(core)))
 
 
 def _client_timeout(core: Any) -> float:
@@ -87,7 +87,7 @@ def iterating(
     @functools.wraps(method)
     def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Reply]:
         source = method(self.core, *args, **kwargs)
-        allowed = call_patience(_client_timeout(self.core), timeout_of(args, kwargs))
+        allowed = call_stall_timeout(_client_timeout(self.core), timeout_of(args, kwargs))
         while piece := loop_thread().run(_piece(source), allowed):
             yield from piece
 

@@ -1,4 +1,4 @@
-"""How the cluster is, for one key: the members, the counts, all queues, and what needs somebody.
+"""How the cluster is, for one key: the members, the counts, all queues, and what needs attention.
 
 Every view shows the sentence that comes of it, so it is made once for all of them (`shared.py`).
 """
@@ -26,7 +26,7 @@ GOOD, WARN, BAD = "good", "warn", "bad"
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """See the module. `stuck` are the queues whose tasks wait for somebody: name -> why. `stale`:
+    """See the module. `stuck` are the queues whose tasks need attention: name -> why. `stale`:
     nobody leads, and the node that was asked says what it knows. `past`: all queues together."""
 
     status: ClusterStatus
@@ -66,7 +66,7 @@ class Survey:
 
 
 def level_of(cause: Cause) -> str:
-    """How much a queue needs somebody."""
+    """How much a queue needs attention."""
     if cause.code == WaitCode.NO_WORKER:
         return GOOD if cause.unheard else BAD
     if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED):

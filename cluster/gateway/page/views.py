@@ -73,7 +73,7 @@ async def overview(asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any
 
 
 def _urgency(survey: Survey) -> Callable[[QueueView], tuple[Any, ...]]:
-    """Those that need somebody first, then those with most to do."""
+    """Those that need attention first, then those with most to do."""
 
     def key(queue: QueueView) -> tuple[Any, ...]:
         later = queue.scheduled + queue.retrying

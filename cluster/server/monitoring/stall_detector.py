@@ -24,7 +24,7 @@ ENTRIES = "the applied index does not advance, although a majority is available"
 
 
 class StallDetector:
-    """See the module. `limit_secs`: how long work may stand still."""
+    """See the module. `limit_secs`: how long work may make no progress."""
 
     def __init__(self, limit_secs: float) -> None:
         self._limit_secs = limit_secs

@@ -10,7 +10,7 @@ resources:
   - network.yaml
 
 # The name ends in a hash of the content: a change of a setting is a change of the pods, which are
-# rolled one by one, and `kubectl rollout undo` finds the settings of before.
+# rolled one by one, and `kubectl rollout undo` finds the previous settings.
 configMapGenerator:
   - name: taskq
     files: [taskq.yaml]

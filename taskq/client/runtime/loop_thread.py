@@ -18,14 +18,14 @@ from typing import Any, TypeVar
 
 from taskq.client.runtime.bell import Bell
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
-from taskq.client.runtime.watch import Patience, Watch
+from taskq.client.runtime.watch import StallTimeout, Watch
 
 Reply = TypeVar("Reply")
 
 _log = logging.getLogger("taskq.client")
 
 # For callers that name no deadline: as long as a client's default time-out.
-_PATIENCE = Patience(30.0, is_deadline=False)
+_STALL_TIMEOUT = StallTimeout(30.0, is_deadline=False)
 # On Windows, Ctrl-C does not interrupt a wait for a lock. The wait is split into steps of this
 # length.
 _STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else float("inf")
@@ -61,7 +61,9 @@ class LoopThread:
         """Whether that is its loop."""
         return loop is self._loop
 
-    def run(self, coroutine: Coroutine[Any, Any, Reply], patience: Patience = _PATIENCE) -> Reply:
+    def run(
+        self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
+    ) -> Reply:
         """Runs a coroutine on the loop and waits for it.
 
         Ctrl-C cancels it and raises KeyboardInterrupt at once. Raises RuntimeError if it is called
@@ -75,7 +77,7 @@ class LoopThread:
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
         bell = Bell()
-        with self._watch(coroutine, patience, bell.ring) as watch:
+        with self._watch(coroutine, stall, bell.ring) as watch:
             for pause in watch.pauses():
                 seconds = min(pause, _STEP_SECONDS_MAX)
                 if self._has_thread.locked():
@@ -85,7 +87,7 @@ class LoopThread:
         return watch.result()
 
     async def run_async(
-        self, coroutine: Coroutine[Any, Any, Reply], patience: Patience = _PATIENCE
+        self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:
         """The same for a caller on an event loop, which goes on meanwhile."""
         own_loop = asyncio.get_running_loop()
@@ -95,7 +97,7 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # the caller has left, and closed its loop
                 own_loop.call_soon_threadsafe(ended.set_result, None)
 
-        with self._watch(coroutine, patience, wake) as watch:
+        with self._watch(coroutine, stall, wake) as watch:
             for pause in watch.pauses():
                 seconds = pause
                 if not self._has_thread.locked():
@@ -104,11 +106,11 @@ class LoopThread:
         return watch.result(asyncio.CancelledError)
 
     def _watch(
-        self, coroutine: Coroutine[Any, Any, Reply], patience: Patience, on_end: Callable[[], None]
+        self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout, on_end: Callable[[], None]
     ) -> Watch[Reply]:
         if not self._has_thread.locked() and not _uwsgi_will_fork():
             self._start()
-        return Watch(self._made_loop(), coroutine, patience, on_end)
+        return Watch(self._made_loop(), coroutine, stall, on_end)
 
     def _start(self) -> None:
         if self._has_thread.acquire(blocking=False):

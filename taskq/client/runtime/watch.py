@@ -32,7 +32,7 @@ _STALLED = (
 )
 
 
-class Patience(NamedTuple):
+class StallTimeout(NamedTuple):
     """How long a caller waits for a loop that has stalled."""
 
     seconds: float
@@ -42,18 +42,20 @@ class Patience(NamedTuple):
     times_out: bool = False
 
 
-def call_patience(default: float, timeout: Duration | None, wait: Duration = 0.0) -> Patience:
+def call_stall_timeout(
+    default: float, timeout: Duration | None, wait: Duration = 0.0
+) -> StallTimeout:
     """For a call with these arguments. `default`: the client's time-out. Raises TypeError or
     ValueError."""
     seconds = default if timeout is None else seconds_of(timeout, "timeout")
-    return Patience(seconds + seconds_of(wait, "wait") if wait else seconds)
+    return StallTimeout(seconds + seconds_of(wait, "wait") if wait else seconds)
 
 
-def result_patience(default: float, timeout: Duration | None) -> Patience:
+def result_stall_timeout(default: float, timeout: Duration | None) -> StallTimeout:
     """The same for `result`: without a time-out it has no deadline, and with 0 it asks once."""
     if timeout is None:
-        return Patience(default, is_deadline=False)
-    return Patience(seconds_of(timeout, "timeout") or default, times_out=True)
+        return StallTimeout(default, is_deadline=False)
+    return StallTimeout(seconds_of(timeout, "timeout") or default, times_out=True)
 
 
 class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
@@ -66,16 +68,16 @@ class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
         self,
         loop: asyncio.AbstractEventLoop,
         coroutine: Coroutine[Any, Any, Reply],
-        patience: Patience,
+        stall: StallTimeout,
         on_end: Callable[[], None],
     ) -> None:
         self._loop = loop
-        self._patience = patience
+        self._stall = stall
         # Either the loop takes it out and starts it, or `abandon` does and closes it.
         self._unstarted = [coroutine]
         self._checked_at = time.monotonic()
-        self._deadline = self._checked_at + patience.seconds
-        self._is_deadline = patience.is_deadline
+        self._deadline = self._checked_at + stall.seconds
+        self._is_deadline = stall.is_deadline
         self._is_asked = False  # a question is waiting on the loop
         self._has_responded = False
         self._missed_count = 0
@@ -152,7 +154,7 @@ class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
             # A call that goes on after its deadline makes several requests, each with its own.
             self._is_deadline &= before < self._deadline
             if self._has_responded and not self._is_deadline:
-                self._deadline = now + self._patience.seconds
+                self._deadline = now + self._stall.seconds
             self._is_asked, self._missed_count = True, 0
             self._loop.call_soon_threadsafe(self._respond)
             return
@@ -182,8 +184,8 @@ class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
             self._task.cancel()
 
     def _error(self, *, is_started: bool) -> Exception:
-        within = f"within {self._patience.seconds:g} s"
-        if self._patience.times_out:
+        within = f"within {self._stall.seconds:g} s"
+        if self._stall.times_out:
             return TimeoutError(f"no result {within}: {_STALLED}")
         if is_started:
             return OutcomeUnknown(f"no answer {within}; it may have been carried out: {_STALLED}")

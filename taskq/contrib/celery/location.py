@@ -23,7 +23,7 @@ from taskq.client.features.maps import AsyncMap
 from taskq.client.network.address import parse_url
 from taskq.client.network.tls import TlsFiles
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import Patience
+from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.limits import NAME_PATTERN, QUEUE_NAME_PATTERN
 
@@ -119,7 +119,7 @@ def masked(url: str) -> str:
 def wait_for(coroutine: Coroutine[Any, Any, Reply], seconds: float = TIMEOUT_SECONDS) -> Reply:
     """Runs a coroutine on the event loop of the process's clients. `seconds`: the deadline of its
     requests, and so how long to wait if that loop has stalled."""
-    return loop_thread().run(coroutine, Patience(seconds, is_deadline=False))
+    return loop_thread().run(coroutine, StallTimeout(seconds, is_deadline=False))
 
 
 def request_timeout(seconds: float = TIMEOUT_SECONDS) -> float:

@@ -72,7 +72,7 @@ async def assert_all_there(client: Any, token: int) -> None:
         assert (await client.call(QueryStatus(task_id))).state == state
     assert (await client.call(QueryStatus(DONE))).result == b"result"
     assert (await client.call(QueryStatus(LARGE))).size == LARGE_SIZE
-    # Whoever has the lease may end the task; no token of before is given again.
+    # Whoever has the lease may end the task; no earlier token is given again.
     reply = await client.call(TaskResult(LEASED, token, True))
     assert reply.state == TaskState.COMPLETED
     claimed = await client.call(ClaimTask(WORKER, 9, 9, ["q"]))
@@ -105,7 +105,7 @@ async def test_a_restored_node_has_all_of_it(
 def test_nothing_is_overwritten(backup: tuple[Path, int], tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "letter.txt").write_text("mine")
-    with pytest.raises(NotEmpty, match=r"it has letter\.txt"):
+    with pytest.raises(NotEmpty, match=r"it contains letter\.txt"):
         restore(reader_of(backup[0]), tmp_path / "data", "node1", member=False)
     assert [one.name for one in (tmp_path / "data").iterdir()] == ["letter.txt"]
     with pytest.raises(NotEmpty, match="a file"):

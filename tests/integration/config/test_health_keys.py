@@ -1,4 +1,4 @@
-"""How long a node may stand still before it is not alive."""
+"""How long a node may make no progress before it is not alive."""
 
 from __future__ import annotations
 

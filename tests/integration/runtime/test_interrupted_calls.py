@@ -10,7 +10,7 @@ import threading
 import pytest
 
 from taskq.client.runtime.loop_thread import LoopThread
-from taskq.client.runtime.watch import Patience
+from taskq.client.runtime.watch import StallTimeout
 from taskq.functions.hooks.around import on_loop
 
 
@@ -56,7 +56,7 @@ def interrupt_everywhere(is_hook):
             sys.setprofile(None)
             break
         except Interrupt:
-            assert thread.run(asyncio.sleep(0.002, "alive"), Patience(2)) == "alive"
+            assert thread.run(asyncio.sleep(0.002, "alive"), StallTimeout(2)) == "alive"
     assert place > 10
 
 

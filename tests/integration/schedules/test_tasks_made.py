@@ -32,7 +32,7 @@ def typed(broker, line):
 def test_due_times_whose_tasks_are_kept(broker):
     put(broker).backfill(START - timedelta(days=1))
     said = typed(broker, BACKFILL)
-    assert said.stdout == "Schedule s: 5 due times, 3 tasks made.\n"
+    assert said.stdout == "Schedule s: 5 due times, 3 tasks created.\n"
     assert "2 due times already had a task" in said.stderr
     again = json.loads(typed(broker, f"{BACKFILL} --json").stdout)
     assert (len(set(again["ids"])), again["made"], again["replaced"]) == (5, 0, 0)
@@ -43,7 +43,7 @@ def test_due_times_that_share_a_key(broker, terms):
     put(broker, unique="k", **terms)
     said = typed(broker, BACKFILL)
     assert len(list(broker.client().tasks())) == 1
-    assert said.stdout == "Schedule s: 5 due times, 1 task made.\n"
+    assert said.stdout == "Schedule s: 5 due times, 1 task created.\n"
     assert "same unique key, and so share 1 task" in said.stderr
 
 

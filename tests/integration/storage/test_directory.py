@@ -120,7 +120,7 @@ def test_a_folder_of_an_older_format_is_refused_unchanged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        for module in ("batches", "log_records", "state_records"):
+        for module in ("leveldb.batches", "log.log_records", "state.state_records"):
             patch.setattr(f"cluster.storage.{module}.FORMAT", FORMAT - 1)
         root = filled(tmp_path / "data")
     before = content(root)

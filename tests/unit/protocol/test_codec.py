@@ -331,7 +331,7 @@ def test_what_a_later_version_adds_hides_no_wrong_field() -> None:
 
 
 def test_a_field_that_came_later_is_sent_only_if_it_says_something() -> None:
-    """Nodes of before refuse more fields than they know."""
+    """Earlier versions refuse more fields than they know."""
     pack = make_pack()
     assert msgpack.unpackb(encode_request(pack, commands.ListTasks("q"), 1)[5:])[3] == [
         *("q", None, None, 100, False)
