@@ -47,7 +47,7 @@ def compile_installation() -> None:
             for package in Path(source).parents[:-1]:
                 Path(work, package, "__init__.pyi").write_text(_ANY_NAME)
             shutil.copyfile(Path(ROOT, source), Path(work, source))
-        Path(work, "taskq", "hints.pyi").write_text(_HINTS)
+        Path(work, "taskq", "primitives", "hints.pyi").write_text(_HINTS)
         with chdir(work):
             _compile("extension")
         # The manifest goes first and comes last, so that half an extension is never used.

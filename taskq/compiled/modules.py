@@ -14,15 +14,16 @@ _PACKAGES = {
     "taskq.machine.flow": (
         "blocks gates limit line memory ranking records reservations rivals shares traffic waits"
     ),
-    "taskq.machine.flow.submits": "conflicts enqueue",
-    "taskq.machine.live": "age forgetting lease queue ready state ttl worker",
+    "taskq.machine.flow.submits": "conflicts enqueue joined",
+    "taskq.machine.live": "age moves queue ready state ttl worker",
     "taskq.machine.records": (
-        "deadline_heap due entry id_records id_sets keys late_writes made_id record sorted_keys"
+        "deadline_heap due entry id_records id_sets keys made_id record sorted_keys"
     ),
     "taskq.machine.rules": "advance claim ending outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
     "taskq.machine.store": (
-        "bundle bundles counters draft finished forgotten_ids state_counts task task_index young"
+        "bundle bundles counters draft finished forgotten_ids late_writes leases state_counts task"
+        " task_index tasks young"
     ),
     "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive spread",

@@ -17,7 +17,6 @@ from taskq.machine.features import FEATURES
 from taskq.machine.flow.limit import PLENTY
 from taskq.machine.flow.traffic import startable_count
 from taskq.machine.live import age
-from taskq.machine.live.lease import extend_lease, skip_tokens
 from taskq.machine.live.level import raise_level
 from taskq.machine.live.queue import (
     GIVES_WAY_LEVEL,
@@ -47,14 +46,14 @@ from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.view import View
 from taskq.machine.rules.advance import advance, deregister_worker, next_due
 from taskq.machine.rules.cancel import cancel_task, purge_queue
-from taskq.machine.rules.claim import Granted, claim_task, with_payloads
+from taskq.machine.rules.claim import Granted, claim_task, skip_tokens, with_payloads
 from taskq.machine.rules.dead_letter import delete_dead, redrive_dead
-from taskq.machine.rules.outcome import ack, task_result, task_results
+from taskq.machine.rules.outcome import ack, extend_lease, task_result, task_results
 from taskq.machine.rules.release import nack
 from taskq.machine.rules.removal import next_retention, retain
-from taskq.machine.rules.submit import is_known, submit_task, submit_tasks
+from taskq.machine.rules.submit import submit_task, submit_tasks
 from taskq.machine.settings import Settings, configure
-from taskq.machine.store.task import COMPLETED, load_task
+from taskq.machine.store.task import COMPLETED
 
 Handler = Callable[[State, Any], Any]
 
@@ -260,16 +259,16 @@ class Machine:
 
     def knows(self, task_id: bytes) -> bool:
         """Whether a submit of this id is a repeat: its task is there, or was removed lately."""
-        return is_known(self._state, task_id)
+        return self._state.tasks.knows(task_id)
 
     def is_final(self, task_id: bytes) -> bool | None:
         """Whether a task has ended; None where it is not known."""
-        task = load_task(self._state, task_id)
+        task = self._state.tasks.load(task_id)
         return None if task is None else task.state >= COMPLETED
 
     def queue_of(self, task_id: bytes) -> str | None:
         """The queue of a task, which never changes; None where the task is not known."""
-        task = load_task(self._state, task_id)
+        task = self._state.tasks.load(task_id)
         return None if task is None else task.queue
 
     def next_due(self) -> tuple[int, int]:

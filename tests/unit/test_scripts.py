@@ -14,9 +14,10 @@ import pytest
 
 from taskq import commands
 from taskq.machine.live import queue, ready, worker
+from taskq.machine.live.moves import MOVES, move
 from taskq.machine.machine import HANDLERS
 from taskq.machine.rules import advance, claim, ending, outcome, schedule, submit
-from taskq.machine.store.task import MOVES, NEW, Task, move
+from taskq.machine.store.task import NEW, Task
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
 from tests.unit.machine.script import Script, parse, write
@@ -88,7 +89,7 @@ class Seen:
         self.commands: set[type] = set()
 
     def move(self, state: Any, task: Task, to: int) -> Any:
-        """Stands in for `task.move`."""
+        """Stands in for `moves.move`."""
         self.moves.add((task.state, to))
         return move(state, task, to)
 

@@ -124,7 +124,7 @@ class Applier:
     def patience(self) -> int:
         """The factor for size and age at which the overlay is written: from 1 to 3."""
         state = self.machine.state
-        passing = min(state.young.held_head_count, state.counters.claimed - self._claimed)
+        passing = min(state.tasks.held_back_count, state.counters.claimed - self._claimed)
         return min(1 + passing // HELD_BACK_COUNT, 3)
 
     @property
@@ -135,7 +135,7 @@ class Applier:
     @property
     def unwritten_size(self) -> int:
         """Bytes that the state on disk is behind, about."""
-        held_back = self.machine.state.young.held_head_count * HEAD_SIZE_MAX
+        held_back = self.machine.state.tasks.held_back_count * HEAD_SIZE_MAX
         return self._overlay.unwritten_size + held_back
 
     def begin_write(self) -> Callable[[], None]:

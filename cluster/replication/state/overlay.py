@@ -129,6 +129,9 @@ class Overlay:
         self._write_out = write_out
         return True
 
+    def compare(self, parts: list[bytes]) -> None:
+        self._said += parts
+
     def take_digest(self) -> int:
         """The digest of the writes since the last call, without uncompared ones (A14)."""
         said, self._said = self._said, []

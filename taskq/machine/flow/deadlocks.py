@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane
 from taskq.machine.flow.submits.unique import holder_before
-from taskq.machine.store.task import COMPLETED, LEASED, Task, load_task
+from taskq.machine.store.task import COMPLETED, LEASED, Task
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
@@ -55,7 +55,7 @@ class Deadlocks:
         state, needs, ids = self._state, self._needs, [first.id]
         while ids and len(needs) < SEEN_COUNT_MAX:
             task_id = ids.pop()
-            task = None if task_id in needs else load_task(state, task_id)
+            task = None if task_id in needs else state.tasks.load(task_id)
             if task is None or task.state >= COMPLETED:
                 continue
             if task.state == LEASED:

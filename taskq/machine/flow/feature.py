@@ -12,7 +12,7 @@ from taskq.machine.flow.submits.webhooks import submit_notices
 from taskq.machine.flow.waits import note_wait
 from taskq.machine.live.feature import Feature
 from taskq.machine.rules.outcome import retry_after
-from taskq.machine.store.task import load_task, shown
+from taskq.machine.store.task import no_task
 from taskq.messages import flow
 from taskq.terms import limit_names
 
@@ -67,9 +67,9 @@ def _own_limit(name: str, scope: Limit) -> Refusal | None:
 
 def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | None:
     """A limit outside of the key's pattern must be one of the task's own."""
-    task = load_task(state, command.task_id)
+    task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+        return no_task(command.task_id)
     if task.terms is not None and command.limit in limit_names(task.terms.limits):
         return None
     return _own_limit(command.limit, scope)
@@ -78,10 +78,10 @@ def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | No
 def _by_runs(state: State, command: flow.NoteWait, scope: Limit) -> Refusal | None:
     """The key must cover the task, and those of the runs."""
     leases = filter(None, map(state.leases.by_token.get, command.tokens))
-    tasks = [load_task(state, command.task_id), *map(state.leases.task_of, leases)]
+    tasks = [state.tasks.load(command.task_id), *map(state.leases.task_of, leases)]
     if all(task is not None and scope.covers(task.queue) for task in tasks):
         return None
-    return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+    return no_task(command.task_id)
 
 
 _LISTINGS = (flow.ListLimits, flow.ListLanes, flow.ListBlocks)

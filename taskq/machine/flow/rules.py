@@ -14,7 +14,6 @@ from taskq.machine.flow.memory import NUMBER_BITS
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
 from taskq.machine.flow.reservations import start_anew
-from taskq.machine.live.lease import valid
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.outcome import repeated
@@ -79,7 +78,7 @@ def close_limit(state: State, command: CloseLimit) -> Done | Refusal:
 
 def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
     """Gives a task back and closes a limit; a longer pause stays. Refused: as a Nack is."""
-    lease = valid(state, command.task_id, command.token)
+    lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_RELEASE)
     task = state.leases.task_of(lease)

@@ -64,7 +64,7 @@ def line_up(state: State, task: Task) -> None:
         join_line(state, task)
     flow = state.flow
     line = flow.lines[task.line]
-    state.young.create_place(task, line.prefix)
+    state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
     line.rerank()
     flow.records.changed[line.key] = line.encode
@@ -74,7 +74,7 @@ def step_out(state: State, task: Task) -> Line:
     """A task of a line is no longer ready. The caller reranks the line."""
     flow = state.flow
     line = flow.lines[task.line]
-    state.young.delete_place(task, line.prefix)
+    state.tasks.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
     flow.records.changed[line.key] = line.encode
     if not line.ready:

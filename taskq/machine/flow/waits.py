@@ -15,7 +15,7 @@ from taskq.limits import WAIT_COUNT_MAX
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.records import WAIT, Records, key_of
 from taskq.machine.records.record import pack
-from taskq.machine.store.task import COMPLETED, load_task
+from taskq.machine.store.task import COMPLETED
 from taskq.results import Done
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
     waits, task_id = state.flow.waits, command.task_id
     if command.waits and waits.count + len(command.tokens) > WAIT_COUNT_MAX:
         return refuse(ErrorCode.WRONG_STATE, f"at most {WAIT_COUNT_MAX} waits can be noted")
-    awaited = load_task(state, task_id)
+    awaited = state.tasks.load(task_id)
     for token in command.tokens:
         lease = state.leases.by_token.get(token)
         if task_id in waits.of_run.get(token, ()):

@@ -28,7 +28,7 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
             state.age_offset = state.wall - state.elapsed
         state.level = command.level
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
-        state.follow_level()
+        state.tasks.follow_level(state.level)
     return Done()
 
 

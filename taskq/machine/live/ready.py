@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 from taskq.limits import PRIORITY_MAX
 from taskq.machine.flow.traffic import is_blocked, line_up, step_out
+from taskq.machine.live.moves import move
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
-from taskq.machine.store.task import READY, Task, move
+from taskq.machine.store.task import READY, Task
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
@@ -177,7 +178,7 @@ def make_ready(state: State, task: Task) -> None:
         line_up(state, task)
         return
     place = task.place
-    state.young.create_place(task, queue.window.prefix)
+    state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
     queue.window.push(place, task.id)
     if place < queue.low:
         queue.low = place
@@ -188,4 +189,4 @@ def leave_ready(state: State, task: Task) -> None:
     if task.line:
         step_out(state, task).rerank()
     else:
-        state.young.delete_place(task, state.queues.of(task).window.prefix)
+        state.tasks.delete_place(task, state.queues.of(task).window.prefix)

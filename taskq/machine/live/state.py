@@ -10,25 +10,21 @@ from typing import Any, NamedTuple
 
 from taskq.machine.flow.memory import Flow
 from taskq.machine.live import age
-from taskq.machine.live.lease import Lease, Leases
 from taskq.machine.live.level import load_level
 from taskq.machine.live.queue import Queues
 from taskq.machine.live.worker import Workers
 from taskq.machine.maps.memory import Maps
 from taskq.machine.records import keys
-from taskq.machine.records.due import DueIndex
-from taskq.machine.records.late_writes import LateWrites
+from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.settings import load_settings
-from taskq.machine.store.bundles import Bundles
 from taskq.machine.store.counters import Counters
 from taskq.machine.store.finished import Finished
-from taskq.machine.store.forgotten_ids import ForgottenIds
+from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
-from taskq.machine.store.task_index import SINCE_LEVEL, TaskIndex
-from taskq.machine.store.young import YoungTasks
+from taskq.machine.store.tasks import TaskStore
 
 # The due indices whose `low` is stored, in the order of the record; append only.
 _INDEXED = (
@@ -71,9 +67,9 @@ class State:
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters"),
-        *("queues", "leases", "workers", "indices", "finished", "young", "index"),
-        *("flow", "schedules", "maps", "bundles", "forgotten", "forgotten_ids"),
-        *("readied", "ended", "cancels", "lost", "written", "opened", "_late"),
+        *("queues", "leases", "workers", "indices", "finished", "tasks"),
+        *("flow", "schedules", "maps"),
+        *("readied", "ended", "cancels", "lost", "written", "opened"),
     )
 
     def __init__(self, view: View) -> None:
@@ -94,17 +90,12 @@ class State:
         self.counters = Counters(view.get(keys.COUNTERS))
         self.queues = Queues(view)
         self.workers = Workers(view)
-        self._late = LateWrites(view, self._write_out)
-        self.young = YoungTasks(self._late)
-        self.leases = Leases(self._late, self.workers)
+        self.tasks = TaskStore(view, self.workers, self.indices[keys.FORGET_DUE])
+        self.leases = self.tasks.leases
         self.flow = Flow(view)
         self.schedules = Schedules(view)
         self.maps = Maps(view)
-        self.forgotten = self.indices[keys.FORGET_DUE]  # each submit looks at it
-        self.forgotten_ids = ForgottenIds(view)
-        self.bundles = Bundles(view, self.young)
-        self.index: TaskIndex | None = None
-        self.follow_level()
+        self.tasks.follow_level(self.level)
         self.begin(self.elapsed, self.wall)
 
     def runs(self, level: int) -> bool:
@@ -112,19 +103,9 @@ class State:
         feature level or above it. All nodes answer alike at the same entry."""
         return self.level >= level
 
-    def follow_level(self) -> None:
-        """Begins what the feature level brings."""
-        self._late.follow_level(self.level)
-        if self.index is None and self.runs(SINCE_LEVEL):
-            self.index = TaskIndex(self.view, self.bundles)
-
-    def _write_out(self, family: bytes) -> None:
-        if not self._late.may_wait:
-            return  # nothing is held back, also while the state is loaded
-        if family == keys.CLAIM:
-            self.leases.write_out()
-        else:
-            self.young.write_out(family)
+    def window_end(self, since_ms: int) -> int:
+        """When the repeat window ends that begins at a cluster time."""
+        return min(since_ms + self.settings.dedup_window_ms, NEVER - 1)
 
     def begin(self, elapsed: int, wall: int) -> None:
         """An entry with these stamps is about to be applied. Cluster time never goes back; wall
@@ -158,10 +139,7 @@ class State:
         self.counters.save(self.view)
         self.queues.save()
         self.workers.save()
-        self.leases.save()
-        self.bundles.save()
-        if self.index is not None:
-            self.index.save()
+        self.tasks.end_entry()
 
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:
         """Notes a lease that ended without an outcome."""

@@ -29,8 +29,8 @@ from taskq.results import HeartbeatReply, Registered
 
 if TYPE_CHECKING:
     from taskq.commands import Heartbeat
-    from taskq.machine.live.lease import Claim
     from taskq.machine.live.state import State
+    from taskq.machine.store.leases import Claim
 
 
 class Worker:

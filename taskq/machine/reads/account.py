@@ -24,7 +24,6 @@ from taskq.machine.store.bundle import Bundle
 from taskq.machine.store.counters import Counters
 from taskq.machine.store.task import (
     BY_ELAPSED,
-    CONTENT_SIZE_IN_HEAD,
     DEAD,
     ENDED_STATES,
     LEASED,
@@ -35,6 +34,7 @@ from taskq.machine.store.task import (
     TIERS,
     Task,
 )
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from taskq.results import TaskState
 
 # Families whose records belong to tasks, and what to call them.

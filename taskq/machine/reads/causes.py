@@ -32,7 +32,6 @@ from taskq.machine.store.task import (
     RETRYING,
     SCHEDULED,
     Task,
-    load_task,
 )
 from taskq.results import Cause, Explained, WaitCode
 
@@ -58,7 +57,7 @@ NOTHING = Cause(WaitCode.NONE.value)
 
 def explain_tasks(state: State, command: ExplainTasks, limit: Limit | None = None) -> Explained:
     """Why tasks wait, in the order in which they were named."""
-    tasks = [load_task(state, task_id) for task_id in command.task_ids]
+    tasks = [state.tasks.load(task_id) for task_id in command.task_ids]
     known = [
         task if task is not None and (limit is None or limit.covers(task.queue)) else None
         for task in tasks
@@ -109,7 +108,7 @@ class _Look:
         state = self.state
         first = keys.DUE_ELAPSED + keys.u64(state.indices[keys.DUE_ELAPSED].low)
         delayed = state.view.scan(keys.DUE_ELAPSED, first, DELAYED_SEEN_MAX)
-        tasks = (load_task(state, task_id) for _, task_id in reversed(delayed))
+        tasks = (state.tasks.load(task_id) for _, task_id in reversed(delayed))
         causes = (_of_task(self, task) for task in tasks if task and task.unknown_releases)
         return {cause.queue: cause for cause in causes if cause.code == WaitCode.UNKNOWN_NAME}
 
@@ -234,7 +233,7 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
     found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
     fronts = [key[len(prefix) :] + task_id for key, task_id in found]
     fronts += fronts_of(look.state, queue.name)
-    first = load_task(look.state, min(fronts)[keys.PLACE_SIZE :]) if fronts else None
+    first = look.state.tasks.load(min(fronts)[keys.PLACE_SIZE :]) if fronts else None
     if first is None:
         return cause
     bands = look.state.flow.bands.get(queue.name, {})

@@ -19,7 +19,8 @@ from taskq.machine.live import age
 from taskq.machine.reads.causes import last_error
 from taskq.machine.reads.queries import has_dead
 from taskq.machine.records import keys
-from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task, read_heads
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.results import FailureGroup, FailurePage
 
@@ -72,12 +73,10 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
     else:
         wanted, found = DEAD, _dead(state, command.since_wall_ms, after[1:])
     for places in _by_heads(islice(found, FAILURE_SCAN_MAX)):
-        heads = read_heads(state, [place[-16:] for place in places])
-        for place in places:
+        tasks = state.tasks.load_many([place[-ID_SIZE:] for place in places])
+        for place, task in zip(places, tasks, strict=True):
             after = after[:1] + place
             page.count += 1
-            task = heads.get(place[-16:])
-            # Running tasks are not among the heads, and have not failed.
             if task is None or task.state != wanted or queue not in (None, task.queue):
                 continue
             if limit is None or limit.covers(task.queue):
@@ -91,13 +90,13 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
 
 def _retrying(state: State, queue: str | None, after: bytes) -> Iterator[bytes]:
     """Ids greater than `after` of tasks that may be retrying."""
-    index = state.index
+    index = state.tasks.index
     if index is not None and index.complete:
         yield from index.find(Wanted(RETRYING, queue, None), after)
         return
-    while found := state.view.scan(keys.TASK, keys.TASK + after, HEADS_AT_ONCE):
-        after = found[-1][0][1:]
-        yield from (key[1:] for key, _ in found)
+    while found := state.tasks.scan_ids(after, HEADS_AT_ONCE):
+        after = found[-1]
+        yield from found
 
 
 def _dead(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:

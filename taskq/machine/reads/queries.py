@@ -12,7 +12,7 @@ from heapq import nsmallest
 from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.errors import Refusal
 from taskq.limits import (
     ATTEMPT_HISTORY_MAX,
     FRAME_SIZE_MAX,
@@ -26,18 +26,14 @@ from taskq.machine.reads.causes import causes_of, due_wall_ms
 from taskq.machine.reads.name_ranges import covered_names
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
-from taskq.machine.records.record import unpack, unpack_raw
+from taskq.machine.records.record import unpack
 from taskq.machine.store.task import (
     COMPLETED,
-    CONTENT_SIZE_IN_HEAD,
     DID_COMPLETE,
     ENDED_STATES,
     LEASED,
-    READY,
     Task,
-    load_task,
-    payload_of,
-    shown,
+    no_task,
 )
 from taskq.machine.store.task_index import EVERYTHING, Kind, Wanted
 from taskq.results import (
@@ -111,30 +107,24 @@ def query_status(
     state: State, command: QueryStatus, limit: Limit | None = None
 ) -> TaskView | Refusal:
     """All that is known of a task. Refused: NOT_FOUND."""
-    task = load_task(state, command.task_id)
+    task = state.tasks.load(command.task_id)
     if task is None or (limit is not None and not limit.covers(task.queue)):
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
-    result = None
-    if command.with_result and task.result_size >= 0:
-        result = task.content
-        if task.result_size > CONTENT_SIZE_IN_HEAD:
-            stored = state.view.get(keys.RESULT + task.id)
-            assert stored is not None, "a task without its result"
-            result = unpack_raw(stored)
-    return _view(state, task, result)
+        return no_task(command.task_id)
+    has_result = command.with_result and task.result_size >= 0
+    return _view(state, task, state.tasks.result_of(task) if has_result else None)
 
 
 def describe_task(
     state: State, command: DescribeTask, limit: Limit | None = None
 ) -> TaskDetails | Refusal:
     """All that is known of a task, but for its result. Refused: NOT_FOUND."""
-    task = load_task(state, command.task_id)
+    task = state.tasks.load(command.task_id)
     if task is None or not _covers(limit, task.queue):
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+        return no_task(command.task_id)
     hidden = HIDE_ARGS_HEADER in task.headers
     payload = None
     if command.payload_size_max and not hidden and task.state not in ENDED_STATES:
-        payload = payload_of(state, task)[: command.payload_size_max]
+        payload = state.tasks.payload_of(task)[: command.payload_size_max]
     causes = causes_of(state, [task], limit, _AHEAD_COUNT_MAX)
     terms = task.terms or NO_TERMS
     if hidden and terms.unique:  # it may be made of the arguments
@@ -195,7 +185,7 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
     if queue is None and limit is not None:
         queue = limit.only
     wanted = Wanted(command.state, queue, command.name)
-    index = state.index
+    index = state.tasks.index
     if index is None or not index.complete:
         return _look_through(state, command, wanted, limit)
     after = b"" if command.after is None else command.after
@@ -208,10 +198,10 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
     page = _Page(state, command.limit)
     room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
     for task_id in found:
-        if _is_ruled_out(state, wanted, task_id):
+        if state.tasks.rules_out(wanted, task_id):
             steps -= 1
         else:
-            task = load_task(state, task_id)
+            task = state.tasks.load(task_id)
             assert task is not None, "an index with a task that is not there"
             room, steps = room - task.head_size, steps - _PASSED_COUNT
             if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
@@ -221,33 +211,22 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
     return TaskPage(page.tasks, None)
 
 
-def _is_ruled_out(state: State, wanted: Wanted, task_id: bytes) -> bool:
-    """Whether the leases show that a task is not wanted. Most of them have their task."""
-    lease = state.leases.by_task.get(task_id)
-    if lease is None:
-        return wanted.state == LEASED
-    if lease.task is None:
-        return wanted.state == READY
-    return not wanted.fits(Kind(LEASED, lease.task.queue, lease.task.name))
-
-
 def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
     """Tasks whose ids lie between two."""
     first = int.from_bytes(command.first)
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
-    index = state.index
+    index = state.tasks.index
     if index is not None and index.complete:
         found: Iterable[bytes] = index.find(EVERYTHING, after)
     else:
-        heads = state.view.scan(keys.TASK, keys.TASK + after, _FIND_SCAN_COUNT)
-        found = [key[1:] for key, _ in heads]
+        found = state.tasks.scan_ids(after, _FIND_SCAN_COUNT)
     ids: list[bytes] = []
     for count, task_id in enumerate(found, 1):
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:
             return FoundTasks(ids, True)
-        task = load_task(state, task_id)
+        task = state.tasks.load(task_id)
         if task is not None and _covers(limit, task.queue):
             ids.append(task_id)
         if count == _FIND_SCAN_COUNT:
@@ -269,27 +248,20 @@ def _look_through(
     state: State, command: ListTasks, wanted: Wanted, limit: Limit | None
 ) -> TaskPage:
     """Lists tasks by looking at all of them, while there is no complete index."""
-    after = None if command.after is None else keys.TASK + command.after
-    scan = state.view.scan_back if command.newest else state.view.scan
-    page = _Page(state, command.limit)
-    scan_room = _SCAN_SIZE_MAX
+    page, after, room = _Page(state, command.limit), command.after, _SCAN_SIZE_MAX
     for _ in range(LIST_SCAN_MAX // _SCAN_COUNT):
-        found = scan(keys.TASK, after, _SCAN_COUNT)
-        for key, record in found:
-            after = key
-            scan_room -= len(record)
-            task = Task.decode(key[1:], record)
-            if task.state == READY:
-                task = load_task(state, task.id) or task  # it may be leased
+        count = 0
+        for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
+            after, room, count = task.id, room - size, count + 1
             if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
                 page.add(task)
                 if page.is_full:
-                    return TaskPage(page.tasks, key[1:])
-        if len(found) < _SCAN_COUNT:
+                    return TaskPage(page.tasks, after)
+        if count < _SCAN_COUNT:
             return TaskPage(page.tasks, None)
-        if scan_room < 0:
+        if room < 0:
             break
-    return TaskPage(page.tasks, None if after is None else after[1:])
+    return TaskPage(page.tasks, after)
 
 
 class _Page:
@@ -327,7 +299,7 @@ def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> Ta
     page = _Page(state, command.limit)
     room = _SCAN_SIZE_MAX
     for count, place in enumerate(_dead_after(state, command.after or b"", command.limit), 1):
-        task = load_task(state, place[-ID_SIZE:])
+        task = state.tasks.load(place[-ID_SIZE:])
         assert task is not None, "a retention index without a task"
         room -= task.head_size
         if name in (None, task.queue) and _covers(limit, task.queue):

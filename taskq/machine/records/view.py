@@ -37,8 +37,11 @@ class View(Protocol):
     def delete_uncompared(self, key: bytes) -> None:
         """As `delete`, for such a write."""
 
+    def compare(self, parts: list[bytes]) -> None:
+        """Adds bytes to the digest of the writes, in place of such writes."""
+
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
-        """Offers to hold records back (`late_writes.py`). A view that returns true calls
+        """Offers to hold records back (`store/late_writes.py`). A view that returns true calls
         `write_out(family)` before it scans a family of keys or stores it."""
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
@@ -85,6 +88,9 @@ class MemoryView:
 
     def delete_uncompared(self, key: bytes) -> None:
         self.delete(key)
+
+    def compare(self, parts: list[bytes]) -> None:
+        pass
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
         return False

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.features import FEATURES
-from taskq.machine.live.lease import Lease
 from taskq.machine.records import keys
 from taskq.machine.rules.dead_letter import bury
 from taskq.machine.rules.ending import (
@@ -25,7 +24,8 @@ from taskq.machine.rules.outcome import end_lease
 from taskq.machine.rules.release import release_run
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.rules.schedule import promote
-from taskq.machine.store.task import EXPIRED, WAS_TAKEN, load_task, save_task
+from taskq.machine.store.leases import Lease
+from taskq.machine.store.task import EXPIRED, WAS_TAKEN
 from taskq.results import Deregistered, Done
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ def _time_out(state: State, lease: Lease) -> None:
     state.counters.timeouts += 1
     state.lost_lease(task, lease, "timeout")
     fail_run(state, task, "timeout", f"timeout of {task.timeout_ms} ms", retry=True)
-    save_task(state, task)
+    state.tasks.save(task)
 
 
 def _lose(state: State, lease: Lease, why: str) -> None:
@@ -119,12 +119,12 @@ def _lose(state: State, lease: Lease, why: str) -> None:
         bury(state, task, f"{task.expiries} leases ended without an outcome, the last: {why}")
     elif not cancel_if_replaced(state, task):
         return_to_place(state, task)
-    save_task(state, task)
+    state.tasks.save(task)
 
 
 def _expire_waiting(state: State, limit: int) -> None:
     for due in state.indices[keys.TTL].take(state.elapsed, limit):
-        task = load_task(state, due.rest)
+        task = state.tasks.load(due.rest)
         assert task is not None, "a TTL without a task"
         task.ttl_deadline = 0
         end_waiting(state, task, EXPIRED, TTL_ENDED)

@@ -7,34 +7,32 @@ from typing import TYPE_CHECKING
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LIST_SCAN_MAX
 from taskq.machine.flow.traffic import lined_up
-from taskq.machine.live.lease import Lease
+from taskq.machine.live.state import CancelWanted, State
 from taskq.machine.records import keys
 from taskq.machine.rules.ending import cancel_now, end_waiting, record_attempt
 from taskq.machine.rules.outcome import end_lease
+from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import (
     CANCELLED,
     LEASED,
     WAITING_STATES,
     WAS_TAKEN,
     Task,
-    load_task,
-    save_task,
-    shown,
+    no_task,
 )
 from taskq.results import CancelReply, Purged
 
 if TYPE_CHECKING:
     from taskq.commands import CancelTask, PurgeQueue
-    from taskq.machine.live.state import State
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
     """Cancels a task, or wants it cancelled. A task that has ended stays as it is: the reply tells.
 
     Refused: NOT_FOUND."""
-    task = load_task(state, command.task_id)
+    task = state.tasks.load(command.task_id)
     if task is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(command.task_id)}")
+        return no_task(command.task_id)
     if task.state in WAITING_STATES:
         end_waiting(state, task, CANCELLED, "cancelled")
     elif task.state == LEASED:
@@ -44,17 +42,15 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
 
 
 def _cancel_running(state: State, task: Task, lease: Lease, *, force: bool) -> None:
-    from taskq.machine.live.state import CancelWanted
-
     state.cancels.append(CancelWanted(task.id, task.token, lease.worker_id))
     if force:
         end_lease(state, task, lease, WAS_TAKEN)
         record_attempt(state, task, "cancelled", "")
         cancel_now(state, task, "cancelled by force")
-        save_task(state, task)
+        state.tasks.save(task)
     elif not task.cancel_requested:
-        task.cancel_requested = lease.cancel_requested = True
-        state.leases.changed(lease.claim)
+        task.cancel_requested = True
+        state.tasks.save(task)
 
 
 def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
@@ -73,7 +69,7 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
     waiting = state.view.scan(prefix, None, limit - len(ids)) if len(ids) < limit else []
     ids += [key[len(prefix) :] for key, _ in waiting]
     for task_id in ids:
-        task = load_task(state, task_id)
+        task = state.tasks.load(task_id)
         assert task is not None, "an index without a task"
         end_waiting(state, task, CANCELLED, "purged")
     return Purged(len(ids), queue.by_state.waiting > 0)

@@ -13,35 +13,27 @@ from taskq.limits import (
     HEADER_COUNT_MAX,
     HEADER_SIZE_MAX,
     LANE_HEADER,
+    LEASE_MS_DEFAULT,
     LEASES_PER_WORKER_MAX,
     LIMITS_HEADER,
 )
 from taskq.machine.flow.reservations import reserve_for
 from taskq.machine.flow.rules import open_limits
 from taskq.machine.flow.traffic import count_run, is_blocked, line_up, next_line, step_out
-from taskq.machine.live.lease import Claim, Lease, begin_run, lease_ms_for
+from taskq.machine.live.moves import move
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.ready import leave_ready
 from taskq.machine.live.ttl import stop_ttl
 from taskq.machine.records import keys
 from taskq.machine.rules.ending import expire_if_over
-from taskq.machine.store.task import (
-    HEADS_AT_ONCE,
-    LEASED,
-    READY,
-    Task,
-    find_task,
-    load_task,
-    move,
-    payload_of,
-    read_heads,
-    save_task,
-)
-from taskq.results import Claimed, ClaimedTask
+from taskq.machine.store.leases import Claim, Lease
+from taskq.machine.store.task import LEASED, READY, Task
+from taskq.machine.store.tasks import Upcoming
+from taskq.results import Claimed, ClaimedTask, Done
 from taskq.terms import Terms
 
 if TYPE_CHECKING:
-    from taskq.commands import ClaimTask
+    from taskq.commands import ClaimTask, SkipTokens
     from taskq.machine.live.state import State
 
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
@@ -89,7 +81,9 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
         return Granted([], count_max)
     remembered = worker.claims.get(command.claim_number)
     if remembered is not None:
-        return Granted(_granted(state, remembered), count_max)
+        for lease in remembered.leases.values():
+            state.leases.task_of(lease)
+        return Granted(list(remembered.leases.values()), count_max)
     if len(worker.claims) >= CLAIMS_REMEMBERED_MAX:
         text = f"{CLAIMS_REMEMBERED_MAX} claims of this worker are unanswered"
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
@@ -101,19 +95,11 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
     _take(state, claim, command, min(count_max, room))
     if claim.leases:
         state.leases.add(claim)
-    return Granted(_granted(state, claim), count_max)
-
-
-def _granted(state: State, claim: Claim) -> list[Lease]:
-    leases = list(claim.leases.values())
-    for lease in leases:
-        state.leases.task_of(lease)
-    return leases
+    return Granted(list(claim.leases.values()), count_max)
 
 
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     room = FRAME_SIZE_MAX - FRAME_MARGIN
-    ahead: dict[bytes, Task] = {}
     expired_max, aside_max = _EXPIRED_MAX, _SET_ASIDE_MAX
     flow = state.flow
     if flow.bands:
@@ -122,17 +108,18 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         queue = state.queues.find(name)
         if queue is None or queue.paused:
             continue
-        lease_ms = lease_ms_for(state, queue.lease_ms, command.lease_ms)
+        lease_ms = command.lease_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
+        upcoming = queue.window.upcoming
         if claim.leases:
             claim.plain = False  # those of this queue may be longer or shorter
         while len(claim.leases) < count_max and expired_max and aside_max:
-            task = _next(state, queue, ahead, count_max - len(claim.leases))
+            task = _next(state, queue, upcoming, count_max - len(claim.leases))
             if flow.blocks and task is not None and is_blocked(state, task):
                 _set_aside(state, task)
                 aside_max -= 1
                 continue
             if flow.bands and name in flow.bands:
-                task = _in_turn(state, queue, task, ahead)
+                task = _in_turn(state, queue, task)
             if task is None:
                 break
             if task.ttl_deadline and expire_if_over(state, task):
@@ -149,16 +136,12 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
             state.readied.add(name)  # there may be more behind: whoever waits should look again
 
 
-def _next(state: State, queue: Queue, ahead: dict[bytes, Task], count: int) -> Task | None:
+def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | None:
     """The first ready task of a queue outside of lines; places that were left are dropped.
-    `ahead`: heads that this claim has read; `count`: how many tasks it still wants."""
+    `count`: how many tasks the claim still wants."""
     while (found := queue.window.pop(queue.ready)) is not None:
         place, task_id = found
-        task = find_task(state, task_id) or ahead.pop(task_id, None)
-        if task is None:
-            heads = [task_id, *queue.window.upcoming(min(count, HEADS_AT_ONCE) - 1)]
-            ahead.update(read_heads(state, heads))
-            task = ahead.pop(task_id, None)
+        task = state.tasks.load_next(task_id, upcoming, count)
         if task is not None and task.state == READY and task.place == place and not task.line:
             queue.took(place)
             return task
@@ -169,12 +152,10 @@ def _set_aside(state: State, task: Task) -> None:
     """A task that was ready before it was blocked goes into a line, where no claim meets it."""
     leave_ready(state, task)
     line_up(state, task)
-    save_task(state, task)
+    state.tasks.save(task)
 
 
-def _in_turn(
-    state: State, queue: Queue, plain: Task | None, ahead: dict[bytes, Task]
-) -> Task | None:
+def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
     """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
     if queue.name in state.flow.asking:
         reserve_for(state, queue.name, plain)
@@ -183,8 +164,7 @@ def _in_turn(
         return plain
     if plain is not None:
         queue.window.push(plain.place, plain.id)
-        ahead[plain.id] = plain
-    task = load_task(state, line.front[0][keys.PLACE_SIZE :])
+    task = state.tasks.load(line.front[0][keys.PLACE_SIZE :])
     assert task is not None, "a line without its task"
     return task
 
@@ -203,10 +183,7 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
         run_deadline = state.elapsed + task.timeout_ms
         deadline = min(deadline, run_deadline)
         claim.plain = False
-    token = state.token
-    lease = Lease(claim, token, task.id, lease_ms, deadline, run_deadline)
-    claim.leases[token] = lease
-    begin_run(task, lease)
+    state.leases.begin(Lease(claim, state.token, task.id, lease_ms, deadline, run_deadline), task)
     if state.flow.bands:
         count_run(state, task, 1)
 
@@ -218,7 +195,7 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         task = state.leases.task_of(lease)
         if task.state != LEASED or task.token != lease.token:
             continue  # taken away within the same entry
-        payload = payload_of(state, task)
+        payload = state.tasks.payload_of(task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
         # fmt: off
         fields = (
@@ -236,3 +213,9 @@ def _with_terms(headers: dict[str, str], terms: Terms) -> dict[str, str]:
         if value and len(told) < HEADER_COUNT_MAX:
             told[name] = value[:HEADER_SIZE_MAX]
     return told
+
+
+def skip_tokens(state: State, command: SkipTokens) -> Done:
+    """The next claim's token is higher than any that was given by entries which are lost."""
+    state.token += command.skipped
+    return Done()

@@ -13,7 +13,7 @@ from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
 from taskq.machine.rules.ending import finish
 from taskq.machine.rules.removal import remove_task
-from taskq.machine.store.task import DEAD, Task, load_task, save_task, shown
+from taskq.machine.store.task import DEAD, Task, no_task, shown
 from taskq.results import BatchReply, Done
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
     task.place, task.reason = b"", ""
     make_ready(state, task)
     start_ttl(state, task)
-    save_task(state, task)
+    state.tasks.save(task)
     state.counters.redriven += 1
     return Done()
 
@@ -72,9 +72,9 @@ def _delete(state: State, task_id: bytes) -> Done | Refusal:
 
 
 def _dead(state: State, task_id: bytes) -> Task | Refusal:
-    task = load_task(state, task_id)
+    task = state.tasks.load(task_id)
     if task is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(task_id)}")
+        return no_task(task_id)
     if task.state != DEAD:
         return refuse(ErrorCode.WRONG_STATE, f"task {shown(task_id)} is not dead")
     return task

@@ -13,22 +13,13 @@ from taskq.machine.flow.submits.unique import after_run, free_key
 from taskq.machine.flow.submits.webhooks import note_end
 from taskq.machine.flow.traffic import quit_line
 from taskq.machine.live import age
+from taskq.machine.live.moves import move
 from taskq.machine.live.ready import leave_ready, make_ready
 from taskq.machine.live.ttl import has_run_out, start_ttl, stop_ttl
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
-from taskq.machine.store.task import (
-    CANCELLED,
-    CONTENT_SIZE_IN_HEAD,
-    DEAD,
-    EXPIRED,
-    READY,
-    Task,
-    move,
-    save_task,
-    shown,
-)
+from taskq.machine.store.task import CANCELLED, DEAD, EXPIRED, READY, Task, shown
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
@@ -47,9 +38,7 @@ def finish(state: State, task: Task, to: int, reason: str) -> None:
         state.counters.dead += 1
     else:
         state.finished.add(task.id)
-        if task.payload_size > CONTENT_SIZE_IN_HEAD:
-            state.view.delete(keys.PAYLOAD + task.id)
-        task.content = b""
+        state.tasks.delete_payload(task)
     state.ended.append(task.id)
     if task.line:
         quit_line(state, task)
@@ -84,7 +73,7 @@ def end_waiting(state: State, task: Task, to: int, reason: str) -> None:
         state.counters.expired += 1
     else:
         cancel_now(state, task, reason)
-    save_task(state, task)
+    state.tasks.save(task)
 
 
 def expire_if_over(state: State, task: Task) -> bool:

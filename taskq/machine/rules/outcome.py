@@ -1,4 +1,4 @@
-"""Outcomes that a worker reports: complete and fail; release has a file of its own.
+"""What a worker reports of a run: complete, fail, extend. Release has a file of its own.
 
 Named by (task id, token). The same again is answered the same; an older token is STALE_TOKEN.
 """
@@ -11,31 +11,24 @@ from taskq.commands import TaskResult
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine.flow.traffic import count_run
-from taskq.machine.live.lease import Lease, stale, valid
-from taskq.machine.records import keys
-from taskq.machine.records.record import pack_raw
 from taskq.machine.rules.ending import finish
 from taskq.machine.rules.retry import fail_run
-from taskq.machine.store.task import (
-    COMPLETED,
-    CONTENT_SIZE_IN_HEAD,
-    DID_COMPLETE,
-    DID_FAIL,
-    LEASED,
-    Task,
-    load_task,
-    save_task,
-)
-from taskq.results import BatchReply, OutcomeReply
+from taskq.machine.store.leases import Lease
+from taskq.machine.store.task import COMPLETED, DID_COMPLETE, DID_FAIL, LEASED, Task, no_task, shown
+from taskq.results import BatchReply, Extended, OutcomeReply
 
 if TYPE_CHECKING:
-    from taskq.commands import Ack, TaskResults
+    from taskq.commands import Ack, ExtendLease, TaskResults
     from taskq.machine.live.state import State
     from taskq.messages.flow import RetryAfter
 
 # A result is read together with the task's headers and attempts: it must fit a frame with them.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
-_UNSAID = TaskResult._field_defaults
+# The members of a batch are lists, and making a `TaskResult` of each would slow every completion.
+_TASK_ID: Final[int] = TaskResult._fields.index("task_id")
+_TOKEN: Final[int] = TaskResult._fields.index("token")
+_OK: Final[int] = TaskResult._fields.index("ok")
+_RESULT: Final[int] = TaskResult._fields.index("result")
 # The same answer for nearly every task.
 _COMPLETED: Final = OutcomeReply(COMPLETED)
 _COMPLETED_MEMBER: Final[list[object]] = [True, _COMPLETED]
@@ -43,7 +36,10 @@ _COMPLETED_MEMBER: Final[list[object]] = [True, _COMPLETED]
 
 def task_result(state: State, command: TaskResult) -> OutcomeReply | Refusal:
     """Completed or failed. Refused: NOT_FOUND, STALE_TOKEN, RESULT_TOO_LARGE."""
-    return _report(state, *command)
+    task_id, token = command.task_id, command.token
+    if command.ok:
+        return _complete(state, task_id, token, command.result)
+    return _fail(state, task_id, token, command.error, retry=command.retry, delay_ms=None)
 
 
 def task_results(state: State, command: TaskResults) -> BatchReply:
@@ -52,46 +48,32 @@ def task_results(state: State, command: TaskResults) -> BatchReply:
     members: Any = command.outcomes
     fields: list[Any]  # as they came
     for fields in members:
-        if fields[2]:  # compiled code makes a call with a star through the interpreter
-            answer = _complete(state, fields[0], fields[1], fields[3] if len(fields) > 3 else None)
+        if fields[_OK]:
+            result = fields[_RESULT] if len(fields) > _RESULT else None
+            answer = _complete(state, fields[_TASK_ID], fields[_TOKEN], result)
         else:
-            answer = _report(state, *fields)
+            answer = task_result(state, TaskResult(*fields))
         usual = answer is _COMPLETED
         answers.append(_COMPLETED_MEMBER if usual else [type(answer) is OutcomeReply, answer])
     return BatchReply(answers)
 
 
-def _report(
-    state: State,
-    task_id: bytes,
-    token: int,
-    ok: bool,
-    result: bytes | None = _UNSAID["result"],
-    error: str = _UNSAID["error"],
-    retry: bool = _UNSAID["retry"],
-) -> OutcomeReply | Refusal:
-    """`task_result` by the fields of the command."""
-    if ok:
-        return _complete(state, task_id, token, result)
-    return _fail(state, task_id, token, error, retry=retry, delay_ms=None)
-
-
 def retry_after(state: State, command: RetryAfter) -> OutcomeReply | Refusal:
     """Failed, and the worker says when to try again."""
-    task_id, token, error, delay_ms = command
-    return _fail(state, task_id, token, error, retry=True, delay_ms=delay_ms)
+    task_id, token = command.task_id, command.token
+    return _fail(state, task_id, token, command.error, retry=True, delay_ms=command.delay_ms)
 
 
 def _fail(
     state: State, task_id: bytes, token: int, error: str, *, retry: bool, delay_ms: int | None
 ) -> OutcomeReply | Refusal:
-    lease = valid(state, task_id, token)
+    lease = state.leases.valid(task_id, token)
     if lease is None:
         return repeated(state, task_id, token, DID_FAIL)
     task = state.leases.task_of(lease)
     end_lease(state, task, lease, DID_FAIL)
     fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
-    save_task(state, task)
+    state.tasks.save(task)
     return OutcomeReply(task.outcome_state)
 
 
@@ -115,10 +97,10 @@ def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
 def _complete(
     state: State, task_id: bytes, token: int, result: bytes | None
 ) -> OutcomeReply | Refusal:
-    lease = valid(state, task_id, token)
+    lease = state.leases.valid(task_id, token)
     if lease is None:
         return repeated(state, task_id, token, DID_COMPLETE)
-    task = lease.task or state.leases.task_of(lease)
+    task = state.leases.task_of(lease)
     size = -1 if result is None else len(result)
     if size > state.settings.result_size_max:
         text = f"result: {size} bytes; at most {state.settings.result_size_max} (result_size_max)"
@@ -133,22 +115,35 @@ def _complete(
     state.counters.observe(state.elapsed - task.started_ms)
     finish(state, task, COMPLETED, "")
     if result is not None and task.keep_result:
-        if size <= CONTENT_SIZE_IN_HEAD:
-            task.content = result
-        else:
-            state.view.create(keys.RESULT + task_id, pack_raw(result))
+        state.tasks.add_result(task, result)
     task.outcome_state = COMPLETED
-    index = state.index
-    if index is not None and index.complete:
-        state.bundles.completed[task.id] = task  # `task.id` has been hashed before
-    else:
-        save_task(state, task)
+    state.tasks.save(task)
     return _COMPLETED
 
 
 def repeated(state: State, task_id: bytes, token: int, how: int) -> OutcomeReply | Refusal:
     """The answer where the token is not valid: the same as before, or that it is stale."""
-    task = load_task(state, task_id)
+    task = state.tasks.load(task_id)
     if task is not None and task.token == token and task.outcome == how:
         return OutcomeReply(task.outcome_state)
     return stale(state, task_id)
+
+
+def stale(state: State, task_id: bytes) -> Refusal:
+    """What a token that is not valid is answered with: NOT_FOUND or STALE_TOKEN."""
+    if state.tasks.load(task_id) is None:
+        return no_task(task_id)
+    text = f"the token for task {shown(task_id)} is not valid (any more); nothing was changed"
+    return refuse(ErrorCode.STALE_TOKEN, text)
+
+
+def extend_lease(state: State, command: ExtendLease) -> Extended | Refusal:
+    """A longer lease under the same token."""
+    lease = state.leases.valid(command.task_id, command.token)
+    if lease is None:
+        return stale(state, command.task_id)
+    length = command.lease_ms or lease.lease_ms
+    state.workers.touch(state, lease.worker_id)
+    state.leases.extend(lease, state.elapsed + length)
+    # A lease whose time is over is valid until an `Advance` takes it: nothing is left of it then.
+    return Extended(max(lease.deadline - state.elapsed, 0), lease.cancel_requested)

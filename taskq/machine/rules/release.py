@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from taskq.errors import Refusal
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_DELAY_MS_MAX, UNKNOWN_RELEASES_MAX
-from taskq.machine.live.lease import Lease, valid
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.dead_letter import bury
 from taskq.machine.rules.ending import (
@@ -24,7 +23,8 @@ from taskq.machine.rules.ending import (
 )
 from taskq.machine.rules.outcome import end_lease, repeated
 from taskq.machine.rules.schedule import wait_until
-from taskq.machine.store.task import BY_ELAPSED, DID_RELEASE, SCHEDULED, Task, save_task
+from taskq.machine.store.leases import Lease
+from taskq.machine.store.task import BY_ELAPSED, DID_RELEASE, SCHEDULED, Task
 from taskq.results import OutcomeReply
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def nack(state: State, command: Nack) -> OutcomeReply | Refusal:
     """Given back: to its place, after `delay_ms` if there is one; or dead, if nobody knows it.
 
     Refused: NOT_FOUND, STALE_TOKEN."""
-    lease = valid(state, command.task_id, command.token)
+    lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_RELEASE)
     task = state.leases.task_of(lease)
@@ -60,7 +60,7 @@ def release_run(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
     elif not cancel_if_replaced(state, task):
         _wait_again(state, task, delay_ms)
     task.outcome_state = task.state
-    save_task(state, task)
+    state.tasks.save(task)
 
 
 def _wait_again(state: State, task: Task, delay_ms: int) -> None:
@@ -85,7 +85,7 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
     record_attempt(state, task, "unknown_task", reason)
     bury(state, task, reason)
     task.outcome_state = task.state
-    save_task(state, task)
+    state.tasks.save(task)
 
 
 def _unknown_delay_ms(task: Task, first_ms: int) -> int:

@@ -1,23 +1,19 @@
-"""Records leave: retention by age and by bytes, and deletion. Ids stay known (`forgetting.py`)."""
+"""Records leave: retention by age and by bytes, and deletion. Ids stay known for a while."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-from taskq.limits import ATTEMPT_HISTORY_MAX
+from taskq.machine.flow.submits.joined import keep_longer
 from taskq.machine.live import age
-from taskq.machine.live.forgetting import RemovedIds, forget_due
 from taskq.machine.records import keys
 from taskq.machine.store.task import (
     CANCELLED,
-    COMPLETED,
-    CONTENT_SIZE_IN_HEAD,
     DEAD,
     ENDED_STATES,
-    HEADS_AT_ONCE,
     RECORD_SIZE,
     Task,
-    read_heads,
 )
 from taskq.results import Done
 
@@ -28,25 +24,13 @@ if TYPE_CHECKING:
 
 def remove_task(state: State, task: Task) -> None:
     """Deletes a dead task; it must have left its retention index."""
-    removed = RemovedIds(state)
-    _delete(state, task, removed)
-    removed.save()
+    _delete(state, task)
+    state.tasks.forgotten_ids.save()
 
 
-def _delete(state: State, task: Task, removed: RemovedIds) -> None:
-    view, counters = state.view, state.counters
-    if state.index is not None:
-        state.index.removed(task)
-    if not task.is_bundled:
-        view.delete(keys.TASK + task.id)
-    if task.state == DEAD and task.payload_size > CONTENT_SIZE_IN_HEAD:
-        view.delete(keys.PAYLOAD + task.id)
-    if task.result_size > CONTENT_SIZE_IN_HEAD:
-        view.delete(keys.RESULT + task.id)
-    if task.attempt > 1 or task.state != COMPLETED:
-        # A completed run has no record, so that of the attempt before the last 20 is still there.
-        for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
-            view.delete(keys.attempt_key(task.id, number))
+def _delete(state: State, task: Task) -> None:
+    known_until, counters = state.window_end(task.ended_ms), state.counters
+    state.tasks.delete(task, known_until if known_until > state.elapsed else 0)
     counters.by_state.add(task.state, -1)
     if task.state == DEAD:
         counters.dead_size -= task.size
@@ -56,68 +40,57 @@ def _delete(state: State, task: Task, removed: RemovedIds) -> None:
         assert task.state in ENDED_STATES
         counters.finished_size -= task.size_ended
     counters.removed += 1
-    removed.add(task)
 
 
 def retain(state: State, command: Retain) -> Done:
     """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
     the index is being built, takes as many older tasks into it."""
-    limit = command.limit
-    state.bundles.save()  # tasks that this entry has completed may be due
-    removed = RemovedIds(state)
-    _drop_finished(state, limit, removed)
-    _drop_dead(state, limit, removed)
-    removed.save()
-    forget_due(state, limit)
-    if state.index is not None:
-        state.index.build(limit)
+    limit, tasks = command.limit, state.tasks
+    tasks.begin_retention()
+    _drop_finished(state, limit)
+    _drop_dead(state, limit)
+    tasks.forgotten_ids.save()
+    tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(keep_longer, state))
+    if tasks.index is not None:
+        tasks.index.build(limit)
     return Done()
 
 
-def _drop_finished(state: State, limit: int, removed: RemovedIds) -> None:
+def _drop_finished(state: State, limit: int) -> None:
     settings, finished, now = state.settings, state.finished, age.now(state)
-    ahead: dict[bytes, Task] = {}
+    upcoming = finished.upcoming
     # One by one while bytes decide: no more is dropped than has to be.
     while limit > 0 and (excess := state.counters.finished_size - settings.retention_size_max) > 0:
         ids = finished.take(now, now, 1)
         if not ids:
             return
-        task = ahead.get(ids[0]) or state.bundles.take(ids[0])
-        if task is None:
-            count = min(limit, HEADS_AT_ONCE, 1 + excess // RECORD_SIZE)
-            ahead = _own_heads(state, ids + finished.upcoming(count - 1))
-            task = ahead[ids[0]]
-        _delete(state, task, removed)
+        count = min(limit, 1 + excess // RECORD_SIZE)
+        _delete(state, state.tasks.load_oldest(ids[0], upcoming, count))
         limit -= 1
     if limit > 0:
-        _remove(state, finished.take(now, now - settings.retention_ms, limit), removed)
+        _remove(state, finished.take(now, now - settings.retention_ms, limit))
 
 
-def _drop_dead(state: State, limit: int, removed: RemovedIds) -> None:
+def _drop_dead(state: State, limit: int) -> None:
     settings, counters, now = state.settings, state.counters, age.now(state)
     while limit > 0:
         over = counters.dead_size > settings.dead_size_max
         until = now if over else now - settings.dead_retention_ms
         due = state.indices[keys.DEAD].take(until, 1 if over else limit) if until >= 0 else []
-        _remove(state, [deadline.rest for deadline in due], removed)
+        _remove(state, [deadline.rest for deadline in due])
         limit -= len(due)
         if not due:
             return
 
 
-def _remove(state: State, ids: list[bytes], removed: RemovedIds) -> None:
-    ahead: dict[bytes, Task] = {}
-    for position, task_id in enumerate(ids):
-        task = ahead.get(task_id) or state.bundles.take(task_id)
-        if task is None:
-            ahead = _own_heads(state, ids[position : position + HEADS_AT_ONCE])
-            task = ahead[task_id]
-        _delete(state, task, removed)
+def _remove(state: State, ids: list[bytes]) -> None:
+    rest = ids[::-1]
 
+    def upcoming(count: int) -> list[bytes]:
+        return rest[: -count - 1 : -1]
 
-def _own_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
-    """Tasks in bundles are left out: the disk would be searched in vain for each."""
-    return read_heads(state, [task_id for task_id in ids if not state.bundles.has(task_id)])
+    while rest:
+        _delete(state, state.tasks.load_oldest(rest.pop(), upcoming, len(ids)))
 
 
 def next_retention(state: State) -> tuple[int, bool]:
@@ -130,6 +103,6 @@ def next_retention(state: State) -> tuple[int, bool]:
         state.counters.finished_size > settings.retention_size_max
         or state.counters.dead_size > settings.dead_size_max
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
-        or (state.index is not None and not state.index.complete)
+        or (state.tasks.index is not None and not state.tasks.index.complete)
     )
     return min(finished, dead), due_now

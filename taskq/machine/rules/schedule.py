@@ -9,20 +9,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from taskq.machine.live.moves import move
 from taskq.machine.live.ready import make_ready
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
-from taskq.machine.store.task import (
-    BY_ELAPSED,
-    BY_WALL,
-    HEADS_AT_ONCE,
-    NO_DUE,
-    Task,
-    find_task,
-    move,
-    read_heads,
-    save_task,
-)
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HEADS_AT_ONCE, NO_DUE, Task
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
@@ -69,12 +60,10 @@ def promote(state: State, limit: int) -> int:
     due += state.indices[keys.DUE_WALL].take(state.wall, limit - len(due))
     for first in range(0, len(due), HEADS_AT_ONCE):
         ids = [one.value for one in due[first : first + HEADS_AT_ONCE]]
-        heads = read_heads(state, ids)
-        for task_id in ids:
-            task = heads.get(task_id) or find_task(state, task_id)
+        for task in state.tasks.load_many(ids):
             assert task is not None, "a schedule without a task"
             _forget_due(state, task)
             make_ready(state, task)
             start_ttl(state, task)
-            save_task(state, task)
+            state.tasks.save(task)
     return len(due)

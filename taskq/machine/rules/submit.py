@@ -11,18 +11,9 @@ from taskq.machine.flow.traffic import join_line
 from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.ready import make_ready
 from taskq.machine.live.ttl import start_ttl
-from taskq.machine.records import keys
-from taskq.machine.records.due import NEVER
-from taskq.machine.records.record import pack_raw
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import (
-    BY_ELAPSED,
-    BY_WALL,
-    CONTENT_SIZE_IN_HEAD,
-    SCHEDULED,
-    Task,
-)
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Task
 from taskq.results import BatchReply, Submitted
 
 if TYPE_CHECKING:
@@ -57,7 +48,7 @@ def submit_tasks(state: State, command: SubmitTasks) -> BatchReply:
 def submit(state: State, draft: Draft) -> Refusal | None:
     """As `submit_task`; None if the task is there afterwards."""
     task = draft.task
-    if is_known(state, task.id):
+    if state.tasks.knows(task.id):
         return None
     refusal = why_invalid(state, draft) or why_full(state, 1, task.size)
     if refusal is not None:
@@ -79,10 +70,9 @@ def add_task(state: State, draft: Draft, queue: Queue) -> None:
     elif draft.delay_ms:
         wait_until(state, task, SCHEDULED, BY_ELAPSED, state.elapsed + draft.delay_ms)
     else:
-        state.young.admit(task, state.flow.lines[task.line].ready if task.line else queue.ready)
         make_ready(state, task)
         start_ttl(state, task)
-    store_task(state, task, draft.payload)
+    state.tasks.add(task, draft.payload)
 
 
 def count_submitted(state: State, task: Task) -> None:
@@ -92,23 +82,6 @@ def count_submitted(state: State, task: Task) -> None:
     terms = task.terms
     if terms is not None and (terms.lane or terms.limits):
         join_line(state, task)
-
-
-def store_task(state: State, task: Task, payload: bytes) -> None:
-    """Writes the records of a new task."""
-    state.young.create_head(task)
-    if task.payload_size > CONTENT_SIZE_IN_HEAD:
-        state.view.create(keys.PAYLOAD + task.id, pack_raw(payload))
-
-
-def is_known(state: State, task_id: bytes) -> bool:
-    """Whether the id belongs to a task, or to one that was removed lately."""
-    if task_id in state.young.by_id or state.view.get(keys.TASK + task_id) is not None:
-        return True
-    if state.bundles.has(task_id):
-        return True
-    # If none was removed, that spares the look-up.
-    return state.forgotten.next() != NEVER and state.forgotten_ids.has(task_id)
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:

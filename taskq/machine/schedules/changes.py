@@ -24,8 +24,8 @@ from taskq.results import Done
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
-# The fields of a `PutSchedule` from here on are the record of its task.
-_TEMPLATE_AT = PutSchedule._fields.index("payload")
+# The fields of a `PutSchedule` that are the record of its task.
+TEMPLATE_FIELDS = PutSchedule._fields[PutSchedule._fields.index("payload") :]
 
 
 def put_schedule(state: State, command: PutSchedule) -> Done | Refusal:
@@ -103,7 +103,7 @@ def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
 
 
 def _template(command: PutSchedule) -> bytes:
-    return pack(*command[_TEMPLATE_AT:])
+    return pack(*[getattr(command, name) for name in TEMPLATE_FIELDS])
 
 
 def delete_schedule(state: State, command: DeleteSchedule) -> Done | Refusal:

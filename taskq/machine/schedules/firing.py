@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from taskq.commands import CancelTask
+from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.submits.enqueue import enqueue_one
 from taskq.machine.records import keys
@@ -14,11 +14,11 @@ from taskq.machine.records.due import NEVER
 from taskq.machine.records.made_id import made_id
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.cancel import cancel_task
-from taskq.machine.rules.submit import is_known, submit
-from taskq.machine.schedules.changes import not_found
+from taskq.machine.rules.submit import submit
+from taskq.machine.schedules.changes import TEMPLATE_FIELDS, not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule
 from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import COMPLETED, load_task, shown
+from taskq.machine.store.task import COMPLETED, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
     RECENT_COUNT,
@@ -39,8 +39,6 @@ if TYPE_CHECKING:
 RETRY_MS = 2_000
 # Refusals that may pass: no room, or a missing limit. After any other the due time is skipped.
 _PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
-# A template is payload, priority, times and retries, headers, `keep_result`, terms.
-_HEADERS_AT = -3
 _FIELD_COUNT = len(Firing._fields)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -91,7 +89,7 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
         _skip(schedule, f"the run before, task {shown(previous)}, had not ended")
         return
     task_id = run_id(schedule.name, due)
-    if overlaps and not is_known(state, task_id):
+    if overlaps and not state.tasks.knows(task_id):
         cancel_task(state, CancelTask(previous))
     answer = _submit(state, schedule, task_id, due)
     if isinstance(answer, Triggered):
@@ -112,7 +110,7 @@ def _skip(schedule: Schedule, why: str) -> None:
 
 
 def _is_under_way(state: State, task_id: bytes) -> bool:
-    task = load_task(state, task_id) if task_id else None
+    task = state.tasks.load(task_id) if task_id else None
     return task is not None and task.state < COMPLETED
 
 
@@ -159,14 +157,15 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
 
 def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:
     """The caller saves the schedule."""
-    template = unpack(state.schedules.template(schedule.name))
-    headers, terms = template[_HEADERS_AT], template.pop()
+    options = dict(
+        zip(TEMPLATE_FIELDS, unpack(state.schedules.template(schedule.name)), strict=True)
+    )
+    headers, terms = options["headers"], options.pop("terms")
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
     if "debounce_ms" in terms and state.runs(3):  # or each due time could put the task off again
         terms["debounce_max_ms"] = terms.get("debounce_max_ms") or terms["debounce_ms"]
-    at_once = [task_id, schedule.queue, schedule.task, template[0], template[1], 0, None]
     before = state.counters.submitted
-    draft = Draft(at_once + template[2:])
+    draft = Draft(list(SubmitTask(task_id, schedule.queue, schedule.task, **options)))
     answer = enqueue_one(state, draft, terms) if terms else submit(state, draft)
     if isinstance(answer, Refusal):
         return answer

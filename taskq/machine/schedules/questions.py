@@ -14,7 +14,6 @@ from taskq.machine.reads.name_ranges import BEHIND, prefix_of
 from taskq.machine.records import keys
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule
-from taskq.machine.store.task import load_task
 from taskq.messages.schedules import (
     GetSchedule,
     ListSchedules,
@@ -123,5 +122,5 @@ def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
 
 def _run(state: State, run: bytes) -> ScheduleRun:
     task_id, due = run[:-8], keys.from_u64(run[-8:])
-    task = load_task(state, task_id)
+    task = state.tasks.load(task_id)
     return ScheduleRun(task_id, due, None if task is None else task.state)

@@ -45,7 +45,7 @@ class _Group:
         submitted_wall: int = rows[at + 1]
         task.token, task.submitted_wall = self._token + token, self._submitted_wall + submitted_wall
         task.payload_size, task.result_size, task.content = rows[at + 2], rows[at + 3], rows[at + 4]
-        task.id, task.place, task.is_bundled = task_id, b"", True
+        task.id, task.place = task_id, b""
         return task
 
 
@@ -96,18 +96,20 @@ class Bundle:
                 found.append(self._group(number).task(ids[len(found)], row))
         return found
 
-    def take_first(self, task_id: bytes) -> Task | None:
-        """Removes the task that ended first and returns it, if it has this id. The next call may
-        change the object."""
+    def first(self, task_id: bytes) -> Task | None:
+        """The task that ended first, if it has this id. The next call may change the object."""
         if self._ids[self._start : self._start + ID_SIZE] != task_id:
             return None
-        group, count = self._group(0), self._counts[0]
+        group = self._group(0)
+        return group.fill(group.shared, task_id, -self._counts[0])
+
+    def drop_first(self) -> None:
+        """Removes the task that ended first."""
         self._start += ID_SIZE
-        if count == 1:
+        if self._counts[0] == 1:
             del self._counts[0], self._groups[0]
         else:
-            self._counts[0] = count - 1
-        return group.fill(group.shared, task_id, -count)
+            self._counts[0] -= 1
 
     def _group(self, number: int) -> _Group:
         group = self._last

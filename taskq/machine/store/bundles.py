@@ -13,16 +13,14 @@ listing tasks scan the records of heads.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import MOMENT_SIZE, by_moment
 from taskq.machine.records.view import View
 from taskq.machine.store.bundle import Bundle
-from taskq.machine.store.task import Task, read_own_heads
-
-if TYPE_CHECKING:
-    from taskq.machine.store.young import YoungTasks
+from taskq.machine.store.task import Task, read_heads
+from taskq.machine.store.young import YoungTasks
 
 # A question about one task reads its whole bundle. This is room for over a thousand small tasks.
 SIZE_MAX: Final = 32_768
@@ -71,17 +69,19 @@ class Bundles:
             else:
                 found[task_id] = task
         if others:
-            found.update(read_own_heads(self._view, others))
+            found.update(read_heads(self._view, others))
         return found
 
-    def take(self, task_id: bytes) -> Task | None:
-        """For retention: removes the task that ended first of all, if it is in a bundle. Returns it
-        for use until the next call."""
-        bundle = self._bundle_of(task_id)
-        task = bundle.take_first(task_id)
-        if task is not None:
-            self._changed[self._moment] = bundle
-        return task
+    def first(self, task_id: bytes) -> Task | None:
+        """For retention: the task that ended first of all, if it is in a bundle. It is valid until
+        the next call."""
+        return self._bundle_of(task_id).first(task_id)
+
+    def drop_first(self, task_id: bytes) -> None:
+        """Removes the task that `first` has just returned."""
+        assert task_id.startswith(self._moment), "another bundle was read meanwhile"
+        self._last.drop_first()
+        self._changed[self._moment] = self._last
 
     def save(self) -> None:
         """Writes what an entry has completed or removed."""

@@ -6,16 +6,26 @@ from typing import Any, Final
 
 from taskq.commands import SubmitTask
 from taskq.fields import SHORT_COUNT
-from taskq.limits import (
-    BACKOFF_MAX_MS_DEFAULT,
-    BACKOFF_MS_DEFAULT,
-    MAX_RETRIES_DEFAULT,
-    PRIORITY_DEFAULT,
-)
-from taskq.machine.store.task import CONTENT_SIZE_IN_HEAD, NO_TTL, RECORD_SIZE, Task
+from taskq.machine.store.task import NO_TTL, RECORD_SIZE, Task
 from taskq.primitives.hints import mypyc_attr
 
 _DEFAULTS: Final[list[Any]] = list(SubmitTask(None, ""))
+# The members of a batch are lists, and making a `SubmitTask` of each would slow every submit.
+_at = SubmitTask._fields.index
+_ID: Final[int] = _at("id")
+_QUEUE: Final[int] = _at("queue")
+_NAME: Final[int] = _at("name")
+_PAYLOAD: Final[int] = _at("payload")
+_PRIORITY: Final[int] = _at("priority")
+_DELAY: Final[int] = _at("delay_ms")
+_RUN_AT: Final[int] = _at("run_at_wall_ms")
+_TTL: Final[int] = _at("ttl_ms")
+_TIMEOUT: Final[int] = _at("timeout_ms")
+_RETRIES: Final[int] = _at("max_retries")
+_BACKOFF: Final[int] = _at("backoff_ms")
+_BACKOFF_MAX: Final[int] = _at("backoff_max_ms")
+_HEADERS: Final[int] = _at("headers")
+_KEEP_RESULT: Final[int] = _at("keep_result")
 _SHORT_COUNT: Final[int] = SHORT_COUNT  # compiled code looks other modules' names up each time
 
 
@@ -27,35 +37,26 @@ class Draft:
 
     def __init__(self, fields: list[Any]) -> None:
         """`fields`: those of a `SubmitTask`; the last may be missing, and more may follow."""
-        task_id: bytes | None = fields[0]
-        task = self.task = Task(b"" if task_id is None else task_id)
-        self.delay_ms = 0
-        self.run_at_wall_ms: int | None = None
-        task.queue = fields[1]
+        options = fields
         if len(fields) == _SHORT_COUNT:
-            task.priority, task.max_retries = PRIORITY_DEFAULT, MAX_RETRIES_DEFAULT
-            task.backoff_ms, task.backoff_max_ms = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
-            task.keep_result = True
+            options = _DEFAULTS
         elif len(fields) < len(_DEFAULTS):
-            fields = fields + _DEFAULTS[len(fields) :]
-        task.name = fields[2]
-        self.payload: bytes = fields[3]
+            options = fields = fields + _DEFAULTS[len(fields) :]
+        task_id: bytes | None = fields[_ID]
+        task = self.task = Task(b"" if task_id is None else task_id)
+        task.queue, task.name = fields[_QUEUE], fields[_NAME]
+        self.payload: bytes = fields[_PAYLOAD]
+        self.delay_ms: int = options[_DELAY]
+        self.run_at_wall_ms: int | None = options[_RUN_AT]
         task.payload_size = len(self.payload)
-        if task.payload_size <= CONTENT_SIZE_IN_HEAD:
-            task.content = self.payload
+        task.priority, task.max_retries = options[_PRIORITY], options[_RETRIES]
+        task.backoff_ms, task.backoff_max_ms = options[_BACKOFF], options[_BACKOFF_MAX]
+        task.keep_result = options[_KEEP_RESULT]
+        task.ttl_left = NO_TTL if options[_TTL] is None else options[_TTL]
+        task.timeout_ms = 0 if options[_TIMEOUT] is None else options[_TIMEOUT]
         # Texts can be large, and stay as long as the record.
         task.head_size = RECORD_SIZE + len(task.queue) + len(task.name.encode())
-        if len(fields) > _SHORT_COUNT:
-            self._take_options(fields)
-
-    def _take_options(self, fields: list[Any]) -> None:
-        task = self.task
-        task.priority, self.delay_ms, self.run_at_wall_ms = fields[4], fields[5], fields[6]
-        task.ttl_left = NO_TTL if fields[7] is None else fields[7]
-        task.timeout_ms = 0 if fields[8] is None else fields[8]
-        task.max_retries, task.backoff_ms, task.backoff_max_ms = fields[9], fields[10], fields[11]
-        task.keep_result = fields[13]
-        if fields[12]:
-            task.headers = fields[12]
+        if options[_HEADERS]:
+            task.headers = options[_HEADERS]
             for key, value in task.headers.items():
                 task.head_size += len(key.encode()) + len(value.encode())

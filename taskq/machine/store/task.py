@@ -1,41 +1,24 @@
-"""The task's head record and the table of its states.
-
-    submit ----> SCHEDULED --due--> READY --claim--> LEASED --complete--> COMPLETED
-                                    ^  ^               |
-                                    |  |               +--fail, retries left--> RETRYING --+
-                                    |  +-----------------------------------due-------------+
-                                    +--release, lease expiry, worker death
-                                                       +--release with a delay--> SCHEDULED
-                                                       +--fail for good, expiries, unknown--> DEAD
-    DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
-    READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
-    LEASED with a wanted cancellation --any end but completion--> CANCELLED.
-
-`move` is the only way to change a task's state; it keeps the counts true.
+"""A task, and its head: the record that has all of it but large content and attempts.
 
 A head is written when a task is submitted, waits again, or ends; never when it is claimed. While a
-task is leased its record is the one of before, READY, and what has changed is in its lease
-(`lease.py`). `load_task` gives the task as it is.
+task is leased its head is the one of before, READY, and what has changed is in its lease
+(`leases.py`). `tasks.py` gives the task as it is.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 
-from taskq.limits import KIB, PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.records import keys
-from taskq.machine.records.record import unpack_raw
+from taskq.machine.records.view import View
 from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
 from taskq.results import TaskState
 from taskq.terms import Terms, stored_terms
-
-if TYPE_CHECKING:
-    from taskq.machine.live.queue import Queue
-    from taskq.machine.live.state import State
-    from taskq.machine.records.view import View
 
 SCHEDULED: Final = 1
 READY: Final = 2
@@ -48,29 +31,11 @@ EXPIRED: Final = 8
 assert [s.value for s in TaskState] == list(range(SCHEDULED, EXPIRED + 1))
 NEW: Final = 0
 
-MOVES: dict[int, frozenset[int]] = {
-    NEW: frozenset({SCHEDULED, READY}),
-    SCHEDULED: frozenset({READY, CANCELLED, EXPIRED}),
-    READY: frozenset({SCHEDULED, LEASED, CANCELLED, EXPIRED}),
-    LEASED: frozenset({READY, SCHEDULED, RETRYING, COMPLETED, DEAD, CANCELLED}),
-    RETRYING: frozenset({READY, CANCELLED, EXPIRED}),
-    DEAD: frozenset({READY}),
-    COMPLETED: frozenset(),
-    CANCELLED: frozenset(),
-    EXPIRED: frozenset(),
-}
 WAITING_STATES: Final = frozenset({SCHEDULED, READY, RETRYING})
 ENDED_STATES: Final = frozenset({COMPLETED, CANCELLED, EXPIRED})
-# The same as bits, which compiled code tests without a call.
-_MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
-_WAITING_BITS: Final[int] = sum(1 << one for one in WAITING_STATES)
-_ENDED_BITS: Final[int] = sum(1 << one for one in ENDED_STATES)
 
 # What a task costs beside its payload, result and texts: head, keys, indices. For limits in bytes.
 RECORD_SIZE: Final = 300
-
-# A payload or result up to here stands in the head, so that most tasks have one record.
-CONTENT_SIZE_IN_HEAD: Final[int] = KIB
 
 # Heads read together: with their headers some MiB at most.
 HEADS_AT_ONCE: Final = 128
@@ -103,8 +68,16 @@ class Task:
     __slots__ = (
         *("id", "state", "queue", "name", "priority", "headers", "payload_size", "result_size"),
         *("content", "keep_result", "submitted_wall", "due_clock", "due_ms", "due_sequence"),
-        *("place", "terms", "line", "is_young", "is_held_back", "held_prefix", "is_bundled"),
-        *("ttl_left", "ttl_deadline", "timeout_ms", "max_retries", "retries"),
+        *(
+            "place",
+            "terms",
+            "line",
+            "ttl_left",
+            "ttl_deadline",
+            "timeout_ms",
+            "max_retries",
+            "retries",
+        ),
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
         *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
@@ -163,11 +136,6 @@ class Task:
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
         self.submitted_wall = self.started_wall = self.started_ms = 0
         self.ended_wall = self.ended_ms = 0
-        # The rest is no part of the head; see `bundles.py` and `young.py`.
-        self.is_bundled = False
-        self.is_young = False
-        self.is_held_back = False  # the view does not have its head
-        self.held_prefix: bytes | None = None  # of its place, if the view does not have that
 
     @property
     def size(self) -> int:
@@ -178,6 +146,12 @@ class Task:
     def size_ended(self) -> int:
         """Bytes that an ended task is counted with: its payload is gone."""
         return max(self.result_size, 0) + self.head_size + self.history_size
+
+    def hold_ttl(self, elapsed: int) -> None:
+        """Stops the clock of its TTL at `elapsed`."""
+        if self.ttl_deadline:
+            self.ttl_left = max(self.ttl_deadline - elapsed, 0)
+            self.ttl_deadline = 0
 
     def encode(self) -> bytes:
         """The head record; must list the fields in the order of `decode`."""
@@ -197,18 +171,6 @@ class Task:
         if self.terms is not None or self.line:
             more = pack_array((self.line, stored_terms(self.terms)))
             record = _LONG_HEAD + record[len(_LONG_HEAD) :] + more
-        return record
-
-    def encode_as_submitted(self) -> bytes:
-        """The first head of a young task, which may have been claimed since."""
-        if self.state != LEASED:
-            return self.encode()
-        run = self.token, self.worker, self.started_wall, self.started_ms, self.cancel_requested
-        self.token, self.worker, self.started_wall, self.started_ms = 0, b"", 0, 0
-        self.state, self.attempt, self.cancel_requested = READY, 0, False
-        record = self.encode()
-        self.state, self.attempt = LEASED, 1
-        self.token, self.worker, self.started_wall, self.started_ms, self.cancel_requested = run
         return record
 
     @staticmethod
@@ -248,87 +210,16 @@ def shown(task_id: bytes) -> str:
     return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
 
 
-def load_task(state: State, task_id: bytes) -> Task | None:
-    """The task as it is now, or None. Who changes it saves it, or its lease, before he returns."""
-    task = find_task(state, task_id) or read_head(state.view, task_id)
-    return task or state.bundles.find(task_id)
+def no_task(task_id: bytes) -> Refusal:
+    """The answer for an id without a task."""
+    return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(task_id)}")
 
 
-def find_task(state: State, task_id: bytes) -> Task | None:
-    """The task as it is now if that is known without reading its head."""
-    task = state.young.by_id.get(task_id)
-    if task is not None:
-        return task
-    lease = state.leases.by_task.get(task_id)
-    return state.bundles.completed.get(task_id) if lease is None else state.leases.task_of(lease)
-
-
-def read_heads(state: State, ids: list[bytes]) -> dict[bytes, Task]:
-    """The tasks of those heads that have to be read and are there, without completed tasks in
-    bundles; at most `HEADS_AT_ONCE` ids."""
-    return read_own_heads(state.view, [one for one in ids if find_task(state, one) is None])
-
-
-def read_own_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
-    """As `read_head` for each id, without those that have no head record."""
+def read_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
+    """The tasks of those ids that have a head of their own, as the head says."""
     records = view.get_many([keys.TASK + task_id for task_id in ids])
     return {
         ids[position]: Task.decode(ids[position], record)
         for position, record in enumerate(records)
         if record is not None
     }
-
-
-def read_head(view: View, task_id: bytes) -> Task | None:
-    """The task of the head record: not what a lease has changed."""
-    record = view.get(keys.TASK + task_id)
-    return None if record is None else Task.decode(task_id, record)
-
-
-def payload_of(state: State, task: Task) -> bytes:
-    """The payload of a task that has not ended, or is dead."""
-    if task.payload_size <= CONTENT_SIZE_IN_HEAD:
-        return task.content
-    stored = state.view.get(keys.PAYLOAD + task.id)
-    assert stored is not None, "a task without its payload"
-    return unpack_raw(stored)
-
-
-def save_task(state: State, task: Task) -> None:
-    """Writes the head of a task that exists already and is not leased."""
-    assert task.state != LEASED, "a running task stands in its lease"
-    assert not task.is_bundled, "a completed task does not change"
-    state.young.change_head(task)
-
-
-def move(state: State, task: Task, to: int) -> Queue:
-    """Changes the state of a task and the counts that depend on it. Returns its queue. The caller
-    saves the task."""
-    origin = task.state
-    assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
-    counters = state.counters
-    size = task.payload_size + task.head_size + task.history_size
-    counters.by_state.add(origin, -1)
-    counters.by_state.add(to, 1)
-    if _WAITING_BITS >> origin & 1:
-        counters.waiting_size -= size
-    elif origin == DEAD:
-        counters.dead_size -= size
-    if _WAITING_BITS >> to & 1:
-        counters.add_waiting(size, size)
-    elif to == DEAD:
-        counters.dead_size += size
-    elif _ENDED_BITS >> to & 1:
-        counters.finished_size += task.size_ended
-    index = state.index
-    if index is not None and to != LEASED:
-        if to == COMPLETED:
-            index.completed(task)
-        elif origin == NEW:
-            index.submitted(task, to)
-        else:
-            index.moved(task, origin, to)
-    task.state = to
-    queue = state.queues.of(task)
-    queue.moved(task.priority, origin, to)
-    return queue

@@ -160,7 +160,7 @@ def test_a_few_tasks_do_not_have_a_large_bundle_written_again():
 
 
 OTHER = {int: 77, bool: True, str: "other", bytes: b"other", dict: {"a": "b"}}
-NOT_IN_HEAD = {"id", "place", "is_bundled", "is_young", "is_held_back", "held_prefix"}
+NOT_IN_HEAD = {"id", "place"}
 
 
 @pytest.mark.parametrize("field", sorted(set(Task.__annotations__) - NOT_IN_HEAD))

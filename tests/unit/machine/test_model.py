@@ -25,8 +25,9 @@ from taskq.machine.records.record import unpack, unpack_raw
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules import advance, release
 from taskq.machine.store import finished
-from taskq.machine.store.task import BY_WALL, CONTENT_SIZE_IN_HEAD, NO_DUE, NO_TTL
+from taskq.machine.store.task import BY_WALL, NO_DUE, NO_TTL
 from taskq.machine.store.task import Task as Head
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from tests.unit.machine.model import DEAD, LEASED, RETRYING, Model, Task
 from tests.unit.machine.whole import check_whole, leases_of, tasks_of
 

@@ -5,12 +5,11 @@ import random
 import pytest
 
 from taskq import commands as c
-from taskq.machine.live import lease
 from taskq.machine.machine import Machine
 from taskq.machine.records import keys
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
-from taskq.machine.store import young
+from taskq.machine.store import leases, young
 from taskq.messages.flow import BlockTasks, Enqueue, NewTask, UnblockTasks
 from taskq.results import Claimed
 from tests.unit.machine.held_back import HeldBack, Node
@@ -57,17 +56,17 @@ def draw(chance, number, held):
 
 
 @pytest.mark.parametrize("count_max", [young.COUNT_MAX, pytest.param(3, marks=pytest.mark.pure)])
-@pytest.mark.parametrize("seed", range(4))
-def test_nodes_agree_whenever_they_write(seed, count_max, monkeypatch):
+@pytest.mark.parametrize(("seed", "level"), [(0, 2), (1, 2), (2, 3), (3, 3)])
+def test_nodes_agree_whenever_they_write(seed, level, count_max, monkeypatch):
     monkeypatch.setattr(young, "COUNT_MAX", count_max)
-    monkeypatch.setattr(lease, "HELD_BACK_COUNT_MAX", count_max)
+    monkeypatch.setattr(leases, "HELD_BACK_COUNT_MAX", count_max)
     chance, view, held_back = random.Random(seed), MemoryView(), HeldBack()
     machine, held, never = Machine(view), [(bytes(16), 1)], held_back.nodes[0]
     for step in range(1, 150):
         many = [draw(chance, 3 * step + n, held) for n in range(3)]
         if step == 1:
-            many = [submit(1), c.RaiseLevel(2)]
-        entry = encode_entry(200 * step, 200 * step, many, 2)
+            many = [submit(1), c.RaiseLevel(level)]
+        entry = encode_entry(200 * step, 200 * step, many, level)
         replies = [machine.reply(one) for one in machine.apply(entry).results]
         held += [task[:2] for one in replies if type(one) is Claimed for task in one.tasks]
         held_back.follow(entry, replies, view.values)
@@ -77,6 +76,31 @@ def test_nodes_agree_whenever_they_write(seed, count_max, monkeypatch):
             assert never.machine.oldest_sequence("q") == machine.oldest_sequence("q")
     assert len(held) > 50
     assert never.written() == view.values
+
+
+def digests_of_a_life(level, payload=b"pay 10", lease_ms=1_000, extension_ms=5_000):
+    """What one replica compares with the others after each entry."""
+    node, task = Node(), submit(1, payload=payload)
+    life = [
+        c.RaiseLevel(level),
+        task,
+        c.ClaimTask(WORKER, 1, 1, ["q"], 1, 0, lease_ms),
+        c.ExtendLease(task.id, 1, extension_ms),
+        c.Ack(task.id, 1),
+    ]
+    return [node.apply(encode_entry(1, 1, [command], level))[1] for command in life]
+
+
+@pytest.mark.parametrize(
+    ("difference", "entry"),
+    [({"payload": b"pay 99"}, 1), ({"lease_ms": 2_000}, 2), ({"extension_ms": 6_000}, 3)],
+)
+def test_a_replica_that_differs_in_a_held_back_record_has_another_digest(difference, entry):
+    usual, other = digests_of_a_life(3), digests_of_a_life(3, **difference)
+    assert usual[:entry] == other[:entry]
+    assert usual[entry] != other[entry]
+    # Version 0.2.0 leaves these records out, and may be a member at this level.
+    assert digests_of_a_life(2) == digests_of_a_life(2, **difference)
 
 
 def test_a_waiting_task_has_no_records_until_they_are_needed():
@@ -100,4 +124,6 @@ def test_nothing_is_held_back_at_the_first_level():
 
 
 def test_tasks_with_large_headers_do_not_stay_in_memory():
-    assert not node_after(submit(1, headers={"a": "x" * 3_000})).machine.state.young.by_id
+    tasks = node_after(submit(1, headers={"a": "x" * 3_000}), submit(2)).machine.state.tasks
+    assert tasks.load(submit(1).id) is not tasks.load(submit(1).id)
+    assert tasks.load(submit(2).id) is tasks.load(submit(2).id)

@@ -19,7 +19,6 @@ from taskq.machine.store.bundle import Bundle
 from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
-    CONTENT_SIZE_IN_HEAD,
     DEAD,
     EXPIRED,
     LEASED,
@@ -31,6 +30,7 @@ from taskq.machine.store.task import (
     Task,
 )
 from taskq.machine.store.task_index import sets_of
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)

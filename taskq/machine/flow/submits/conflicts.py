@@ -21,7 +21,7 @@ from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records.due import NEVER
 from taskq.machine.rules.ending import expire_if_over
 from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import LEASED, NO_TTL, Task, load_task, save_task
+from taskq.machine.store.task import LEASED, NO_TTL, Task
 from taskq.terms import Tokens
 
 if TYPE_CHECKING:
@@ -48,18 +48,18 @@ def will_not_do_it(state: State, hold: Hold, submitter: Tokens) -> bool:
 
 def outlast(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
     """A submit joins a task, which must not expire before the submit would have."""
-    task = None if hold.kept_until else load_task(state, hold.newest)
+    task = None if hold.kept_until else state.tasks.load(hold.newest)
     if task is None or task.ttl_left == NO_TTL:
         return
     until: int = NEVER
     if draft.task.ttl_left != NO_TTL:
         until = state.elapsed + max(0, delay_ms_of(state, draft)) + draft.task.ttl_left
-    if task.state == LEASED:  # its head is not written while it runs
+    if task.state == LEASED:  # a running task cannot be changed
         save_hold(state, key, hold._replace(wanted_until=max(until, hold.wanted_until)))
     elif until > (task.ttl_deadline or state.elapsed + task.ttl_left):
         ttl_ms = NO_TTL if until == NEVER else until - state.elapsed
         set_ttl(state, task, ttl_ms, is_running=bool(task.ttl_deadline))
-        save_task(state, task)
+        state.tasks.save(task)
 
 
 def delay_ms_of(state: State, draft: Draft) -> int:

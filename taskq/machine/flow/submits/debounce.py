@@ -17,8 +17,6 @@ from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.submits.conflicts import delay_ms_of, set_ttl
 from taskq.machine.flow.submits.unique import Hold, newest_waiting, save_hold
 from taskq.machine.flow.traffic import is_blocked, join_line, line_name, quit_line
-from taskq.machine.records import keys
-from taskq.machine.records.record import pack_raw
 from taskq.machine.rules.ending import end_waiting, leave_waiting
 from taskq.machine.rules.schedule import set_due, wait_until
 from taskq.machine.rules.submit import why_full
@@ -27,14 +25,11 @@ from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
     CANCELLED,
-    CONTENT_SIZE_IN_HEAD,
     NO_DUE,
     READY,
     SCHEDULED,
     WAITING_STATES,
     Task,
-    load_task,
-    save_task,
     shown,
 )
 from taskq.terms import NO_TERMS, Terms, limit_names, terms_size
@@ -144,7 +139,7 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     elif task.state != READY:  # once it is due, it keeps its turn
         set_due(state, task, clock, due)
     save_hold(state, key, hold)
-    save_task(state, task)
+    state.tasks.save(task)
     if hold.successor:
         _drop_outdated(state, hold, task)
     return None
@@ -166,7 +161,7 @@ def _change_line(state: State, task: Task, new: Task) -> None:
 
 def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
     """Cancels the holder of a key if it waits for a retry: its successor has newer arguments."""
-    holder = load_task(state, hold.holder)
+    holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
     if holder.state in WAITING_STATES and holder.token and not must_stay(state, holder, successor):
         end_waiting(state, holder, CANCELLED, f"replaced by {shown(successor.id)}")
@@ -175,14 +170,9 @@ def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
 def _take_content(state: State, task: Task, draft: Draft, head_size: int) -> None:
     """Gives a waiting task the payload and headers of a later submit."""
     new = draft.task
-    size = new.payload_size
-    growth = size + head_size - task.payload_size - task.head_size
-    if size > CONTENT_SIZE_IN_HEAD:
-        state.view.put(keys.PAYLOAD + task.id, pack_raw(draft.payload))
-    elif task.payload_size > CONTENT_SIZE_IN_HEAD:
-        state.view.delete(keys.PAYLOAD + task.id)
-    task.content = new.content
-    task.headers, task.payload_size, task.head_size = new.headers, size, head_size
+    growth = new.payload_size + head_size - task.payload_size - task.head_size
+    state.tasks.replace_payload(task, draft.payload)
+    task.headers, task.head_size = new.headers, head_size
     state.counters.add_waiting(growth, task.size)
 
 
@@ -203,5 +193,5 @@ def renew_at_level_2(
         save_hold(state, key, hold._replace(due_clock=BY_ELAPSED, due_ms=due))
     elif task.state == SCHEDULED and not task.token:
         set_due(state, task, BY_ELAPSED, due)
-    save_task(state, task)
+    state.tasks.save(task)
     return None

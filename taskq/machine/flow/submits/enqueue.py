@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine.flow.line import LineName
 from taskq.machine.flow.submits import debounce
 from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
+from taskq.machine.flow.submits.joined import joined_by, keep_joined
 from taskq.machine.flow.submits.unique import (
     Hold,
     find_hold,
@@ -26,7 +26,6 @@ from taskq.machine.flow.submits.unique import (
 )
 from taskq.machine.flow.submits.webhooks import keep_webhook_queue
 from taskq.machine.flow.traffic import line_name
-from taskq.machine.live.forgetting import joined_by, keep_joined
 from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.rules.ending import end_waiting
 from taskq.machine.rules.schedule import wait_until
@@ -34,14 +33,12 @@ from taskq.machine.rules.submit import (
     RETRY_AFTER_MS,
     add_task,
     count_submitted,
-    is_known,
-    store_task,
     why_full,
     why_invalid,
 )
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, CANCELLED, NO_DUE, SCHEDULED, Task, shown
-from taskq.messages.flow import Enqueue, Enqueued
+from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.messages.schedules import DUE_HEADER
 from taskq.results import BatchReply
 from taskq.terms import (
@@ -59,7 +56,7 @@ from taskq.terms import (
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
-_TERMS_AT: Final = len(SubmitTask._fields)
+_TERMS_AT: Final[int] = NewTask._fields.index("terms")
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
@@ -81,7 +78,7 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     Refused: as a submit is; NOT_FOUND for a limit; ALREADY_EXISTS for a key."""
     new = draft.task
     task_id = new.id
-    if task_id and is_known(state, task_id):
+    if task_id and state.tasks.knows(task_id):
         joined = joined_by(state, task_id)
         return Enqueued(joined or task_id, bool(joined))
     terms = _checked(state, draft, written)
@@ -163,7 +160,7 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
     count = size = 0
     for position, (draft, written) in enumerate(tasks):
         new = draft.task
-        if new.id and is_known(state, new.id):
+        if new.id and state.tasks.knows(new.id):
             continue
         terms = _checked(state, draft, written)
         if isinstance(terms, Terms) and terms.unique:
@@ -246,7 +243,7 @@ def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
     terms = task.terms or NO_TERMS
     count_submitted(state, task)
     wait_until(state, task, SCHEDULED, NO_DUE, 0)
-    store_task(state, task, draft.payload)
+    state.tasks.add(task, draft.payload)
     clock, due = BY_ELAPSED, state.elapsed + draft.delay_ms
     if draft.run_at_wall_ms is not None:
         clock, due = BY_WALL, draft.run_at_wall_ms

@@ -16,16 +16,7 @@ from taskq.machine.flow.records import KEY
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.schedule import set_due
-from taskq.machine.store.task import (
-    COMPLETED,
-    NO_DUE,
-    NO_TTL,
-    WAITING_STATES,
-    Task,
-    load_task,
-    save_task,
-    shown,
-)
+from taskq.machine.store.task import COMPLETED, NO_DUE, NO_TTL, WAITING_STATES, Task, shown
 from taskq.terms import Terms
 
 if TYPE_CHECKING:
@@ -79,7 +70,7 @@ def _read(state: State, key: bytes) -> Hold | None:
 
 def newest_waiting(state: State, hold: Hold) -> Task | None:
     """The newest task of a key, if it waits."""
-    task = None if hold.kept_until else load_task(state, hold.newest)
+    task = None if hold.kept_until else state.tasks.load(hold.newest)
     return task if task is not None and task.state in WAITING_STATES else None
 
 
@@ -150,10 +141,10 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
         since_ms = hold.holder_since_ms or hold.since_ms
         save_hold(state, key, Hold(hold.holder, since_ms, wanted_until=hold.wanted_until))
     elif hold.successor:
-        successor = load_task(state, hold.successor)
+        successor = state.tasks.load(hold.successor)
         assert successor is not None, "a key without its successor"
         set_due(state, successor, hold.due_clock, hold.due_ms)
-        save_task(state, successor)
+        state.tasks.save(successor)
         save_hold(state, key, Hold(successor.id, hold.since_ms))
     elif task.state == COMPLETED and until > state.elapsed:
         save_hold(state, key, Hold(task.id, hold.since_ms, until))

@@ -11,7 +11,7 @@ from taskq.limits import LEASE_MS_DEFAULT, WEBHOOK_QUEUE
 from taskq.machine.live.queue import ensure_queue
 from taskq.machine.records import keys
 from taskq.machine.records.made_id import made_id
-from taskq.machine.rules.submit import add_task, is_known
+from taskq.machine.rules.submit import add_task
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import Task, shown
 from taskq.results import TaskState
@@ -56,6 +56,6 @@ def submit_notices(state: State) -> None:
         return  # an operator has deleted the queue, and there is no room for another
     for notice in notices:
         task_id = made_id(state.wall, keys.u64(state.sequence) + notice)
-        if not is_known(state, task_id):
+        if not state.tasks.knows(task_id):
             draft = Draft(list(_DELIVERY._replace(id=task_id, payload=notice)))
             add_task(state, draft, state.queues.by_name[WEBHOOK_QUEUE])

@@ -1,9 +1,13 @@
 """Writes of records that a node may hold back until its view needs them: for a scan, or the disk.
 
 Most of them are outdated by then, and are never made. The state on disk is the same as if they had
-been written at once. Each node writes its state at other moments, so these records stay out of the
-digest by which nodes compare their writes. Nodes of feature level 1 expect them there: nothing is
-held back then.
+been written at once. Each node writes its state at other moments, so the digest by which nodes
+compare their writes cannot have these records:
+
+    feature level 1   nothing is held back, and the digest has the records
+    level 2           it leaves them out
+    from level 3 on   it has payloads, deadlines of leases and requests to cancel, as they are set;
+                      the other fields are compared with the next head of the task
 """
 
 from __future__ import annotations
@@ -14,24 +18,38 @@ from typing import Final
 from taskq.machine.records.view import View
 
 HELD_BACK_LEVEL: Final = 2
+_PARTS_LEVEL: Final = 3
 
 
 class LateWrites:
     """See the module. `may_wait`: whether records may be held back now."""
 
-    __slots__ = ("_view_asks", "are_compared", "may_wait", "view")
+    __slots__ = ("_compares_parts", "_parts", "_view_asks", "are_compared", "may_wait", "view")
 
     def __init__(self, view: View, write_out: Callable[[bytes], None]) -> None:
         """`write_out(family)` is called when the view needs the records of a family of keys."""
         self.view = view
         self._view_asks = view.on_need(write_out)
         self.are_compared = True
-        self.may_wait = False
+        self.may_wait = self._compares_parts = False
+        self._parts: list[bytes] = []  # of the present entry
 
     def follow_level(self, level: int) -> None:
         """The cluster is at this feature level."""
         self.are_compared = level < HELD_BACK_LEVEL
         self.may_wait = self._view_asks and not self.are_compared
+        self._compares_parts = level >= _PARTS_LEVEL
+
+    def compare(self, part: bytes) -> None:
+        """Adds a part of a record to the digest, whether the record is held back or not."""
+        if self._compares_parts:
+            self._parts.append(part)
+
+    def end_entry(self) -> None:
+        """Hands the parts to the view."""
+        if self._parts:
+            self.view.compare(self._parts)
+            self._parts = []
 
     def create(self, key: bytes, value: bytes) -> None:
         """See `View`."""

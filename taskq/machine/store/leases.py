@@ -16,21 +16,15 @@ from __future__ import annotations
 from heapq import nsmallest
 from typing import TYPE_CHECKING
 
-from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import LEASE_MS_DEFAULT
-from taskq.machine.live.ttl import hold_ttl
 from taskq.machine.records import keys
 from taskq.machine.records.deadline_heap import DeadlineHeap
 from taskq.machine.records.id_records import ID_SIZE
-from taskq.machine.records.late_writes import LateWrites
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.sorted_keys import SortedKeys
-from taskq.machine.store.task import LEASED, RUNNING, Task, load_task, read_head, shown
-from taskq.results import Done, Extended
+from taskq.machine.store.late_writes import LateWrites
+from taskq.machine.store.task import LEASED, RUNNING, Task
 
 if TYPE_CHECKING:
-    from taskq.commands import ExtendLease, SkipTokens
-    from taskq.machine.live.state import State
     from taskq.machine.live.worker import Worker, Workers
 
 # Records of claims read at once; one of a thousand leases has 20 KiB.
@@ -113,12 +107,6 @@ class Claim:
         return claim
 
 
-def lease_count(record: bytes) -> int:
-    """How many leases a claim's record holds."""
-    tokens: list[int] = unpack(record)[3]
-    return len(tokens)
-
-
 class Lease:
     """One lease. Times in cluster time; `run_deadline` 0 means no timeout."""
 
@@ -158,10 +146,10 @@ class Lease:
         return self.lease_ms, self.deadline, self.run_deadline, self.cancel_requested
 
 
-def begin_run(task: Task, lease: Lease) -> None:
+def _begin_run(task: Task, lease: Lease) -> None:
     """What a lease changes in its task: when it is claimed, and after a restart."""
     claim = lease.claim
-    hold_ttl(task, claim.started_ms)
+    task.hold_ttl(claim.started_ms)
     task.token, task.worker, task.outcome = lease.token, claim.worker.id, RUNNING
     task.attempt += 1
     task.started_wall, task.started_ms = claim.started_wall, claim.started_ms
@@ -187,25 +175,33 @@ class Leases:
             for key, record in found:
                 worker = workers.find(key[1:17])
                 assert worker is not None, "a claim of an unknown worker"
-                self._hold(Claim.decode(worker, keys.from_u64(key[17:]), record))
+                claim = Claim.decode(worker, keys.from_u64(key[17:]), record)
+                for token, lease in claim.leases.items():
+                    self.by_token[token] = self.by_task[lease.task_id] = lease
+                self._hold(claim)
         self._deadlines = DeadlineHeap(self._holding)
 
     def _hold(self, claim: Claim) -> None:
-        for token, lease in claim.leases.items():
-            self.by_token[token] = self.by_task[lease.task_id] = lease
-            claim.first_token = claim.first_token or token
         if self._order.is_kept:
             for lease in claim.leases.values():
                 self._order.add(lease.task_id)
         if claim.leases:
+            claim.first_token = next(iter(claim.leases))
             self._holding[claim.first_token] = claim
         claim.worker.hold(claim)
+
+    def begin(self, lease: Lease, task: Task) -> None:
+        """A run starts. `add` must follow the last one of its claim."""
+        lease.claim.leases[lease.token] = self.by_token[lease.token] = self.by_task[task.id] = lease
+        _begin_run(task, lease)
 
     def add(self, claim: Claim) -> None:
         """A claim gave out tasks: it has leases."""
         self._hold(claim)
         self._touch(claim)
-        self._deadlines.push(claim.first_token, claim.deadline)
+        deadline = claim.deadline
+        self._deadlines.push(claim.first_token, deadline)
+        self._writes.compare(keys.u64(deadline))
 
     def remove(self, lease: Lease) -> None:
         """The run ended."""
@@ -226,10 +222,17 @@ class Leases:
             deadline = min(deadline, lease.run_deadline)
         if deadline > lease.deadline:
             lease.deadline = deadline
-            self.changed(lease.claim)
+            self._change(lease.claim)
+            self._writes.compare(keys.u64(deadline))
 
-    def changed(self, claim: Claim) -> None:
-        """One of its leases is not any more as it was given out."""
+    def request_cancel(self, task: Task) -> None:
+        """Notes with the lease of a running task that its cancellation is requested."""
+        lease = self.by_token[task.token]
+        lease.cancel_requested = task.cancel_requested
+        self._change(lease.claim)
+        self._writes.compare(task.id)
+
+    def _change(self, claim: Claim) -> None:
         claim.plain = False
         self._touch(claim)
 
@@ -270,14 +273,20 @@ class Leases:
                 claim.stored = True
         self._changed.clear()
 
+    def valid(self, task_id: bytes, token: int) -> Lease | None:
+        """The lease of the task, if the token is valid."""
+        lease = self.by_token.get(token)
+        return lease if lease is not None and lease.task_id == task_id else None
+
     def task_of(self, lease: Lease) -> Task:
         """The task under a lease: the same object each time."""
         task = lease.task
         if task is None:
-            task = read_head(self._writes.view, lease.task_id)
-            assert task is not None, "a lease without a task"
+            head = self._writes.view.get(keys.TASK + lease.task_id)
+            assert head is not None, "a lease without a task"
+            task = Task.decode(lease.task_id, head)
             task.state = LEASED
-            begin_run(task, lease)
+            _begin_run(task, lease)
         return task
 
     def task_ids(self) -> SortedKeys:
@@ -298,40 +307,3 @@ class Leases:
         """The lease that ends first, if it ends not later than `until`. It stays held."""
         claim = self._deadlines.first(until)
         return None if claim is None else claim.first_due()
-
-
-def lease_ms_for(state: State, queue_lease_ms: int, wanted: int | None) -> int:
-    """Length of a lease: the claim's, else the queue's, else the broker's."""
-    return wanted or queue_lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
-
-
-def valid(state: State, task_id: bytes, token: int) -> Lease | None:
-    """The lease of the task, if the token is valid."""
-    lease = state.leases.by_token.get(token)
-    return lease if lease is not None and lease.task_id == task_id else None
-
-
-def stale(state: State, task_id: bytes) -> Refusal:
-    """What a token that is not valid is answered with: NOT_FOUND or STALE_TOKEN."""
-    if load_task(state, task_id) is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(task_id)}")
-    text = f"the token for task {shown(task_id)} is not valid (any more); nothing was changed"
-    return refuse(ErrorCode.STALE_TOKEN, text)
-
-
-def skip_tokens(state: State, command: SkipTokens) -> Done:
-    """The next claim's token is higher than any that was given by entries which are lost."""
-    state.token += command.skipped
-    return Done()
-
-
-def extend_lease(state: State, command: ExtendLease) -> Extended | Refusal:
-    """A longer lease under the same token."""
-    lease = valid(state, command.task_id, command.token)
-    if lease is None:
-        return stale(state, command.task_id)
-    length = command.lease_ms or lease.lease_ms
-    state.workers.touch(state, lease.worker_id)
-    state.leases.extend(lease, state.elapsed + length)
-    # A lease whose time is over is valid until an `Advance` takes it: nothing is left of it then.
-    return Extended(max(lease.deadline - state.elapsed, 0), lease.cancel_requested)

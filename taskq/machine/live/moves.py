@@ -1,0 +1,87 @@
+"""The states of a task and the moves between them.
+
+    submit ----> SCHEDULED --due--> READY --claim--> LEASED --complete--> COMPLETED
+                                    ^  ^               |
+                                    |  |               +--fail, retries left--> RETRYING --+
+                                    |  +-----------------------------------due-------------+
+                                    +--release, lease expiry, worker death
+                                                       +--release with a delay--> SCHEDULED
+                                                       +--fail for good, expiries, unknown--> DEAD
+    DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
+    READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
+    LEASED with a wanted cancellation --any end but completion--> CANCELLED.
+
+`move` is the only way to change a task's state; it keeps the counts true.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from taskq.machine.store.task import (
+    CANCELLED,
+    COMPLETED,
+    DEAD,
+    ENDED_STATES,
+    EXPIRED,
+    LEASED,
+    NEW,
+    READY,
+    RETRYING,
+    SCHEDULED,
+    WAITING_STATES,
+    Task,
+)
+
+if TYPE_CHECKING:
+    from taskq.machine.live.queue import Queue
+    from taskq.machine.live.state import State
+
+MOVES: dict[int, frozenset[int]] = {
+    NEW: frozenset({SCHEDULED, READY}),
+    SCHEDULED: frozenset({READY, CANCELLED, EXPIRED}),
+    READY: frozenset({SCHEDULED, LEASED, CANCELLED, EXPIRED}),
+    LEASED: frozenset({READY, SCHEDULED, RETRYING, COMPLETED, DEAD, CANCELLED}),
+    RETRYING: frozenset({READY, CANCELLED, EXPIRED}),
+    DEAD: frozenset({READY}),
+    COMPLETED: frozenset(),
+    CANCELLED: frozenset(),
+    EXPIRED: frozenset(),
+}
+# The same as bits, which compiled code tests without a call.
+_MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
+_WAITING_BITS: Final[int] = sum(1 << one for one in WAITING_STATES)
+_ENDED_BITS: Final[int] = sum(1 << one for one in ENDED_STATES)
+
+
+def move(state: State, task: Task, to: int) -> Queue:
+    """Changes the state of a task and the counts that depend on it. Returns its queue. The caller
+    saves the task."""
+    origin = task.state
+    assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
+    counters = state.counters
+    size = task.payload_size + task.head_size + task.history_size
+    counters.by_state.add(origin, -1)
+    counters.by_state.add(to, 1)
+    if _WAITING_BITS >> origin & 1:
+        counters.waiting_size -= size
+    elif origin == DEAD:
+        counters.dead_size -= size
+    if _WAITING_BITS >> to & 1:
+        counters.add_waiting(size, size)
+    elif to == DEAD:
+        counters.dead_size += size
+    elif _ENDED_BITS >> to & 1:
+        counters.finished_size += task.size_ended
+    index = state.tasks.index
+    if index is not None and to != LEASED:
+        if to == COMPLETED:
+            index.completed(task)
+        elif origin == NEW:
+            index.submitted(task, to)
+        else:
+            index.moved(task, origin, to)
+    task.state = to
+    queue = state.queues.of(task)
+    queue.moved(task.priority, origin, to)
+    return queue
