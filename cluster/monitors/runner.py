@@ -20,6 +20,7 @@ import structlog
 from taskq.commands import GetStats
 from taskq.errors import Refusal
 from taskq.machine.machine import Applied, Machine
+from taskq.machine.schedules.memory import Schedules
 
 log = structlog.get_logger(__name__)
 
@@ -253,5 +254,5 @@ class Runner:
 def _due(machine: Machine) -> Any:
     """Values that a useful proposal changes: the next deadlines, and counts."""
     stats = machine.ask(GetStats())
-    fired = machine.state.schedules.fired
+    fired = machine.state.memory(Schedules).fired
     return machine.next_due(), machine.next_retention(), stats.states, stats.totals, fired

@@ -6,6 +6,7 @@ import structlog
 
 from taskq.cron.due_times import zone_of
 from taskq.machine.machine import Machine
+from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.messages.schedules import Fire
 
@@ -39,6 +40,6 @@ class ScheduleMonitor:
 
     def wake_ms(self, machine: Machine, _: int, wall_ms: int) -> int:
         """How long until a schedule is due."""
-        if not machine.state.schedules.names:
+        if not machine.state.memory(Schedules).names:
             return IDLE_LOOK_MS
         return max(0, min(self._planner.next_wake(machine.state, wall_ms) - wall_ms, LOOK_MS))

@@ -7,6 +7,7 @@ from __future__ import annotations
 from taskq.commands import Advance
 from taskq.machine.machine import Machine
 from taskq.machine.records.due import NEVER
+from taskq.machine.schedules.memory import Schedules
 
 # The most cluster time that a restart of all nodes may lose.
 MARK_MS = 10_000
@@ -28,7 +29,7 @@ def wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
 
 def _mark_ms(machine: Machine) -> int:
     """How old the log's cluster time may become."""
-    if machine.next_due()[0] != NEVER or machine.state.schedules.next_wake() != NEVER:
+    if machine.next_due()[0] != NEVER or machine.state.memory(Schedules).next_wake() != NEVER:
         return MARK_MS
     kept = machine.runs(2) and machine.next_retention()[0] < NEVER
     return AGE_MARK_MS if kept else NEVER

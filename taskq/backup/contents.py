@@ -1,13 +1,13 @@
 """Counts what a state holds, chunk by chunk, and checks that nothing is missing.
 
 It keeps only counts. Snapshots, backups and exports use it when a state leaves a node or arrives at
-one. `taskq/machine/reads/account.py` says what has to add up.
+one. `taskq/machine/account.py` says what has to add up.
 """
 
 from __future__ import annotations
 
 from taskq.backup.file_format import NotWhole
-from taskq.machine.reads.account import Account
+from taskq.machine.account import Account
 from taskq.machine.records import keys
 from taskq.primitives.pairs import unpack_pairs
 from taskq.results import TaskState

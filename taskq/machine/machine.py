@@ -14,9 +14,8 @@ from taskq import commands
 from taskq.errors import Refusal
 from taskq.levels import LEVEL_MAX
 from taskq.machine.features import FEATURES
-from taskq.machine.flow.limit import PLENTY
-from taskq.machine.flow.traffic import startable_count
 from taskq.machine.live import age
+from taskq.machine.live.feature import Limit
 from taskq.machine.live.level import raise_level
 from taskq.machine.live.queue import (
     GIVES_WAY_LEVEL,
@@ -27,20 +26,10 @@ from taskq.machine.live.queue import (
 )
 from taskq.machine.live.state import CancelWanted, LeaseLost, State
 from taskq.machine.live.worker import heartbeat, register_worker
+from taskq.machine.reads import queries
 from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
 from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
-from taskq.machine.reads.queries import (
-    Limit,
-    describe_task,
-    find_tasks,
-    get_stats,
-    list_dead,
-    list_queues,
-    list_tasks,
-    list_workers,
-    query_status,
-)
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.view import View
@@ -85,27 +74,37 @@ HANDLERS: dict[type, Handler] = {
 }
 
 QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
-    commands.QueryStatus: query_status,
-    commands.DescribeTask: describe_task,
-    commands.GetStats: get_stats,
-    commands.ListTasks: list_tasks,
-    commands.ListWorkers: list_workers,
+    commands.QueryStatus: queries.query_status,
+    commands.DescribeTask: queries.describe_task,
+    commands.GetStats: queries.get_stats,
+    commands.ListTasks: queries.list_tasks,
+    commands.ListWorkers: queries.list_workers,
     commands.ExplainTasks: explain_tasks,
-    commands.FindTasks: find_tasks,
+    commands.FindTasks: queries.find_tasks,
     commands.ExplainQueues: explain_queues,
-    commands.ListQueues: list_queues,
-    commands.ListDead: list_dead,
+    commands.ListQueues: queries.list_queues,
+    commands.ListDead: queries.list_dead,
     commands.ListFailures: list_failures,
 }
 
 SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {}
 
+
+def _watching(handler: Handler) -> Handler:
+    """After this command its feature may have to hear of all tasks."""
+
+    def handle(state: State, command: Any) -> Any:
+        state.watches_all = True
+        return handler(state, command)
+
+    return handle
+
+
 for _feature in FEATURES:
-    HANDLERS.update(_feature.handlers)
+    for _shape, _handler in _feature.handlers.items():
+        HANDLERS[_shape] = _handler if _feature.watches_all is None else _watching(_handler)
     QUESTIONS.update(_feature.questions)
     SCOPE_RULES.update(_feature.scope_rules)
-
-_SETTLE = [feature.settle for feature in FEATURES if feature.settle is not None]
 
 
 class Applied(NamedTuple):
@@ -132,7 +131,7 @@ class Machine:
     def __init__(self, view: View, level_max: int = LEVEL_MAX) -> None:
         """Loads the caches from the heads; costs nothing that grows with the backlog. `level_max`:
         entries above that feature level are refused."""
-        self._state = State(view)
+        self._state = State(view, FEATURES)
         self._level_max = level_max
 
     def apply(self, entry: bytes) -> Applied:
@@ -142,8 +141,6 @@ class Machine:
         state = self._state
         state.begin(elapsed, wall)
         results = [HANDLERS[type(command)](state, command) for command in decoded]
-        for settle in _SETTLE:
-            settle(state)
         state.save()
         return Applied(
             results,
@@ -162,7 +159,7 @@ class Machine:
         return result
 
     def ask(self, question: Any, limit: Limit | None = None) -> Any:
-        """Answers a READ message from the applied state; `limit` is that of `queries.py`."""
+        """Answers a READ message from the applied state; `limit`: what the asker may know of."""
         return QUESTIONS[type(question)](self._state, question, limit)
 
     def out_of_scope(self, message: Any, limit: Limit) -> Refusal | None:
@@ -184,15 +181,15 @@ class Machine:
         found = self._state.queues.find(queue)
         if found is None or found.paused:
             return 0
-        bands = self._state.flow.bands.get(queue)
-        if bands is None:
+        state = self._state
+        if not state.watches_all:
             return found.ready
-        return startable_count(bands, found.ready) or int(queue in self._state.flow.asking)
+        lines = state.lines
+        return lines.startable_count(state, found) or int(lines.awaits_claim(state, queue))
 
     def room_of(self, limit: str) -> int:
         """How many runs a limit lets start now."""
-        found = self._state.flow.limits.get(limit)
-        return PLENTY if found is None else found.room()
+        return self._state.lines.room_of(self._state, limit)
 
     @property
     def makes_room_for_queues(self) -> bool:

@@ -10,12 +10,12 @@ from dataclasses import asdict, dataclass, fields, replace
 from typing import TYPE_CHECKING, Any
 
 from taskq import limits
+from taskq.commands import Configure
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.results import Done
 
 if TYPE_CHECKING:
-    from taskq.commands import Configure
     from taskq.machine.live.state import State
 
 _DAY_MS = 86_400_000

@@ -23,6 +23,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules.claim import why_no_claim
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
+from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.settings import Settings
 from taskq.messages.maps import GetKeys, ListKeys
@@ -299,7 +300,7 @@ class Engine:
         kept_until, _ = self.machine.next_retention()
         moments = [by_elapsed, by_wall - self._start_wall_ms]
         moments.append(self.elapsed_ms + kept_until - self._age_ms())
-        moments.append(self.machine.state.schedules.next_wake() - self._start_wall_ms)
+        moments.append(self.machine.state.memory(Schedules).next_wake() - self._start_wall_ms)
         moments += [waiting.until_ms for waiting in (*self._claims, *self._queries)]
         return max(min(moments), self.elapsed_ms + 1)
 

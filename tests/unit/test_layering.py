@@ -59,6 +59,13 @@ WORKER_USERS = (
 # Code that runs a task's function is used by the worker and the app, and knows neither.
 FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")
 
+# The folders of the machine's features. Of the rest of the machine only `features.py` knows them.
+FEATURES = ("schedules", "maps", "flow")
+# Keys of records that are not there at all times, or tell only a part of a task.
+STORE_KEYS = {f"keys.{name}" for name in ("TASK", "BUNDLE", "CLAIM", "PAYLOAD", "RESULT")}
+# The modules that others may import of the store. The rest know where a task is.
+STORE = ("counters", "draft", "finished", "leases", "state_counts", "task", "task_index", "tasks")
+
 # Rooms of a crowded package, from the top: each may import only those behind it. "" is what lies
 # directly in the package.
 ROOMS = {
@@ -84,6 +91,7 @@ ROOMS = {
         "access",
     ),
     "cluster/storage/": ("offline", "", "state", "log", "leveldb", "folder"),
+    "taskq/machine/": ("", *FEATURES, "reads", "rules", "live", "settings", "store", "records"),
     "taskq/client/": ("leases", "", "network", "runtime", "calls"),
     "taskq/worker/": ("", "executors", "functions", "logs"),
     "taskq/cli/": ("top", "members", "flow", "tasks", "node", "local", "", "terminal"),
@@ -156,6 +164,7 @@ def violations(path: str, source: str) -> list[str]:
     sentences = [*_core(path, found), *_arrows(path, found), *_doors(path, found)]
     sentences += [*_cluster(path, found), *_rooms(path, found), *_worker(path, found)]
     sentences += _builders(path, tree, found)
+    sentences += _machine(path, tree, found)
     sentences += _telemetry(path, found)
     return [f"{path}:{sentence}" for sentence in sentences]
 
@@ -251,20 +260,39 @@ def _rooms(path: str, found: list[Import]) -> Iterator[str]:
     for package, rooms in ROOMS.items():
         if not path.startswith(package):
             continue
-        own = _room_of(path.removeprefix(package), rooms)
+        own = _room_of(path.removeprefix(package).removesuffix(".py"), rooms)
         for one in found:
             inside = one.module.replace(".", "/")
             is_vocabulary = inside.startswith(f"{package}errors/")
             if one.types_only or is_vocabulary or not inside.startswith(package):
                 continue
-            other = _room_of(inside.removeprefix(package) + "/", rooms)
+            other = _room_of(inside.removeprefix(package), rooms)
             if rooms.index(other) < rooms.index(own):
                 yield f"{one.line}: {package}{own} must not import {one.module}: it stands above"
 
 
 def _room_of(path: str, rooms: tuple[str, ...]) -> str:
-    first, inner, _ = path.partition("/")
-    return first if inner and first in rooms else ""
+    first = path.partition("/")[0]
+    return first if first in rooms else ""
+
+
+def _machine(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
+    if not path.startswith("taskq/machine/"):
+        return
+    room = path.split("/")[2]
+    for one in found:
+        is_feature = any(one.within(f"taskq.machine.{name}") for name in FEATURES)
+        if is_feature and room not in (*FEATURES, "features.py"):
+            yield f"{one.line}: the core must not import {one.module}: use live/feature.py"
+    if room in ("store", "account.py"):  # the account reads states that were written whole
+        return
+    for one in found:
+        is_open = any(one.within(f"taskq.machine.store.{name}") for name in STORE)
+        if one.within("taskq.machine.store") and not is_open:
+            yield f"{one.line}: {one.module} is private to the store: use state.tasks"
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Attribute) and ast.unparse(node) in STORE_KEYS:
+            yield f"{node.lineno}: only the store may use {ast.unparse(node)}: use state.tasks"
 
 
 def _builders(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
@@ -305,18 +333,24 @@ def test_the_core_exists() -> None:
 
 
 BAD = [
-    *[("taskq/machine/live/lease.py", f"import {name}") for name in sorted(IMPURE)],
+    *[("taskq/machine/live/queue.py", f"import {name}") for name in sorted(IMPURE)],
     ("taskq/limits.py", "from time import monotonic"),
     ("taskq/protocol/frame.py", "import os.path"),
     ("taskq/protocol/frame.py", "def f():\n    import random"),
     ("taskq/protocol/frame.py", "__import__('socket')"),
     ("taskq/protocol/frame.py", "import importlib\nimportlib.import_module('a' + 'b')"),
     ("taskq/protocol/frame.py", "from taskq.machine import lease"),
-    ("taskq/protocol/frame.py", "import taskq.machine.live.lease"),
-    ("taskq/machine/live/lease.py", "from taskq import protocol"),
-    ("taskq/machine/live/lease.py", "from taskq.protocol.frame import Frame"),
-    ("taskq/machine/live/lease.py", "from taskq.client import Client"),
-    ("taskq/machine/live/lease.py", "from taskq import Client"),
+    ("taskq/protocol/frame.py", "import taskq.machine.live.queue"),
+    ("taskq/machine/live/queue.py", "from taskq import protocol"),
+    ("taskq/machine/live/queue.py", "from taskq.protocol.frame import Frame"),
+    ("taskq/machine/live/queue.py", "from taskq.client import Client"),
+    ("taskq/machine/live/queue.py", "from taskq import Client"),
+    ("taskq/machine/store/tasks.py", "from taskq.machine.live.state import State"),
+    ("taskq/machine/rules/advance.py", "from taskq.machine.features import FEATURES"),
+    ("taskq/machine/machine.py", "from taskq.machine.flow.limit import PLENTY"),
+    ("taskq/machine/live/state.py", "if TYPE_CHECKING:\n    import taskq.machine.maps.memory"),
+    ("taskq/machine/rules/claim.py", "from taskq.machine.store.young import COUNT_MAX"),
+    ("taskq/machine/rules/claim.py", "state.view.get(keys.TASK + task_id)"),
     ("taskq/commands.py", "import taskq"),
     ("taskq/client/shell.py", "import cluster"),
     ("taskq/client/shell.py", "def f():\n    from cluster.node import main"),
@@ -367,11 +401,11 @@ def test_bad_snippets_are_caught() -> None:
 
 GOOD = [
     (
-        "taskq/machine/live/lease.py",
+        "taskq/machine/live/queue.py",
         "from taskq import limits\nfrom taskq.limits import LEASE_MS_MAX",
     ),
     (
-        "taskq/machine/live/lease.py",
+        "taskq/machine/live/queue.py",
         "from taskq.machine.store.task import Task\nimport heapq, struct",
     ),
     ("taskq/protocol/codec.py", "import msgpack\nfrom taskq.registry import COMMANDS"),

@@ -15,7 +15,7 @@ from cluster.storage.folder.unfinished import marked
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
 from cluster.storage.log.log_records import Entry
 from cluster.storage.offline.looking import look
-from taskq.machine.reads.account import Account
+from taskq.machine.account import Account
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.record import unpack

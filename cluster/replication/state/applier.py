@@ -80,7 +80,7 @@ class Applier:
         nothing, neither in memory nor on disk."""
         index = max(self.index, 1) + 1  # entry 1 is the same no-op in every log
         if index in self._skips and crc32(entry) == self._skips[index]:
-            log.critical("an entry was skipped, as an operator had ordered", index=index)
+            log.critical("an entry was skipped at an operator's request", index=index)
             return Applied([], set(), [], [], [])
         try:
             return self.machine.apply(entry)

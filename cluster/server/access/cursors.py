@@ -17,8 +17,8 @@ from typing import Any
 
 from taskq import commands
 from taskq.errors import ErrorCode, refuse
+from taskq.machine.live.feature import Limit
 from taskq.machine.machine import Machine
-from taskq.machine.reads.queries import Limit
 
 # Listings whose cursors are ids of tasks. The cursors of other listings are names or ids that the
 # client has just been shown.

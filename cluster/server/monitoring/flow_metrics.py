@@ -11,7 +11,10 @@ from heapq import nlargest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from taskq.limits import RULE_COUNT_MAX
+from taskq.machine.flow.memory import Flow
 from taskq.machine.machine import Machine
+from taskq.machine.maps.memory import Maps
+from taskq.machine.schedules.memory import Schedules
 from taskq.messages.flow import LimitView, ListBlocks, ListLimits
 from taskq.results import WaitCode
 
@@ -39,7 +42,7 @@ _OF_LIMIT: tuple[tuple[str, str, Callable[[LimitView], int]], ...] = (
 def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
     """All families. `wall_ms`: now, against which schedules are late."""
     state = machine.state
-    figures = state.schedules.figures(wall_ms)
+    figures = state.memory(Schedules).figures(wall_ms)
     blocks = machine.ask(ListBlocks(limit=RULE_COUNT_MAX)).blocks
     blocked = sum(one.waiting for one in blocks)
     late_secs = figures.late_ms_max / 1000
@@ -48,10 +51,10 @@ def flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
         ("tq_schedules_paused", "Schedules that are paused.", figures.paused),
         ("tq_schedules_late", "Schedules whose next run is overdue.", figures.late),
         ("tq_schedule_late_seconds", "Delay of the most overdue schedule.", late_secs),
-        ("tq_lanes", "Lanes that have tasks.", len(state.flow.lane_names)),
+        ("tq_lanes", "Lanes that have tasks.", len(state.memory(Flow).lane_names)),
         ("tq_blocks", "Active blocks on task names and lanes.", len(blocks)),
         ("tq_blocked_tasks", "Ready tasks that are blocked, counted once per block.", blocked),
-        ("tq_map_bytes", "Size of all maps.", state.maps.size),
+        ("tq_map_bytes", "Size of all maps.", state.memory(Maps).size),
     )
     for name, about, value in rows:
         yield GaugeMetricFamily(name, about, value=value)

@@ -12,15 +12,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.unique import holder_before
+from taskq.machine.live.state import State
 from taskq.machine.store.task import COMPLETED, LEASED, Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Tasks that one question looks at. A greater deadlock is not found.
 SEEN_COUNT_MAX = 2_000
@@ -33,49 +32,42 @@ class _Need(NamedTuple):
     others: list[Hashable]
 
 
-class Deadlocks:
-    """For one question."""
+def deadlocked(state: State, tasks: list[Task]) -> set[bytes]:
+    """The ids of those tasks that a run waits for, and that are stuck."""
+    needs: dict[Hashable, _Need] = {}
+    awaited = [task.id for task in tasks if task.id in state.memory(Flow).waits.for_task]
+    for task_id in awaited:
+        _follow(state, needs, task_id)
+    stuck = _stuck_among(needs)
+    return {task_id for task_id in awaited if task_id in stuck}
 
-    def __init__(self, state: State) -> None:
-        self._state = state
-        self._needs: dict[Hashable, _Need] = {}
-        self._stuck: set[Hashable] = set()
 
-    def holds(self, task: Task) -> bool:
-        """Whether a run waits for the task, and the task is stuck."""
-        if task.id not in self._state.flow.waits.for_task:
-            return False
-        if task.id not in self._needs and len(self._needs) < SEEN_COUNT_MAX:
-            self._follow(task)
-            self._stuck = _stuck_among(self._needs)
-        return task.id in self._stuck
-
-    def _follow(self, first: Task) -> None:
-        """Adds the need of a task, and of all that it depends on."""
-        state, needs, ids = self._state, self._needs, [first.id]
-        while ids and len(needs) < SEEN_COUNT_MAX:
-            task_id = ids.pop()
-            task = None if task_id in needs else state.tasks.load(task_id)
-            if task is None or task.state >= COMPLETED:
-                continue
-            if task.state == LEASED:
-                tasks, rooms = list(state.flow.waits.of_run.get(task.token, ())), {}
-            else:
-                tasks = list(filter(None, [holder_before(state, task)]))
-                rooms = dict(_full_rooms(state, task))
-            needs[task_id] = _Need(1, [*tasks, *rooms])
-            ids += tasks
-            for (room, size), tokens in rooms.items():
-                if (room, size) not in needs:
-                    runs = [state.leases.by_token[token].task_id for token in tokens]
-                    needs[room, size] = _Need(size, [*runs])
-                    ids += runs
+def _follow(state: State, needs: dict[Hashable, _Need], first: bytes) -> None:
+    """Adds the need of a task, and of all that it depends on."""
+    ids = [first]
+    while ids and len(needs) < SEEN_COUNT_MAX:
+        task_id = ids.pop()
+        task = None if task_id in needs else state.tasks.load(task_id)
+        if task is None or task.state >= COMPLETED:
+            continue
+        if task.state == LEASED:
+            tasks, rooms = list(state.memory(Flow).waits.of_run.get(task.token, ())), {}
+        else:
+            tasks = list(filter(None, [holder_before(state, task)]))
+            rooms = dict(_full_rooms(state, task))
+        needs[task_id] = _Need(1, [*tasks, *rooms])
+        ids += tasks
+        for (room, size), tokens in rooms.items():
+            if (room, size) not in needs:
+                runs = [state.leases.by_token[token].task_id for token in tokens]
+                needs[room, size] = _Need(size, [*runs])
+                ids += runs
 
 
 def _full_rooms(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
     """Those of its lane and limits that waiting runs fill: each with its size, and these runs."""
     if task.line:
-        line = state.flow.lines[task.line]
+        line = state.memory(Flow).lines[task.line]
         sizes: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
         sizes += [(limit, limit.concurrency) for limit in line.kind.limits]
         for room, size in sizes:

@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow import questions, records, reservations, rules
+from taskq.machine.flow import hooks, questions, records, reservations, rules, traffic
+from taskq.machine.flow.deadlocks import deadlocked
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.enqueue import enqueue
-from taskq.machine.flow.submits.unique import drop_kept_keys
+from taskq.machine.flow.submits.joined import keep_longer
+from taskq.machine.flow.submits.unique import after_run, drop_kept_keys
 from taskq.machine.flow.submits.webhooks import submit_notices
-from taskq.machine.flow.waits import note_wait
-from taskq.machine.live.feature import Feature
+from taskq.machine.live.feature import Feature, Limit, Lines
+from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import retry_after
 from taskq.machine.store.task import no_task
 from taskq.messages import flow
 from taskq.terms import limit_names
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
-
 
 def _next_due(state: State) -> tuple[int, int]:
-    memory = state.flow
+    memory = state.memory(Flow)
     elapsed = min(rules.limits_due(state), memory.kept_keys.next())
     if memory.bands:
         elapsed = min(elapsed, reservations.reservations_due(memory), memory.idle_due())
@@ -34,11 +33,11 @@ def _advance(state: State, count_max: int) -> int:
     count += rules.end_blocks(state, count_max - count)
     count += drop_kept_keys(state, count_max - count)
     count += reservations.end_overdue(state, count_max - count)
-    return count + state.flow.forget_idle(state.elapsed, count_max - count)
+    return count + state.memory(Flow).forget_idle(state.elapsed, count_max - count)
 
 
 def _settle(state: State) -> None:
-    memory = state.flow
+    memory = state.memory(Flow)
     if memory.notices:
         submit_notices(state)
     if memory.waits.count:
@@ -91,7 +90,7 @@ FLOW = Feature(
         flow.Enqueue: enqueue,
         flow.PauseRun: rules.pause_run,
         flow.RetryAfter: retry_after,
-        flow.NoteWait: note_wait,
+        flow.NoteWait: rules.note_wait,
         flow.PutLimit: rules.put_limit,
         flow.DeleteLimit: rules.delete_limit,
         flow.CloseLimit: rules.close_limit,
@@ -112,10 +111,39 @@ FLOW = Feature(
         **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _by_name),
         **dict.fromkeys(_LISTINGS, _any_key),
     },
+    memory=Flow,
     listings=_LISTINGS,
     next_due=_next_due,
     advance=_advance,
     settle=_settle,
     families=(records.HEAD, records.KEY, records.KEY_DUE),
     tally=records.FlowTally,
+    watches_all=hooks.watches_all,
+    submitted=hooks.submitted,
+    started=hooks.started,
+    stopped=hooks.stopped,
+    ended=hooks.ended,
+    redrive=hooks.redrive,
+    replaced_by=after_run,
+    paused=lambda state, queue: state.memory(Flow).end_reservations_in(queue),
+    keeps_id=keep_longer,
+    cause=questions.what_holds,
+    deadlocked=deadlocked,
+    lines=Lines(
+        wants=traffic.is_blocked,
+        enter=traffic.line_up,
+        take=traffic.step_out,
+        leave=hooks.leave,
+        open_due=lambda state, count: (
+            rules.open_limits(state, count) if state.memory(Flow).bands else 0
+        ),
+        concerns=hooks.concerns,
+        next_in_turn=hooks.next_in_turn,
+        ready_ids=traffic.lined_up,
+        front=lambda state, line: state.memory(Flow).lines[line].front[0],
+        fronts=questions.fronts_of,
+        startable_count=traffic.startable_count,
+        awaits_claim=lambda state, queue: queue in state.memory(Flow).asking,
+        room_of=questions.room_of,
+    ),
 )

@@ -5,13 +5,15 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import filterfalse, islice
-from typing import TYPE_CHECKING
 
 from taskq.limits import WALL_MS_MAX
-from taskq.machine.flow.limit import RunLimit
+from taskq.machine.flow.limit import PLENTY, RunLimit
 from taskq.machine.flow.line import Lane, Line
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.unique import holder_before
-from taskq.machine.store.task import Task, shown
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.store.task import READY, Task, shown
 from taskq.messages.flow import (
     BlockPage,
     BlockView,
@@ -26,31 +28,31 @@ from taskq.messages.flow import (
 from taskq.results import Cause, WaitCode
 from taskq.text.waiting_text import block_words
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
-
 # Lines of a queue that are looked at for its oldest task.
 _LINES_SEEN = 200
 
 
 def what_holds(state: State, task: Task) -> Cause | None:
-    """Why a ready task could not start even if a worker asked for it, or None."""
+    """Why a ready task could not start even if a worker asked for it, or why a task has no time."""
+    if task.state != READY:
+        holder = holder_before(state, task)
+        return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder)) if holder else None
     if task.line:
-        cause = _of_line(state, state.flow.lines[task.line])
+        cause = _of_line(state, state.memory(Flow).lines[task.line])
     else:
         cause = _of_block(state, task.name, "")
     return cause and cause._replace(queue=task.queue)
 
 
-def successor_cause(state: State, task: Task) -> Cause:
-    """Why a task waits that is scheduled without a time."""
-    return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder_before(state, task)))
+def room_of(state: State, name: str) -> int:
+    """How many runs a limit lets start now."""
+    limit = state.memory(Flow).limits.get(name)
+    return PLENTY if limit is None else limit.room()
 
 
 def fronts_of(state: State, queue: str) -> list[bytes]:
     """Place and id of the first task of each line of a queue; of very many lines, of some."""
-    bands = state.flow.bands.get(queue, {}).values()
+    bands = state.memory(Flow).bands.get(queue, {}).values()
     lines = (line for band in bands for line in band.waiting)
     return [line.front[0] for line in islice(lines, _LINES_SEEN)]
 
@@ -69,7 +71,9 @@ def _of_reservation(state: State, line: Line) -> Cause | None:
     """For a line that is not blocked, and whose lane and limits are not full."""
     for limit in line.kind.limits:
         if line.kind.room_of(limit) <= 0:
-            return _reserved(state, state.flow.lines[limit.reserved_by], f"limit {limit.name}")
+            return _reserved(
+                state, state.memory(Flow).lines[limit.reserved_by], f"limit {limit.name}"
+            )
     if line.lane.reserved_by is not None and not line.lane_room():
         return _reserved(state, line.lane.reserved_by, f"lane {line.name.lane}")
     return None
@@ -86,7 +90,7 @@ def _wall_at(state: State, elapsed: int) -> int:
 
 def _of_block(state: State, name: str, lane: str) -> Cause | None:
     for key in ((name, ""), ("", lane), (name, lane)):
-        if block := state.flow.blocks.get(key):
+        if block := state.memory(Flow).blocks.get(key):
             return Cause(
                 WaitCode.BLOCKED.value,
                 held_by=block_words(*key),
@@ -119,10 +123,12 @@ def _text(cursor: bytes | None) -> str:
 
 def list_limits(state: State, question: ListLimits, scope: Limit | None) -> LimitPage:
     """A limited key sees the limits whose names match its pattern."""
-    known = state.flow.limit_names
+    known = state.memory(Flow).limit_names
     rest = _from(known, bisect_right(known, _text(question.after)))
     names = list(islice(rest if scope is None else filter(scope.covers, rest), question.limit + 1))
-    views = [_limit_view(state, state.flow.limits[name]) for name in names[: question.limit]]
+    views = [
+        _limit_view(state, state.memory(Flow).limits[name]) for name in names[: question.limit]
+    ]
     return LimitPage(views, views[-1].name.encode() if len(names) > len(views) else None)
 
 
@@ -156,7 +162,7 @@ def list_lanes(state: State, question: ListLanes, scope: Limit | None) -> LanePa
 
 
 def _lane_views(state: State, question: ListLanes, scope: Limit | None) -> Iterator[LaneView]:
-    flow = state.flow
+    flow = state.memory(Flow)
     after_queue, _, after_lane = _text(question.after).partition("/")
     if scope is None and question.queue is None and not after_queue:
         weighted = _from(flow.weighted_names, bisect_right(flow.weighted_names, after_lane))
@@ -188,7 +194,7 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
 
 def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> BlockPage:
     """Blocks concern all queues: a limited key sees none."""
-    flow = state.flow
+    flow = state.memory(Flow)
     places = flow.block_order.places if scope is None else []
     first = bisect_right(places, question.after or b"", key=lambda one: one[0])
     page = places[first : first + question.limit]
@@ -201,7 +207,7 @@ def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> Bloc
 def _held_count(state: State, name: str, lane: str) -> int:
     """Ready tasks in the lines that a block holds back."""
     if not lane:
-        named = state.flow.task_names.get(name)
+        named = state.memory(Flow).task_names.get(name)
         return 0 if named is None else named.ready
-    lines = (line for one in state.flow.lanes.get(lane, {}).values() for line in one.lines)
+    lines = (line for one in state.memory(Flow).lanes.get(lane, {}).values() for line in one.lines)
     return sum(line.ready for line in lines if name in ("", line.name.name))

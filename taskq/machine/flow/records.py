@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from taskq.machine.records.record import pack, unpack
-from taskq.machine.records.view import View
+from taskq.machine.records.view import View, pairs_of
+from taskq.machine.store.task import Task
 
 HEAD = b"F"
 BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
@@ -47,11 +48,8 @@ class Records:
 
     def load(self, prefix: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
         """Of each record with this prefix the names in its key, and its fields."""
-        after = None
-        while self.count and (found := self.view.scan(prefix, after, _SCAN_COUNT)):
-            after = found[-1][0]
-            for key, record in found:
-                yield unpack(key[len(prefix) :]), unpack(record)
+        for key, record in pairs_of(self.view, prefix, None, _SCAN_COUNT) if self.count else ():
+            yield unpack(key[len(prefix) :]), unpack(record)
 
     def next_number(self) -> int:
         """A number that no line and no limit ever had."""
@@ -87,11 +85,12 @@ class Records:
 
 
 class FlowTally:
-    """Counts the records against the head."""
+    """Counts the records against the head, and the lines against their tasks."""
 
     def __init__(self) -> None:
         self._told = 0
         self._found = 0
+        self._lines_left = 0  # what tasks ask for, less what is there
 
     def take(self, key: bytes, record: bytes) -> None:
         """The next record."""
@@ -99,8 +98,17 @@ class FlowTally:
             self._told = unpack(record)[1]
         else:
             self._found += 1
+        if key.startswith(LINE):
+            self._lines_left -= hash(key) * unpack(record)[1]
+
+    def take_task(self, task: Task) -> None:
+        """A task asks for its line."""
+        if task.line:
+            self._lines_left += hash(key_of(LINE, task.line))
 
     def mistakes(self) -> Iterator[str]:
         """What does not add up."""
+        if self._lines_left:
+            yield "the lines of lanes and limits do not match its tasks"
         if self._told != self._found:
-            yield f"of {self._told} records of limits, lanes and keys {self._found} are there"
+            yield f"the state counts {self._told} flow control records, but contains {self._found}"

@@ -19,7 +19,7 @@ grow with the logarithm of the longest run. All this came with feature level 3.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
 from taskq.limits import LIMITS_PER_TASK_MAX
@@ -27,12 +27,10 @@ from taskq.machine.flow.limit import PLENTY, RunLimit
 from taskq.machine.flow.line import Line, first_line
 from taskq.machine.flow.memory import NUMBER_BITS, Flow, asks
 from taskq.machine.flow.ranking import OUT
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
 from taskq.machine.store.task import Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # How long a first reservation lasts, and how often that time doubles: up to 34 hours.
 FIRST_MS: Final = 30_000
@@ -54,12 +52,12 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
         for number in _sample(limit.contenders, task.token):
-            other = state.flow.lines[number]
+            other = state.memory(Flow).lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
                 _mark(state, other, 1 << other.kind.limits.index(limit))
         if limit.room() == 1:
             for number in _sample(limit.waiting, task.token):
-                _note_missed(state, state.flow.lines[number], line, limit)
+                _note_missed(state, state.memory(Flow).lines[number], line, limit)
 
 
 def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None:
@@ -71,7 +69,7 @@ def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None
     if other.name.queue == line.name.queue and not _works_elsewhere(state, other, line, limit):
         return
     other.missed += 1
-    state.flow.records.changed[other.key] = other.encode
+    state.memory(Flow).records.changed[other.key] = other.encode
     if other.missed >= MISSED_COUNT:
         _mark(state, other, _EVERYWHERE)
 
@@ -135,7 +133,7 @@ def _waits_elsewhere(other: Line, line: Line) -> bool:
 def _mark(state: State, line: Line, bits: int) -> None:
     if line.reserved_until or asks(line) or line.overtaken & bits == bits:
         return
-    flow = state.flow
+    flow = state.memory(Flow)
     line.overtaken |= bits
     flow.records.changed[line.key] = line.encode
     if asks(line):
@@ -146,7 +144,7 @@ def _mark(state: State, line: Line, bits: int) -> None:
 def reserve_for(state: State, queue: str, plain: Task | None) -> None:
     """A worker claims from a queue in which lines ask for a reservation. `plain`: the first ready
     task outside of lines."""
-    flow = state.flow
+    flow = state.memory(Flow)
     for number in flow.asking[queue][:_ASKING_COUNT]:
         line = flow.lines[number]
         _unmark(flow, line)
@@ -220,7 +218,7 @@ def reservations_due(flow: Flow) -> int:
 
 def end_overdue(state: State, count_max: int) -> int:
     """Ends reservations whose time is over; returns how many."""
-    flow, count = state.flow, 0
+    flow, count = state.memory(Flow), 0
     while count < count_max and reservations_due(flow) <= state.elapsed:
         line = flow.reservations.at[flow.reservations.first()]
         line.lapses += 1

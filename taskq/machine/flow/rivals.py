@@ -10,15 +10,14 @@ its tasks have these limits, and it is held back at each start. This came with f
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
 from taskq.machine.flow.line import Band, Line
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.shares import START_UNITS, Share
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Of the rivals, a start looks at so many. Which ones changes with each start.
 _SEEN_COUNT: Final = 16
@@ -80,7 +79,7 @@ def _sample(state: State, band: Band, limits: str) -> list[str]:
 
 def _startable(state: State, band: Band, name: str) -> Line | None:
     """The first line of a rival that may start, if its limits have room. Charges its lane."""
-    lane, share = state.flow.lanes[name][band.queue], band.shares[name]
+    lane, share = state.memory(Flow).lanes[name][band.queue], band.shares[name]
     if share.running and share.charged_ms < state.elapsed:
         share.charge(state.elapsed, lane.weight)
         _save(state, share)
@@ -100,4 +99,4 @@ def _rerank(line: Line) -> None:
 
 
 def _save(state: State, share: Share) -> None:
-    state.flow.records.changed[share.key] = share.encode
+    state.memory(Flow).records.changed[share.key] = share.encode

@@ -4,25 +4,26 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from functools import partial
-from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import RULE_COUNT_MAX
+from taskq.limits import RULE_COUNT_MAX, WAIT_COUNT_MAX
 from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.memory import NUMBER_BITS
+from taskq.machine.flow.memory import NUMBER_BITS, Flow
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
 from taskq.machine.flow.reservations import start_anew
+from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.outcome import repeated
 from taskq.machine.rules.release import release_run
-from taskq.machine.store.task import DID_RELEASE, shown
+from taskq.machine.store.task import COMPLETED, DID_RELEASE, shown
 from taskq.messages.flow import (
     BlockTasks,
     CloseLimit,
     DeleteLimit,
+    NoteWait,
     PauseRun,
     PutLimit,
     UnblockTasks,
@@ -31,13 +32,10 @@ from taskq.messages.flow import (
 from taskq.results import Done, OutcomeReply
 from taskq.text.waiting_text import block_words
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-
 
 def put_limit(state: State, command: PutLimit) -> Done | Refusal:
     """Makes or changes a limit. The starts that it has counted go on counting."""
-    flow = state.flow
+    flow = state.memory(Flow)
     limit = flow.find_limit(command.name)
     if limit is None:
         if len(flow.limits) >= RULE_COUNT_MAX:
@@ -54,7 +52,7 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
 
 def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
     """Tasks that name the limit are no longer held back. Refused: NOT_FOUND."""
-    flow = state.flow
+    flow = state.memory(Flow)
     limit = flow.find_limit(command.name)
     if limit is None:
         return _no_limit(command.name)
@@ -68,7 +66,7 @@ def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
 
 def close_limit(state: State, command: CloseLimit) -> Done | Refusal:
     """Closes a limit from now on, or opens it. Refused: NOT_FOUND."""
-    limit = state.flow.find_limit(command.name)
+    limit = state.memory(Flow).find_limit(command.name)
     if limit is None:
         return _no_limit(command.name)
     limit.closed_until, limit.note = state.elapsed + command.pause_ms, command.note
@@ -82,24 +80,41 @@ def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_RELEASE)
     task = state.leases.task_of(lease)
-    limit, until = state.flow.find_limit(command.limit), state.elapsed + command.pause_ms
+    limit, until = state.memory(Flow).find_limit(command.limit), state.elapsed + command.pause_ms
     if limit is not None and until > limit.closed_until:
         limit.closed_until, limit.note = until, f"paused by task {shown(task.id)}"
         _changed(state, limit)
-    is_held = bool(task.line) and limit in state.flow.lines[task.line].kind.limits
+    is_held = bool(task.line) and limit in state.memory(Flow).lines[task.line].kind.limits
     release_run(state, task, lease, 0 if is_held else command.pause_ms)
     return OutcomeReply(task.outcome_state)
 
 
+def note_wait(state: State, command: NoteWait) -> Done | Refusal:
+    """Runs and tasks that have ended are left out. Refused: WRONG_STATE."""
+    waits, task_id = state.memory(Flow).waits, command.task_id
+    if command.waits and waits.count + len(command.tokens) > WAIT_COUNT_MAX:
+        return refuse(ErrorCode.WRONG_STATE, f"at most {WAIT_COUNT_MAX} waits can be recorded")
+    awaited = state.tasks.load(task_id)
+    for token in command.tokens:
+        lease = state.leases.by_token.get(token)
+        if task_id in waits.of_run.get(token, ()):
+            if not command.waits:
+                waits.remove(token, task_id)
+        elif command.waits and lease and awaited and awaited.state < COMPLETED:
+            own = state.leases.task_of(lease).line
+            waits.add(token, task_id, own, awaited.line if own else 0)
+    return Done()
+
+
 def limits_due(state: State) -> int:
     """Cluster time at which a limit opens next."""
-    rank = state.flow.limits_due.first()
+    rank = state.memory(Flow).limits_due.first()
     return NEVER if rank == OUT else rank >> NUMBER_BITS
 
 
 def open_limits(state: State, count_max: int) -> int:
     """Lets time count for limits that wait for it; returns for how many."""
-    due, count = state.flow.limits_due, 0
+    due, count = state.memory(Flow).limits_due, 0
     while count < count_max and limits_due(state) <= state.elapsed:
         _changed(state, due.at[due.first()])
         count += 1
@@ -108,13 +123,13 @@ def open_limits(state: State, count_max: int) -> int:
 
 def _changed(state: State, limit: RunLimit) -> None:
     limit.catch_up(state.elapsed)
-    state.flow.records.changed[limit.key] = limit.encode
-    state.flow.review(limit)
+    state.memory(Flow).records.changed[limit.key] = limit.encode
+    state.memory(Flow).review(limit)
 
 
 def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
     """Sets a weight. The usual weight, 1, takes no record."""
-    flow, name, weight = state.flow, command.lane, command.weight
+    flow, name, weight = state.memory(Flow), command.lane, command.weight
     if flow.weights.pop(name, None):
         flow.records.remove(key_of(WEIGHT, name))
         del flow.weighted_names[bisect_left(flow.weighted_names, name)]
@@ -131,11 +146,11 @@ def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
 
 def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
     """Sets or changes a block. Refused: INVALID_REQUEST, WRONG_STATE."""
-    flow, name, lane = state.flow, command.name, command.lane
+    flow, name, lane = state.memory(Flow), command.name, command.lane
     if not (name or lane):
         return refuse(ErrorCode.INVALID_REQUEST, "name, lane: give at least one of them")
     if 0 < command.until_wall_ms <= state.wall:
-        return refuse(ErrorCode.WRONG_STATE, "until: that time is over")
+        return refuse(ErrorCode.WRONG_STATE, "until: must be in the future")
     old = flow.blocks.get((name, lane))
     if old is not None:
         flow.records.remove(key_of(BLOCK, name, lane))
@@ -152,7 +167,7 @@ def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
 
 def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
     """Lifts a block. Refused: NOT_FOUND."""
-    if (command.name, command.lane) not in state.flow.blocks:
+    if (command.name, command.lane) not in state.memory(Flow).blocks:
         text = f"there is no block of {block_words(command.name, command.lane)}"
         return refuse(ErrorCode.NOT_FOUND, text)
     _lift(state, command.name, command.lane)
@@ -161,14 +176,14 @@ def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
 
 def end_blocks(state: State, count_max: int) -> int:
     """Lifts blocks whose time is over; returns how many."""
-    over = state.flow.block_order.over(state.wall)[:count_max]
+    over = state.memory(Flow).block_order.over(state.wall)[:count_max]
     for name, lane in over:
         _lift(state, name, lane)
     return len(over)
 
 
 def _lift(state: State, name: str, lane: str) -> None:
-    flow = state.flow
+    flow = state.memory(Flow)
     flow.block_order.remove((name, lane), flow.blocks.pop((name, lane)))
     flow.records.remove(key_of(BLOCK, name, lane))
     _follow_block(state, name, lane)
@@ -176,7 +191,7 @@ def _lift(state: State, name: str, lane: str) -> None:
 
 def _follow_block(state: State, name: str, lane: str) -> None:
     """Kinds and lines learn that a block was set or lifted."""
-    flow = state.flow
+    flow = state.memory(Flow)
     for queue, one in flow.lanes.get(lane, {}).items():
         state.readied.add(queue)
         for line in one.lines:

@@ -6,18 +6,18 @@ lane with long tasks cannot take all workers before the first of them ends.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskq.machine.flow.line import Band, Kind, Line, LineName, first_line
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.reservations import note_overtakes, start_anew
 from taskq.machine.flow.rivals import by_weight, note_start
 from taskq.machine.flow.shares import START_UNITS, Share
+from taskq.machine.live.queue import Queue
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.store.task import Task
 from taskq.terms import NO_TERMS
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Kinds of a ranking that `startable_count` looks at.
 _KINDS_SEEN = 16
@@ -32,7 +32,7 @@ def line_name(task: Task) -> Any:
 
 def join_line(state: State, task: Task) -> None:
     """The task belongs to a line from now on, until it ends. The caller saves it."""
-    flow = state.flow
+    flow = state.memory(Flow)
     name = line_name(task)
     line = flow.named.get(name)
     if line is None:
@@ -44,25 +44,25 @@ def join_line(state: State, task: Task) -> None:
 
 def quit_line(state: State, task: Task) -> None:
     """A task of a line has ended."""
-    line = state.flow.lines[task.line]
+    line = state.memory(Flow).lines[task.line]
     task.line = 0
     line.tasks -= 1
     if line.tasks:
-        state.flow.records.changed[line.key] = line.encode
+        state.memory(Flow).records.changed[line.key] = line.encode
     else:
-        state.flow.remove_line(line, state.elapsed, keeps_sums=state.runs(3))
+        state.memory(Flow).remove_line(line, state.elapsed, keeps_sums=state.runs(3))
 
 
 def is_blocked(state: State, task: Task) -> bool:
     """Whether a task that is in no line is blocked by its name."""
-    return (task.name, "") in state.flow.blocks
+    return (task.name, "") in state.memory(Flow).blocks
 
 
 def line_up(state: State, task: Task) -> None:
     """A ready task takes its place in its line."""
     if not task.line:
         join_line(state, task)
-    flow = state.flow
+    flow = state.memory(Flow)
     line = flow.lines[task.line]
     state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
@@ -72,7 +72,7 @@ def line_up(state: State, task: Task) -> None:
 
 def step_out(state: State, task: Task) -> Line:
     """A task of a line is no longer ready. The caller reranks the line."""
-    flow = state.flow
+    flow = state.memory(Flow)
     line = flow.lines[task.line]
     state.tasks.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
@@ -87,7 +87,7 @@ def step_out(state: State, task: Task) -> Line:
 
 def count_run(state: State, task: Task, step: int) -> None:
     """A run starts (`step` 1) or ends (-1). The task has the token of that run."""
-    flow, now = state.flow, state.elapsed
+    flow, now = state.memory(Flow), state.elapsed
     changed = flow.records.changed
     if not task.line:
         bands = flow.bands.get(task.queue)
@@ -118,7 +118,7 @@ def count_run(state: State, task: Task, step: int) -> None:
 
 
 def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> None:
-    changed = state.flow.records.changed
+    changed = state.memory(Flow).records.changed
     share.charge(state.elapsed, weight)
     if step > 0:
         band.clock.start(share)
@@ -167,10 +167,11 @@ def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
     return line if line.share.worked <= rest.worked else bare
 
 
-def startable_count(bands: dict[int, Band], ready: int) -> int:
-    """About how many of the `ready` tasks of a queue claims could take; 0 only if none. For waking
+def startable_count(state: State, queue: Queue) -> int:
+    """About how many of the ready tasks of a queue claims could take; 0 only if none. For waking
     claims, never for an entry: it may differ between nodes."""
-    for band in bands.values():
+    ready = queue.ready
+    for band in state.memory(Flow).bands.get(queue.name, {}).values():
         ready -= band.ready
         kinds: list[Kind] = band.with_lane.some(_KINDS_SEEN) + band.without_lane.some(_KINDS_SEEN)
         for kind in kinds:
@@ -181,7 +182,7 @@ def startable_count(bands: dict[int, Band], ready: int) -> int:
 def lined_up(state: State, queue: str, count_max: int) -> list[bytes]:
     """Ids of at most so many ready tasks in the lines of a queue, alike on every node."""
     ids: list[bytes] = []
-    for line in state.flow.lines_of.get(queue, {}).values():
+    for line in state.memory(Flow).lines_of.get(queue, {}).values():
         if len(ids) >= count_max:
             break
         if not line.ready:

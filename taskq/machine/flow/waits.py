@@ -8,19 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
-from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import WAIT_COUNT_MAX
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.records import WAIT, Records, key_of
 from taskq.machine.records.record import pack
-from taskq.machine.store.task import COMPLETED
-from taskq.results import Done
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.messages.flow import NoteWait
 
 
 class Waits:
@@ -90,20 +81,3 @@ class Waits:
             return []
         line = self._lines[number]
         return [line.lane.waiting_runs, *[limit.waiting_runs for limit in line.kind.limits]]
-
-
-def note_wait(state: State, command: NoteWait) -> Done | Refusal:
-    """Runs and tasks that have ended are left out. Refused: WRONG_STATE."""
-    waits, task_id = state.flow.waits, command.task_id
-    if command.waits and waits.count + len(command.tokens) > WAIT_COUNT_MAX:
-        return refuse(ErrorCode.WRONG_STATE, f"at most {WAIT_COUNT_MAX} waits can be noted")
-    awaited = state.tasks.load(task_id)
-    for token in command.tokens:
-        lease = state.leases.by_token.get(token)
-        if task_id in waits.of_run.get(token, ()):
-            if not command.waits:
-                waits.remove(token, task_id)
-        elif command.waits and lease and awaited and awaited.state < COMPLETED:
-            own = state.leases.task_of(lease).line
-            waits.add(token, task_id, own, awaited.line if own else 0)
-    return Done()

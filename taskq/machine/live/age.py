@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from taskq.machine.records import keys
+from taskq.machine.store.task import Task
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
-    from taskq.machine.store.task import Task
 
 
 def age_time(state: State, elapsed: int, wall: int) -> int:

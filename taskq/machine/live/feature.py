@@ -1,15 +1,43 @@
 """What a feature adds to the machine: flow control, schedules and maps each have a folder, whose
-`feature.py` fills in this form. `features.py` lists them."""
+`feature.py` fills in this form. `features.py` lists them, and the core imports none."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+
+from taskq.errors import Refusal
+from taskq.machine.records.view import View
+from taskq.machine.store.task import Task
+from taskq.results import Cause
 
 if TYPE_CHECKING:
-    from taskq.errors import Refusal
+    from taskq.machine.live.queue import Queue
     from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
+
+# The fields of `Feature` that `State.tell` calls, and those that `State.ask` calls.
+Move = Literal["submitted", "readied", "started", "stopped", "ended", "removed"]
+Asked = Literal["redrive", "replaced_by", "paused", "keeps_id", "cause", "deadlocked"]
+
+
+class Limit(Protocol):
+    """What the asker may know of. `only`: the queue if it is a single one, else None."""
+
+    @property
+    def only(self) -> str | None: ...
+
+    @property
+    def pattern(self) -> str: ...
+
+    @property
+    def mark(self) -> bytes:
+        """What the ids of its workers begin with."""
+
+    def covers(self, queue: str, /) -> bool:
+        """Whether of this queue and its tasks."""
+
+    def holds(self, worker_id: bytes, /) -> bool:
+        """Whether of this worker."""
 
 
 class Tally(Protocol):
@@ -18,8 +46,39 @@ class Tally(Protocol):
     def take(self, key: bytes, record: bytes) -> None:
         """The next record of one of the feature's families; keys ascend."""
 
+    def take_task(self, task: Task) -> None:
+        """A task that has terms or a line."""
+
     def mistakes(self) -> Iterator[str]:
         """What does not add up, when all records were taken."""
+
+
+class Lines(NamedTuple):
+    """Keeps ready tasks in lines beside their queue (`Task.line`). One feature fills it in."""
+
+    # Whether a ready task without a line must get one.
+    wants: Callable[[State, Task], bool]
+    # A ready task takes its place in its line, is taken from it by a claim, or leaves it otherwise.
+    enter: Callable[[State, Task], None]
+    take: Callable[[State, Task], object]
+    leave: Callable[[State, Task], None]
+    # Before a claim: lets time count for at most so many limits.
+    open_due: Callable[[State, int], int]
+    # Whether a claim from a queue has to call `wants` and `next_in_turn`.
+    concerns: Callable[[State, str], bool]
+    # The id of the task of a line that is next in a queue. Empty if the given one is next, the
+    # first outside of lines, or if none may start.
+    next_in_turn: Callable[[State, str, Task | None], bytes]
+    # Ids of at most so many tasks in the lines of a queue, alike on every node.
+    ready_ids: Callable[[State, str, int], list[bytes]]
+    # For questions: place and id of the first task of a line, and of the lines of a queue.
+    front: Callable[[State, int], bytes]
+    fronts: Callable[[State, str], list[bytes]]
+    # About how many ready tasks of a queue could start, and whether a claim is useful without any.
+    startable_count: Callable[[State, Queue], int]
+    awaits_claim: Callable[[State, str], bool]
+    # How many runs a limit lets start.
+    room_of: Callable[[State, str], int]
 
 
 class Feature(NamedTuple):
@@ -33,6 +92,8 @@ class Feature(NamedTuple):
     # Message -> why a key that is limited to some queues may not send it, or None. Such keys may
     # not send messages that are missing here.
     scope_rules: dict[type, Callable[[State, Any, Limit], Refusal | None]]
+    # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
+    memory: Callable[[View], object]
     # Commands that are refused while the disk is nearly full.
     growing: tuple[type, ...] = ()
     # Questions that read many records: a round of the loop answers one.
@@ -46,3 +107,28 @@ class Feature(NamedTuple):
     # The first bytes of its keys, and what checks their records.
     families: tuple[bytes, ...] = ()
     tally: Callable[[], Tally] | None = None
+
+    # It hears of the moves of tasks with terms. While this is true it hears of all tasks, and at
+    # other times it may. Only its commands and moves may make it true.
+    watches_all: Callable[[State], bool] | None = None
+    # Moves, told before the task is saved. `submitted`: it has no state yet. `started`, `stopped`:
+    # a run, which has the task's token. `ended`: it is in a final state. `removed`: it is deleted.
+    submitted: Callable[[State, Task], None] | None = None
+    readied: Callable[[State, Task], None] | None = None
+    started: Callable[[State, Task], None] | None = None
+    stopped: Callable[[State, Task], None] | None = None
+    ended: Callable[[State, Task], None] | None = None
+    removed: Callable[[State, Task], None] | None = None
+    # Prepares a dead task for its redrive, or refuses that.
+    redrive: Callable[[State, Task], Refusal | None] | None = None
+    # Before a task with terms is tried again: the id of one that runs instead, or empty.
+    replaced_by: Callable[[State, Task], bytes] | None = None
+    # A queue was paused.
+    paused: Callable[[State, str], None] | None = None
+    # The time of an id without a task is over; whether the feature has given it more.
+    keeps_id: Callable[[State, bytes], bool] | None = None
+    # Why it holds back a task that is ready, or scheduled without a time; None if it does not.
+    cause: Callable[[State, Task], Cause | None] | None = None
+    # The ids of those tasks that a run waits for in vain.
+    deadlocked: Callable[[State, list[Task]], set[bytes]] | None = None
+    lines: Lines | None = None

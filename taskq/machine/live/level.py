@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from taskq.commands import RaiseLevel
 from taskq.levels import LEVEL_FIRST
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.results import Done
 
 if TYPE_CHECKING:
-    from taskq.commands import RaiseLevel
     from taskq.machine.live.state import State
 
 

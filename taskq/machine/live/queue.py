@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
+from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, ResumeQueue
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.live.ready import ReadyWindow, Rooms
@@ -24,7 +25,6 @@ from taskq.machine.store.task import READY, Task
 from taskq.results import Done
 
 if TYPE_CHECKING:
-    from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, ResumeQueue
     from taskq.machine.live.state import State
 
 # The feature level from which on empty queues give way.
@@ -118,7 +118,8 @@ class Queue:
             self._ready_high += change
         elif priority < TIER_NORMAL_MIN:
             self._ready_low += change
-        self.touch()
+        if not self.is_changed:
+            self.touch()
         if not self.is_listed and self.is_spare:
             self._spare.add(self)
 
@@ -164,8 +165,9 @@ class Queues:
 
     def of(self, task: Task) -> Queue:
         """The queue of a task that has not ended."""
-        queue = self.find(task.queue)
-        assert queue is not None, "a task without its queue"
+        queue = self._last
+        if queue is None or queue.name != task.queue:
+            queue = self._last = self.by_name[task.queue]
         return queue
 
     def names(self) -> list[str]:
@@ -198,6 +200,11 @@ class Queues:
         self._changed.clear()
 
 
+def no_queue(name: str) -> Refusal:
+    """The answer for a name without a queue."""
+    return refuse(ErrorCode.NOT_FOUND, f"there is no queue {name}")
+
+
 def ensure_queue(state: State, name: str) -> Queue | Refusal:
     """The queue, made if there is none. Refused: TOO_MANY_QUEUES."""
     queues = state.queues
@@ -224,7 +231,7 @@ def create_queue(state: State, command: CreateQueue) -> Done | Refusal:
     if (queue.ageing_ms, queue.lease_ms) != (command.ageing_ms, lease_ms):
         text = (
             f"queue {command.queue} exists with ageing_ms={queue.ageing_ms} and "
-            f"lease_ms={queue.lease_ms or None}, which are fixed when a queue is made"
+            f"lease_ms={queue.lease_ms or None}, which cannot be changed"
         )
         return refuse(ErrorCode.ALREADY_EXISTS, text)
     return Done()
@@ -234,7 +241,7 @@ def delete_queue(state: State, command: DeleteQueue) -> Done | Refusal:
     """Removes a queue without waiting, leased and dead tasks; those that have ended need none."""
     queue = state.queues.find(command.queue)
     if queue is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {command.queue}")
+        return no_queue(command.queue)
     counted = (queue.ready, *queue.counts[3:])
     left = [f"{count} {what}" for count, what in zip(counted, _COUNTED, strict=True) if count]
     if left:
@@ -260,10 +267,10 @@ def resume_queue(state: State, command: ResumeQueue) -> Done | Refusal:
 def _set_paused(state: State, name: str, *, paused: bool) -> Done | Refusal:
     queue = state.queues.find(name)
     if queue is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {name}")
+        return no_queue(name)
     queue.paused = paused
     if paused:
-        state.flow.end_reservations_in(name)
+        state.ask("paused", name)
     queue.touch()
     state.queues.spare.add(queue)
     return Done()

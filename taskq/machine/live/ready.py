@@ -16,7 +16,6 @@ from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
 from taskq.limits import PRIORITY_MAX
-from taskq.machine.flow.traffic import is_blocked, line_up, step_out
 from taskq.machine.live.moves import move
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
@@ -83,15 +82,8 @@ class ReadyWindow:
     tasks come at the end and all leave at the start: those before `_start` have left."""
 
     __slots__ = (
-        "_edge",
-        "_ids",
-        "_is_claimed_from",
-        "_next",
-        "_rooms",
-        "_start",
-        "_view",
-        "prefix",
-        "room",
+        *("_edge", "_ids", "_is_claimed_from", "_next", "_rooms", "_start", "_view"),
+        *("prefix", "room"),
     )
 
     def __init__(self, view: View, rooms: Rooms, queue: str, edge: bytes | None) -> None:
@@ -174,19 +166,20 @@ def make_ready(state: State, task: Task) -> None:
             rank = state.elapsed + rank * queue.ageing_ms
         task.place = keys.place(rank, state.sequence)
     state.readied.add(task.queue)
-    if task.line or (state.flow.blocks and is_blocked(state, task)):
-        line_up(state, task)
-        return
-    place = task.place
-    state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
-    queue.window.push(place, task.id)
-    if place < queue.low:
-        queue.low = place
+    if task.line or (state.watches_all and state.lines.wants(state, task)):
+        state.lines.enter(state, task)
+    else:
+        place = task.place
+        state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
+        queue.window.push(place, task.id)
+        if place < queue.low:
+            queue.low = place
+    state.tell("readied", task)
 
 
 def leave_ready(state: State, task: Task) -> None:
     """Removes a task's place; its entry in the window is skipped when it comes up."""
     if task.line:
-        step_out(state, task).rerank()
+        state.lines.leave(state, task)
     else:
         state.tasks.delete_place(task, state.queues.of(task).window.prefix)

@@ -6,19 +6,18 @@ with ten tasks waiting and with ten million.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple, TypeVar
 
-from taskq.machine.flow.memory import Flow
 from taskq.machine.live import age
+from taskq.machine.live.feature import Asked, Feature, Lines, Move
 from taskq.machine.live.level import load_level
 from taskq.machine.live.queue import Queues
 from taskq.machine.live.worker import Workers
-from taskq.machine.maps.memory import Maps
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.machine.schedules.memory import Schedules
 from taskq.machine.settings import load_settings
 from taskq.machine.store.counters import Counters
 from taskq.machine.store.finished import Finished
@@ -27,18 +26,13 @@ from taskq.machine.store.task import Task
 from taskq.machine.store.tasks import TaskStore
 
 # The due indices whose `low` is stored, in the order of the record; append only.
-_INDEXED = (
-    keys.DUE_ELAPSED,
-    keys.DUE_WALL,
-    keys.TTL,
-    keys.DEAD,
-    keys.FORGET_DUE,
-)
-
+_INDEXED = (keys.DUE_ELAPSED, keys.DUE_WALL, keys.TTL, keys.DEAD, keys.FORGET_DUE)
 _NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
 
 # From here on a move of the log's wall time is noted. A leader makes up for less by itself.
 MOVED_BACK_MS, MOVED_FORWARD_MS = -5_000, 60_000
+
+_Memory = TypeVar("_Memory")
 
 
 class LeaseLost(NamedTuple):
@@ -68,11 +62,11 @@ class State:
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters"),
         *("queues", "leases", "workers", "indices", "finished", "tasks"),
-        *("flow", "schedules", "maps"),
+        *("_memories", "hooks", "lines", "watches_all"),
         *("readied", "ended", "cancels", "lost", "written", "opened"),
     )
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, features: Sequence[Feature]) -> None:
         self.view = view
         record = view.get(keys.CLOCKS)
         fields: list[Any] = _NO_CLOCKS if record is None else unpack(record)
@@ -92,9 +86,14 @@ class State:
         self.workers = Workers(view)
         self.tasks = TaskStore(view, self.workers, self.indices[keys.FORGET_DUE])
         self.leases = self.tasks.leases
-        self.flow = Flow(view)
-        self.schedules = Schedules(view)
-        self.maps = Maps(view)
+        self._memories: dict[object, Any] = {one.memory: one.memory(view) for one in features}
+        # A field of the form -> what the features have filled in there, in their order.
+        self.hooks: dict[str, list[Any]] = {
+            name: list(filter(None, [getattr(one, name) for one in features]))
+            for name in Feature._fields
+        }
+        self.lines: Lines = self.hooks["lines"][0]
+        self.watches_all = self._is_watched()  # whether moves of tasks without terms are told
         self.tasks.follow_level(self.level)
         self.begin(self.elapsed, self.wall)
 
@@ -102,6 +101,28 @@ class State:
         """The gate of every change of what an entry does (A14): whether the cluster is at this
         feature level or above it. All nodes answer alike at the same entry."""
         return self.level >= level
+
+    def memory(self, kind: type[_Memory]) -> _Memory:
+        """What a feature keeps in memory."""
+        found: _Memory = self._memories[kind]
+        return found
+
+    def tell(self, move: Move, task: Task) -> None:
+        """Tells the features of a task's move. Most tasks concern none of them."""
+        if task.terms is not None or self.watches_all:
+            self.watches_all = True  # until the entry ends
+            for hook in self.hooks[move]:
+                hook(self, task)
+
+    def ask(self, what: Asked, about: object) -> Any:
+        """The first answer of a feature that is not empty, or None."""
+        for hook in self.hooks[what]:
+            if answer := hook(self, about):
+                return answer
+        return None
+
+    def _is_watched(self) -> bool:
+        return any(watches(self) for watches in self.hooks["watches_all"])
 
     def window_end(self, since_ms: int) -> int:
         """When the repeat window ends that begins at a cluster time."""
@@ -131,6 +152,9 @@ class State:
 
     def save(self) -> None:
         """Writes what changes with every entry: clocks, counters, and all that is changed often."""
+        for settle in self.hooks["settle"]:
+            settle(self)
+        self.watches_all = self.watches_all and self._is_watched()
         lows = [index.low for index in self.indices.values()]
         self.finished.save(age.now(self))
         ended = (self.finished.low, self.finished.count)

@@ -6,13 +6,9 @@ is never given to a worker: it expires with the next `Advance` or when a claim m
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.store.task import NO_TTL, Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 
 def start_ttl(state: State, task: Task) -> None:
@@ -28,8 +24,3 @@ def stop_ttl(state: State, task: Task) -> None:
     if task.ttl_deadline:
         state.indices[keys.TTL].remove(task.ttl_deadline, task.id)
         task.hold_ttl(state.elapsed)
-
-
-def has_run_out(state: State, task: Task) -> bool:
-    """Whether the task may not be started any more."""
-    return 0 < task.ttl_deadline <= state.elapsed

@@ -13,24 +13,19 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
-from taskq.commands import RegisterWorker
+from taskq.commands import Heartbeat, RegisterWorker
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import (
-    DEAD_WORKER_INTERVALS,
-    HEARTBEAT_INTERVAL_MS_DEFAULT,
-    WORKER_COUNT_MAX,
-)
+from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_INTERVAL_MS_DEFAULT, WORKER_COUNT_MAX
 from taskq.machine.live.serving import Serving
 from taskq.machine.records import keys
 from taskq.machine.records.deadline_heap import DeadlineHeap
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
+from taskq.machine.store.leases import Claim
 from taskq.results import HeartbeatReply, Registered
 
 if TYPE_CHECKING:
-    from taskq.commands import Heartbeat
     from taskq.machine.live.state import State
-    from taskq.machine.store.leases import Claim
 
 
 class Worker:
@@ -82,17 +77,9 @@ class Worker:
 
     def encode(self) -> bytes:
         """The worker's record."""
-        return pack(
-            self.name,
-            self.concurrency,
-            self.interval_ms,
-            self.seen_ms,
-            self.claim_floor,
-            self.cpu_permille,
-            self.memory_size,
-            self.registered_wall,
-            self.leaving,
-        )
+        fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
+        usage = self.cpu_permille, self.memory_size
+        return pack(*fields, *usage, self.registered_wall, self.leaving)
 
     def decode(self, record: bytes) -> Worker:
         """Fills in the fields of a record."""
@@ -145,7 +132,7 @@ class Workers:
         worker = self._workers.get(worker_id)
         if worker is None:
             if len(self._workers) >= WORKER_COUNT_MAX:
-                text = f"{WORKER_COUNT_MAX} workers are known; no more can register"
+                text = f"{WORKER_COUNT_MAX} workers are registered, which is the maximum"
                 return refuse(ErrorCode.TOO_MANY_WORKERS, text, 1_000)
             worker = self._workers[worker_id] = Worker(worker_id, state.elapsed, state.wall)
             insort(self._ids, worker_id)

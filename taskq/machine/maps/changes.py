@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
-from taskq.machine.maps.memory import OVERHEAD_SIZE, Stored, place_of, size_of
+from taskq.machine.live.state import State
+from taskq.machine.maps.memory import OVERHEAD_SIZE, Maps, Stored, place_of, size_of
 from taskq.machine.records.record import pack, unpack
 from taskq.messages.maps import (
     Added,
@@ -28,9 +29,6 @@ from taskq.messages.maps import (
 )
 from taskq.registry import MESSAGE_OF
 from taskq.results import U63
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 RETRY_AFTER_MS = 1_000
 # The feature level from which on a write that is refused evicts nothing.
@@ -48,7 +46,7 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
     def handle(state: State, command: Any) -> Any:
         if command.change_id is None:
             return change(state, command)
-        maps, row = state.maps, MESSAGE_OF[type(command)]
+        maps, row = state.memory(Maps), MESSAGE_OF[type(command)]
         place = place_of("", command.map) + bytes((0, row.code)) + command.change_id
         if (receipt := maps.find(place)) is not None:
             assert row.reply is not None
@@ -74,7 +72,7 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
         text = f"value: {len(command.value)} bytes; at most {size_max} (result_size_max)"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
     if command.evictable and command.ttl_ms is None:
-        return refuse(ErrorCode.INVALID_REQUEST, "evictable: only a key with a TTL can be")
+        return refuse(ErrorCode.INVALID_REQUEST, "evictable: requires a TTL")
     place = place_of(command.map, command.key or appended_key(state.token + 1))
     if command.if_version is not None:
         old = _living(state, place)
@@ -105,13 +103,13 @@ def delete_key(state: State, command: DeleteKey) -> KeyChanged:
         return KeyChanged(False, 0)
     if command.if_version not in (None, old.version):
         return KeyChanged(False, old.version)
-    state.maps.remove(place, old)
+    state.memory(Maps).remove(place, old)
     return KeyChanged(True, 0)
 
 
 def clear_map(state: State, command: ClearMap) -> Cleared:
     """Deletes as many keys as one entry should read."""
-    maps, deleted = state.maps, 0
+    maps, deleted = state.memory(Maps), 0
     size_before = maps.size
     for place, pair in maps.scan(place_of(command.map), None):
         maps.remove(place, pair)
@@ -122,7 +120,7 @@ def clear_map(state: State, command: ClearMap) -> Cleared:
 
 
 def _living(state: State, place: bytes) -> Stored | None:
-    pair = state.maps.find(place)
+    pair = state.memory(Maps).find(place)
     return pair if pair is not None and pair.lives(state.elapsed) else None
 
 
@@ -132,7 +130,7 @@ def _deadline(state: State, ttl_ms: int | None) -> int:
 
 def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | None:
     """Stores a pair under the next version, if there is room or evictable pairs give way."""
-    maps, size_max = state.maps, state.settings.retention_size_max
+    maps, size_max = state.memory(Maps), state.settings.retention_size_max
     make_room = _make_room if state.runs(ALL_OR_NOTHING_LEVEL) else _evict_one_by_one
     if not make_room(state, place, size_of(place, pair.value)):
         text = f"maps hold {maps.size} bytes, and may hold {size_max} (retention_max_bytes)"
@@ -145,7 +143,7 @@ def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | Non
 
 def _make_room(state: State, place: bytes, size: int) -> bool:
     """Makes room for a pair of `size` bytes, or changes nothing and returns False."""
-    maps, size_max = state.maps, state.settings.retention_size_max
+    maps, size_max = state.memory(Maps), state.settings.retention_size_max
     if maps.size + size <= size_max:
         return True
     old = maps.find(place)
@@ -164,7 +162,7 @@ def _make_room(state: State, place: bytes, size: int) -> bool:
 
 def _evict_one_by_one(state: State, _place: bytes, size: int) -> bool:
     """As `_make_room` before its feature level: what it has evicted stays evicted."""
-    maps, size_max = state.maps, state.settings.retention_size_max
+    maps, size_max = state.memory(Maps), state.settings.retention_size_max
     evicted = 0
     while maps.size + size > size_max:
         if size > size_max or evicted == ADVANCE_LIMIT or not maps.evict():

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Feature
+from taskq.machine.live.feature import Feature, Limit
+from taskq.machine.live.state import State
 from taskq.machine.maps.changes import add_to_key, clear_map, delete_key, once, set_key
-from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, HEAD, PAIR
+from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, HEAD, PAIR, Maps
 from taskq.machine.maps.questions import get_keys, list_keys, list_maps
 from taskq.machine.maps.tally import MapTally
 from taskq.machine.records.due import NEVER
 from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys, ListMaps, SetKey
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
 
 
 def _by_map(_state: State, message: Any, limit: Limit) -> Refusal | None:
@@ -37,12 +34,13 @@ MAPS = Feature(
         **dict.fromkeys((SetKey, AddToKey, DeleteKey, ClearMap, GetKeys, ListKeys), _by_map),
         ListMaps: lambda _state, _message, _limit: None,  # the answer leaves the others out
     },
+    memory=Maps,
     growing=(SetKey, AddToKey),
     listings=(ListKeys, ListMaps),
-    next_due=lambda state: (state.maps.next_deadline(), NEVER),
+    next_due=lambda state: (state.memory(Maps).next_deadline(), NEVER),
     # Half of an entry's work at most: a wave of TTLs must not hold back tasks that are due.
-    advance=lambda state, limit: state.maps.expire(state.elapsed, (limit + 1) // 2),
-    settle=lambda state: state.maps.save(),
+    advance=lambda state, limit: state.memory(Maps).expire(state.elapsed, (limit + 1) // 2),
+    settle=lambda state: state.memory(Maps).save(),
     families=(PAIR, HEAD, DUE, DUE_EVICTABLE),
     tally=MapTally,
 )

@@ -20,7 +20,7 @@ from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.records.due import NEVER, Due, DueIndex
 from taskq.machine.records.keys import u64
 from taskq.machine.records.record import pack, unpack
-from taskq.machine.records.view import View
+from taskq.machine.records.view import View, pairs_of
 
 PAIR, HEAD, DUE, DUE_EVICTABLE = b"M", b"N", b"O", b"P"
 END = b"\x01"
@@ -101,13 +101,8 @@ class Maps:
 
     def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, Stored]]:
         """Places and pairs in order, whether they live or not."""
-        while True:
-            found = self._view.scan(prefix, after, _SCAN_COUNT)
-            for place, record in found:
-                yield place, Stored(*unpack(record))
-            if len(found) < _SCAN_COUNT:
-                return
-            after = found[-1][0]
+        for place, record in pairs_of(self._view, prefix, after, _SCAN_COUNT):
+            yield place, Stored(*unpack(record))
 
     def count_of(self, name: str) -> int:
         """How many keys a map has."""

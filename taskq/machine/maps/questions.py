@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ENTRY_SIZE_MAX, LIST_SCAN_MAX
-from taskq.machine.maps.memory import HEAD, place_of, size_of
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.maps.memory import HEAD, Maps, place_of, size_of
 from taskq.machine.reads.name_ranges import prefix_of
 from taskq.machine.records.record import unpack
 from taskq.messages.maps import (
@@ -20,10 +20,6 @@ from taskq.messages.maps import (
     Pair,
 )
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
-
 # Bytes that one answer reads. Its first pair may be larger.
 ANSWER_SIZE_MAX = ENTRY_SIZE_MAX
 
@@ -32,7 +28,7 @@ def get_keys(state: State, question: GetKeys, _limit: Limit | None = None) -> Fo
     """The keys that live and are new enough."""
     pairs, size, looked_at = [], 0, 0
     for key in question.keys:
-        pair = state.maps.find(place_of(question.map, key))
+        pair = state.memory(Maps).find(place_of(question.map, key))
         if pair is not None:
             size += len(pair.value)
             if size > ANSWER_SIZE_MAX and looked_at:
@@ -40,17 +36,17 @@ def get_keys(state: State, question: GetKeys, _limit: Limit | None = None) -> Fo
             if pair.version > question.newer_than and pair.lives(state.elapsed):
                 pairs.append(Pair(key, pair.value, pair.version))
         looked_at += 1
-    return FoundKeys(pairs, looked_at, state.token, state.maps.count_of(question.map))
+    return FoundKeys(pairs, looked_at, state.token, state.memory(Maps).count_of(question.map))
 
 
 def list_keys(state: State, question: ListKeys, _limit: Limit | None = None) -> KeyPage:
     """A page of the keys that live."""
     pairs: list[Pair] = []
-    if not state.maps.count_of(question.map):
+    if not state.memory(Maps).count_of(question.map):
         return KeyPage(pairs, None)  # spares a walk over deleted records
     start, size, key = len(place_of(question.map)), 0, None
     after = None if question.after is None else place_of(question.map, question.after)
-    found = state.maps.scan(place_of(question.map, question.prefix), after)
+    found = state.memory(Maps).scan(place_of(question.map, question.prefix), after)
     for seen, (place, pair) in enumerate(found):
         size += size_of(place, pair.value)
         if (
@@ -79,7 +75,7 @@ def list_maps(state: State, question: ListMaps, limit: Limit | None = None) -> M
     if len(views) <= question.limit and len(found) < count_max:
         return MapPage(views, None)
     if not views:
-        text = "too many maps of others are in the way: list them with a key for all queues"
+        text = "too many maps are outside the key's pattern: use a key for all queues"
         return refuse(ErrorCode.PERMISSION_DENIED, text)
     del views[question.limit :]
     return MapPage(views, views[-1].map)

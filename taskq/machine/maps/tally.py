@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from taskq.machine.live.feature import Tally
 from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, END, HEAD, PAIR, Stored, name_in, size_of
 from taskq.machine.records.keys import u64
 from taskq.machine.records.record import pack, unpack
 
 
-class MapTally:
+class MapTally(Tally):
     """Each sum is what the pairs ask for, less what is there."""
 
     def __init__(self) -> None:
@@ -45,6 +46,6 @@ class MapTally:
     def mistakes(self) -> Iterator[str]:
         """What does not add up."""
         if self._total or self._counts or self._sizes or self._ends:
-            yield "the keys of maps are not those that are counted"
+            yield "the keys of maps do not match their counts"
         if self._deadlines:
-            yield "the ends of TTLs in maps are not those of their keys"
+            yield "the TTL deadlines in maps do not match their keys"

@@ -6,14 +6,11 @@ each start of a node, and only differences between two looks say something.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from taskq.machine.flow.questions import fronts_of
+from taskq.machine.live.queue import Queue
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
-
-if TYPE_CHECKING:
-    from taskq.machine.live.queue import Queue
-    from taskq.machine.live.state import State
 
 # Priorities of one queue that are looked at for its oldest task: programs use three.
 _PRIORITY_COUNT = 4
@@ -44,7 +41,7 @@ def oldest_sequence(state: State, queue: Queue) -> int | None:
         return None
     prefix = queue.window.prefix
     place = keys.before(queue.low)
-    fronts = fronts_of(state, queue.name)
+    fronts = state.lines.fronts(state, queue.name)
     oldest = min((keys.from_place(one[: keys.PLACE_SIZE])[1] for one in fronts), default=None)
     for _ in range(1 if queue.ageing_ms else _PRIORITY_COUNT):
         found = state.view.scan(prefix, prefix + place, 1)

@@ -2,7 +2,7 @@
 
     scheduled, retrying      its time has not come                (`until_wall_ms`)
     ready   queue paused     PAUSED
-            held back        by a block, a limit or its lane (`flow/questions.py`)
+            held back        by a feature: a block, a limit, its lane
             nobody serves it NO_WORKER
             else             QUEUED: so many are before it, so many workers are busy
     leased                   RUNNING                              (`since_wall_ms`)
@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from functools import cached_property
-from typing import TYPE_CHECKING
 
-from taskq.machine.flow.deadlocks import Deadlocks
-from taskq.machine.flow.questions import fronts_of, successor_cause, what_holds
-from taskq.machine.flow.traffic import startable_count
+from taskq.commands import ExplainQueues, ExplainTasks
+from taskq.machine.live.feature import Limit
 from taskq.machine.live.queue import Queue
+from taskq.machine.live.state import State
+from taskq.machine.reads.name_ranges import covers
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.ending import last_line
@@ -34,11 +34,6 @@ from taskq.machine.store.task import (
     Task,
 )
 from taskq.results import Cause, Explained, WaitCode
-
-if TYPE_CHECKING:
-    from taskq.commands import ExplainQueues, ExplainTasks
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
 
 # Ready tasks that one question counts, over all its queues: before a task further behind there are
 # "at least" so many. A thousand take 2 ms.
@@ -58,10 +53,7 @@ NOTHING = Cause(WaitCode.NONE.value)
 def explain_tasks(state: State, command: ExplainTasks, limit: Limit | None = None) -> Explained:
     """Why tasks wait, in the order in which they were named."""
     tasks = [state.tasks.load(task_id) for task_id in command.task_ids]
-    known = [
-        task if task is not None and (limit is None or limit.covers(task.queue)) else None
-        for task in tasks
-    ]
+    known = [task if task and covers(limit, task.queue) else None for task in tasks]
     return Explained(causes_of(state, known, limit, AHEAD_COUNT_MAX), state.wall)
 
 
@@ -71,8 +63,7 @@ def explain_queues(state: State, command: ExplainQueues, limit: Limit | None = N
     causes = []
     for name in command.queues:
         queue = state.queues.find(name)
-        known = queue is not None and (limit is None or limit.covers(name))
-        causes.append(_of_queue(look, queue) if queue is not None and known else NOTHING)
+        causes.append(_of_queue(look, queue) if queue and covers(limit, name) else NOTHING)
     return Explained(causes, state.wall)
 
 
@@ -84,10 +75,10 @@ def causes_of(
     look = _Look(state, limit)
     ready = [task for task in tasks if task is not None and task.state == READY]
     look.count_ahead(ready, ahead_max)
-    deadlocks = Deadlocks(state)
+    stuck = state.ask("deadlocked", list(filter(None, tasks))) or ()
     causes = [NOTHING if task is None else _of_task(look, task) for task in tasks]
     return [
-        cause._replace(deadlock=True) if task is not None and deadlocks.holds(task) else cause
+        cause._replace(deadlock=True) if task is not None and task.id in stuck else cause
         for task, cause in zip(tasks, causes, strict=True)
     ]
 
@@ -126,7 +117,7 @@ class _Look:
     def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
         """The places of the first ready tasks of a queue or line: up to one, at most so many."""
         prefix = keys.ready_prefix(queue.name, line)
-        low = self.state.flow.lines[line].front[0][: keys.PLACE_SIZE] if line else queue.low
+        low = self.state.lines.front(self.state, line)[: keys.PLACE_SIZE] if line else queue.low
         places = [keys.before(low)]
         while len(places) <= count_max and places[-1] < until:
             count = min(_SCAN_COUNT, count_max + 1 - len(places))
@@ -178,7 +169,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
     if task.state == READY:
         cause = look.of_queue(state.queues.by_name[task.queue])
         if cause.code != WaitCode.PAUSED:
-            cause = what_holds(state, task) or cause
+            cause = state.ask("cause", task) or cause
         if cause.code == WaitCode.QUEUED:
             ahead, more = look.ahead(task)
             cause = cause._replace(ahead=ahead, more_ahead=more)
@@ -196,7 +187,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
         )
     if task.state == SCHEDULED:
         if task.due_clock == NO_DUE:
-            return successor_cause(state, task)
+            return state.ask("cause", task) or Cause(WaitCode.SCHEDULED.value, task.queue)
         code = WaitCode.SCHEDULED
         if task.token and task.outcome == DID_RELEASE:
             code = WaitCode.UNKNOWN_NAME if task.unknown_releases else WaitCode.RELEASED
@@ -232,13 +223,12 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
     prefix = queue.window.prefix
     found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
     fronts = [key[len(prefix) :] + task_id for key, task_id in found]
-    fronts += fronts_of(look.state, queue.name)
+    fronts += look.state.lines.fronts(look.state, queue.name)
     first = look.state.tasks.load(min(fronts)[keys.PLACE_SIZE :]) if fronts else None
     if first is None:
         return cause
-    bands = look.state.flow.bands.get(queue.name, {})
-    if not queue.paused and not startable_count(bands, queue.ready):
-        cause = what_holds(look.state, first) or cause
+    if not queue.paused and not look.state.lines.startable_count(look.state, queue):
+        cause = look.state.ask("cause", first) or cause
     return cause._replace(since_wall_ms=first.submitted_wall, ready=queue.ready)
 
 

@@ -12,22 +12,20 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
+from taskq.commands import ListFailures
 from taskq.limits import FAILURE_SCAN_MAX, MIB
 from taskq.machine.live import age
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
 from taskq.machine.reads.causes import last_error
+from taskq.machine.reads.name_ranges import asked_queue, covers
 from taskq.machine.reads.queries import has_dead
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.results import FailureGroup, FailurePage
-
-if TYPE_CHECKING:
-    from taskq.commands import ListFailures
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
 
 # A page ends once it has looked at so many bytes of heads and errors.
 _SIZE_MAX = 8 * MIB
@@ -61,13 +59,12 @@ def split_error(line: str) -> tuple[str, str]:
 
 def list_failures(state: State, command: ListFailures, limit: Limit | None = None) -> FailurePage:
     """A page of failures, grouped."""
-    queue = command.queue
-    if queue is None and limit is not None:
-        queue = limit.only
+    queue = asked_queue(command.queue, limit)
     page = _Page(state, command.since_wall_ms)
     after = command.after or _IN_RETRYING
     if after[:1] == _IN_RETRYING:
-        wanted, found = RETRYING, _retrying(state, queue, after[1:])
+        wanted = RETRYING
+        found = state.tasks.find(Wanted(RETRYING, queue, None), after[1:], HEADS_AT_ONCE)
     elif queue is not None and not has_dead(state, queue):
         return page.end(None)
     else:
@@ -79,24 +76,13 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
             page.count += 1
             if task is None or task.state != wanted or queue not in (None, task.queue):
                 continue
-            if limit is None or limit.covers(task.queue):
+            if covers(limit, task.queue):
                 page.add(task)
         if page.size > _SIZE_MAX:
             return page.end(after)
     if page.count == FAILURE_SCAN_MAX:
         return page.end(after)
     return page.end(_IN_DEAD if after[:1] == _IN_RETRYING else None)
-
-
-def _retrying(state: State, queue: str | None, after: bytes) -> Iterator[bytes]:
-    """Ids greater than `after` of tasks that may be retrying."""
-    index = state.tasks.index
-    if index is not None and index.complete:
-        yield from index.find(Wanted(RETRYING, queue, None), after)
-        return
-    while found := state.tasks.scan_ids(after, HEADS_AT_ONCE):
-        after = found[-1]
-        yield from found
 
 
 def _dead(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:

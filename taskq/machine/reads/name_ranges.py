@@ -1,17 +1,25 @@
-"""Parts of sorted lists of names, found without looking at the other names."""
+"""The names that an asker may know of, found without looking at the other names."""
 
 from __future__ import annotations
 
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from taskq.machine.reads.queries import Limit
+from taskq.machine.live.feature import Limit
 
 # Greater than any character of a name.
 BEHIND = "\U0010ffff"
+
+
+def covers(limit: Limit | None, queue: str) -> bool:
+    """Whether the asker may know of a queue."""
+    return limit is None or limit.covers(queue)
+
+
+def asked_queue(queue: str | None, limit: Limit | None) -> str | None:
+    """The queue that a question names, else the only one that the asker may know of, or None."""
+    return limit.only if queue is None and limit is not None else queue
 
 
 def prefix_of(limit: Limit | None) -> str:

@@ -10,8 +10,17 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
-from typing import TYPE_CHECKING, Protocol
 
+from taskq.commands import (
+    DescribeTask,
+    FindTasks,
+    GetStats,
+    ListDead,
+    ListQueues,
+    ListTasks,
+    ListWorkers,
+    QueryStatus,
+)
 from taskq.errors import Refusal
 from taskq.limits import (
     ATTEMPT_HISTORY_MAX,
@@ -22,19 +31,15 @@ from taskq.limits import (
     WORKER_QUEUES_SHOWN,
     WORKER_TASKS_SHOWN,
 )
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.live.worker import Worker
 from taskq.machine.reads.causes import causes_of, due_wall_ms
-from taskq.machine.reads.name_ranges import covered_names
+from taskq.machine.reads.name_ranges import asked_queue, covered_names, covers
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
-from taskq.machine.store.task import (
-    COMPLETED,
-    DID_COMPLETE,
-    ENDED_STATES,
-    LEASED,
-    Task,
-    no_task,
-)
+from taskq.machine.store.task import COMPLETED, DID_COMPLETE, ENDED_STATES, LEASED, Task, no_task
 from taskq.machine.store.task_index import EVERYTHING, Kind, Wanted
 from taskq.results import (
     Attempt,
@@ -51,41 +56,6 @@ from taskq.results import (
     WorkerView,
 )
 from taskq.terms import NO_TERMS, write_terms
-
-if TYPE_CHECKING:
-    from taskq.commands import (
-        DescribeTask,
-        FindTasks,
-        GetStats,
-        ListDead,
-        ListQueues,
-        ListTasks,
-        ListWorkers,
-        QueryStatus,
-    )
-    from taskq.machine.live.state import State
-    from taskq.machine.live.worker import Worker
-
-
-class Limit(Protocol):
-    """What the asker may know of. `only`: the queue if it is a single one, else None."""
-
-    @property
-    def only(self) -> str | None: ...
-
-    @property
-    def pattern(self) -> str: ...
-
-    @property
-    def mark(self) -> bytes:
-        """What the ids of its workers begin with."""
-
-    def covers(self, queue: str, /) -> bool:
-        """Whether of this queue and its tasks."""
-
-    def holds(self, worker_id: bytes, /) -> bool:
-        """Whether of this worker."""
-
 
 # A page ends with the task that exceeds this: error texts and headers can make one task 1.6 MiB.
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
@@ -108,7 +78,7 @@ def query_status(
 ) -> TaskView | Refusal:
     """All that is known of a task. Refused: NOT_FOUND."""
     task = state.tasks.load(command.task_id)
-    if task is None or (limit is not None and not limit.covers(task.queue)):
+    if task is None or not covers(limit, task.queue):
         return no_task(command.task_id)
     has_result = command.with_result and task.result_size >= 0
     return _view(state, task, state.tasks.result_of(task) if has_result else None)
@@ -119,7 +89,7 @@ def describe_task(
 ) -> TaskDetails | Refusal:
     """All that is known of a task, but for its result. Refused: NOT_FOUND."""
     task = state.tasks.load(command.task_id)
-    if task is None or not _covers(limit, task.queue):
+    if task is None or not covers(limit, task.queue):
         return no_task(command.task_id)
     hidden = HIDE_ARGS_HEADER in task.headers
     payload = None
@@ -181,10 +151,7 @@ def _attempts(state: State, task: Task) -> list[Attempt]:
 
 def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> TaskPage:
     """Tasks in the order of their ids, or with `newest` the greatest id first."""
-    queue = command.queue
-    if queue is None and limit is not None:
-        queue = limit.only
-    wanted = Wanted(command.state, queue, command.name)
+    wanted = Wanted(command.state, asked_queue(command.queue, limit), command.name)
     index = state.tasks.index
     if index is None or not index.complete:
         return _look_through(state, command, wanted, limit)
@@ -204,7 +171,7 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
             task = state.tasks.load(task_id)
             assert task is not None, "an index with a task that is not there"
             room, steps = room - task.head_size, steps - _PASSED_COUNT
-            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue):
                 page.add(task)
         if page.is_full or room < 0 or steps <= 0:
             return TaskPage(page.tasks, task_id)
@@ -215,19 +182,14 @@ def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> 
     """Tasks whose ids lie between two."""
     first = int.from_bytes(command.first)
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
-    index = state.tasks.index
-    if index is not None and index.complete:
-        found: Iterable[bytes] = index.find(EVERYTHING, after)
-    else:
-        found = state.tasks.scan_ids(after, _FIND_SCAN_COUNT)
     ids: list[bytes] = []
-    for count, task_id in enumerate(found, 1):
+    for count, task_id in enumerate(state.tasks.find(EVERYTHING, after, _FIND_SCAN_COUNT), 1):
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:
             return FoundTasks(ids, True)
         task = state.tasks.load(task_id)
-        if task is not None and _covers(limit, task.queue):
+        if task is not None and covers(limit, task.queue):
             ids.append(task_id)
         if count == _FIND_SCAN_COUNT:
             return FoundTasks(ids, True)
@@ -253,7 +215,7 @@ def _look_through(
         count = 0
         for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
             after, room, count = task.id, room - size, count + 1
-            if wanted.fits(Kind(task.state, task.queue, task.name)) and _covers(limit, task.queue):
+            if wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue):
                 page.add(task)
                 if page.is_full:
                     return TaskPage(page.tasks, after)
@@ -284,16 +246,9 @@ class _Page:
         return len(self.tasks) == self._count_max or self._room < 0
 
 
-def _covers(limit: Limit | None, queue: str) -> bool:
-    """Whether the asker may know of a queue."""
-    return limit is None or limit.covers(queue)
-
-
 def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> TaskPage:
     """Dead tasks, those that died first first."""
-    name = command.queue
-    if name is None and limit is not None:
-        name = limit.only
+    name = asked_queue(command.queue, limit)
     if name is not None and not has_dead(state, name):
         return TaskPage([], None)
     page = _Page(state, command.limit)
@@ -302,7 +257,7 @@ def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> Ta
         task = state.tasks.load(place[-ID_SIZE:])
         assert task is not None, "a retention index without a task"
         room -= task.head_size
-        if name in (None, task.queue) and _covers(limit, task.queue):
+        if name in (None, task.queue) and covers(limit, task.queue):
             page.add(task)
         if page.is_full or room < 0 or count == LIST_SCAN_MAX:
             return TaskPage(page.tasks, place)

@@ -49,7 +49,7 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
         elapsed, wall, coded = unpack_array(memoryview(entry)[1:])
         return elapsed, wall, [_command(code, fields) for code, fields in coded]
     except (KeyError, *UNPACK_ERRORS) as error:
-        text = f"it holds what no version makes at feature level {level} ({error!r:.200})"
+        text = f"it is not a valid entry of feature level {level} ({error!r:.200})"
         raise UnreadableEntry(text) from error
 
 

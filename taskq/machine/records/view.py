@@ -6,7 +6,7 @@ A node's view is an overlay over LevelDB (`cluster/storage`); tests and simulati
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 
@@ -52,6 +52,18 @@ class View(Protocol):
     ) -> list[tuple[bytes, bytes]]:
         """At most `limit` pairs whose keys start with `prefix` and are less than `before` (None:
         all), the greatest first. For questions alone."""
+
+
+def pairs_of(
+    view: View, prefix: bytes, after: bytes | None, count: int
+) -> Iterator[tuple[bytes, bytes]]:
+    """As `View.scan` without a limit. It reads `count` pairs at a time."""
+    while True:
+        found = view.scan(prefix, after, count)
+        yield from found
+        if len(found) < count:
+            return
+        after = found[-1][0]
 
 
 class MemoryView:

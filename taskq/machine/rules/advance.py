@@ -6,17 +6,15 @@ Nothing expires by itself: a token is valid until an `Advance` (or an outcome) t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from taskq.commands import Advance, DeregisterWorker
 from taskq.limits import ADVANCE_LIMIT
-from taskq.machine.features import FEATURES
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.rules.dead_letter import bury
 from taskq.machine.rules.ending import (
-    TTL_ENDED,
     cancel_if_replaced,
     cancel_now,
-    end_waiting,
+    expire,
+    finish,
     record_attempt,
     return_to_place,
 )
@@ -25,12 +23,8 @@ from taskq.machine.rules.release import release_run
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.rules.schedule import promote
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import EXPIRED, WAS_TAKEN
+from taskq.machine.store.task import DEAD, WAS_TAKEN
 from taskq.results import Deregistered, Done
-
-if TYPE_CHECKING:
-    from taskq.commands import Advance, DeregisterWorker
-    from taskq.machine.live.state import State
 
 
 def advance(state: State, command: Advance) -> Done:
@@ -38,9 +32,9 @@ def advance(state: State, command: Advance) -> Done:
     limit = command.limit
     limit -= _bury_workers(state, limit)
     limit -= _expire_leases(state, limit)
-    for feature in FEATURES:
-        if feature.advance is not None and limit > 0:
-            limit -= feature.advance(state, limit)
+    for act in state.hooks["advance"]:
+        if limit > 0:
+            limit -= act(state, limit)
     limit -= promote(state, limit)
     _expire_waiting(state, limit)
     return Done()
@@ -55,10 +49,9 @@ def next_due(state: State) -> tuple[int, int]:
         state.indices[keys.TTL].next(),
     )
     wall = state.indices[keys.DUE_WALL].next()
-    for feature in FEATURES:
-        if feature.next_due is not None:
-            by_elapsed, by_wall = feature.next_due(state)
-            elapsed, wall = min(elapsed, by_elapsed), min(wall, by_wall)
+    for due in state.hooks["next_due"]:
+        by_elapsed, by_wall = due(state)
+        elapsed, wall = min(elapsed, by_elapsed), min(wall, by_wall)
     return elapsed, wall
 
 
@@ -116,7 +109,8 @@ def _lose(state: State, lease: Lease, why: str) -> None:
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif task.expiries > state.settings.max_lease_expiries:
-        bury(state, task, f"{task.expiries} leases ended without an outcome, the last: {why}")
+        reason = f"{task.expiries} leases ended without an outcome, the last: {why}"
+        finish(state, task, DEAD, reason)
     elif not cancel_if_replaced(state, task):
         return_to_place(state, task)
     state.tasks.save(task)
@@ -127,7 +121,7 @@ def _expire_waiting(state: State, limit: int) -> None:
         task = state.tasks.load(due.rest)
         assert task is not None, "a TTL without a task"
         task.ttl_deadline = 0
-        end_waiting(state, task, EXPIRED, TTL_ENDED)
+        expire(state, task)
 
 
 def deregister_worker(state: State, command: DeregisterWorker) -> Deregistered:

@@ -2,28 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.commands import CancelTask, PurgeQueue
+from taskq.errors import Refusal
 from taskq.limits import LIST_SCAN_MAX
-from taskq.machine.flow.traffic import lined_up
+from taskq.machine.live.queue import no_queue
 from taskq.machine.live.state import CancelWanted, State
 from taskq.machine.records import keys
-from taskq.machine.rules.ending import cancel_now, end_waiting, record_attempt
+from taskq.machine.rules.ending import cancel_now, cancel_waiting, record_attempt
 from taskq.machine.rules.outcome import end_lease
-from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import (
-    CANCELLED,
-    LEASED,
-    WAITING_STATES,
-    WAS_TAKEN,
-    Task,
-    no_task,
-)
+from taskq.machine.store.task import LEASED, WAITING_STATES, WAS_TAKEN, Task, no_task
 from taskq.results import CancelReply, Purged
-
-if TYPE_CHECKING:
-    from taskq.commands import CancelTask, PurgeQueue
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
@@ -34,14 +22,14 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
     if task is None:
         return no_task(command.task_id)
     if task.state in WAITING_STATES:
-        end_waiting(state, task, CANCELLED, "cancelled")
+        cancel_waiting(state, task, "cancelled")
     elif task.state == LEASED:
-        lease = state.leases.by_token[task.token]
-        _cancel_running(state, task, lease, force=command.force)
+        _cancel_running(state, task, force=command.force)
     return CancelReply(task.state, task.state == LEASED)
 
 
-def _cancel_running(state: State, task: Task, lease: Lease, *, force: bool) -> None:
+def _cancel_running(state: State, task: Task, *, force: bool) -> None:
+    lease = state.leases.by_token[task.token]
     state.cancels.append(CancelWanted(task.id, task.token, lease.worker_id))
     if force:
         end_lease(state, task, lease, WAS_TAKEN)
@@ -57,19 +45,19 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
     """Cancels at most `limit` waiting tasks of a queue, the ready ones first; never leased ones."""
     queue = state.queues.find(command.queue)
     if queue is None:
-        return refuse(ErrorCode.NOT_FOUND, f"there is no queue {command.queue}")
+        return no_queue(command.queue)
     limit = min(command.limit, LIST_SCAN_MAX)
     prefix = queue.window.prefix
     ready = state.view.scan(prefix, prefix + keys.before(queue.low), limit)
     if ready:
         queue.took(ready[-1][0][len(prefix) :])
     ids = [task_id for _, task_id in ready]
-    ids += lined_up(state, command.queue, limit - len(ids))
+    ids += state.lines.ready_ids(state, command.queue, limit - len(ids))
     prefix = keys.waiting_prefix(command.queue)
     waiting = state.view.scan(prefix, None, limit - len(ids)) if len(ids) < limit else []
     ids += [key[len(prefix) :] for key, _ in waiting]
     for task_id in ids:
         task = state.tasks.load(task_id)
         assert task is not None, "an index without a task"
-        end_waiting(state, task, CANCELLED, "purged")
+        cancel_waiting(state, task, "purged")
     return Purged(len(ids), queue.by_state.waiting > 0)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
+from taskq.commands import ClaimTask, SkipTokens
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import (
     CLAIM_COUNT_MAX,
@@ -17,30 +18,26 @@ from taskq.limits import (
     LEASES_PER_WORKER_MAX,
     LIMITS_HEADER,
 )
-from taskq.machine.flow.reservations import reserve_for
-from taskq.machine.flow.rules import open_limits
-from taskq.machine.flow.traffic import count_run, is_blocked, line_up, next_line, step_out
 from taskq.machine.live.moves import move
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.ready import leave_ready
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import stop_ttl
-from taskq.machine.records import keys
-from taskq.machine.rules.ending import expire_if_over
+from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
 from taskq.machine.store.task import LEASED, READY, Task
 from taskq.machine.store.tasks import Upcoming
 from taskq.results import Claimed, ClaimedTask, Done
 from taskq.terms import Terms
 
-if TYPE_CHECKING:
-    from taskq.commands import ClaimTask, SkipTokens
-    from taskq.machine.live.state import State
-
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
 _EXPIRED_MAX: Final = 100
 # The same for blocked tasks that it moves out of the way, and for limits whose time has come.
 _SET_ASIDE_MAX: Final = 1_000
 _OPENED_MAX = 100
+# Compiled code would look both up for each task.
+_NEW: Final[Any] = tuple.__new__
+_CLAIMED_TASK: Final[Any] = ClaimedTask
 
 
 class Granted:
@@ -64,7 +61,7 @@ def why_no_claim(command: ClaimTask) -> Refusal | None:
     answer has come, which would forget claims that are yet to be made."""
     if command.lowest_unanswered <= command.claim_number:
         return None
-    text = f"lowest_unanswered: at most the claim's own number, {command.claim_number}"
+    text = f"lowest_unanswered: must not exceed the claim's own number, {command.claim_number}"
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
@@ -89,7 +86,7 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
     room = LEASES_PER_WORKER_MAX - worker.leased
     if room <= 0:
-        text = f"this worker holds {LEASES_PER_WORKER_MAX} tasks; a heartbeat can name no more"
+        text = f"this worker holds {LEASES_PER_WORKER_MAX} tasks, which is the maximum"
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
     claim = Claim(worker, command.claim_number, state.wall, state.elapsed)
     _take(state, claim, command, min(count_max, room))
@@ -101,28 +98,29 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     room = FRAME_SIZE_MAX - FRAME_MARGIN
     expired_max, aside_max = _EXPIRED_MAX, _SET_ASIDE_MAX
-    flow = state.flow
-    if flow.bands:
-        open_limits(state, _OPENED_MAX)
+    if state.watches_all:
+        state.lines.open_due(state, _OPENED_MAX)
     for name in command.queues:
         queue = state.queues.find(name)
         if queue is None or queue.paused:
             continue
         lease_ms = command.lease_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
         upcoming = queue.window.upcoming
+        has_lines = state.watches_all and state.lines.concerns(state, name)
         if claim.leases:
             claim.plain = False  # those of this queue may be longer or shorter
         while len(claim.leases) < count_max and expired_max and aside_max:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
-            if flow.blocks and task is not None and is_blocked(state, task):
+            if has_lines and task is not None and state.lines.wants(state, task):
                 _set_aside(state, task)
                 aside_max -= 1
                 continue
-            if flow.bands and name in flow.bands:
+            if has_lines:
                 task = _in_turn(state, queue, task)
             if task is None:
                 break
-            if task.ttl_deadline and expire_if_over(state, task):
+            if 0 < task.ttl_deadline <= state.elapsed:
+                expire(state, task)
                 expired_max -= 1
                 continue
             # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
@@ -139,7 +137,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
 def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | None:
     """The first ready task of a queue outside of lines; places that were left are dropped.
     `count`: how many tasks the claim still wants."""
-    while (found := queue.window.pop(queue.ready)) is not None:
+    while (found := queue.window.pop(queue.by_state.ready)) is not None:
         place, task_id = found
         task = state.tasks.load_next(task_id, upcoming, count)
         if task is not None and task.state == READY and task.place == place and not task.line:
@@ -151,20 +149,18 @@ def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | 
 def _set_aside(state: State, task: Task) -> None:
     """A task that was ready before it was blocked goes into a line, where no claim meets it."""
     leave_ready(state, task)
-    line_up(state, task)
+    state.lines.enter(state, task)
     state.tasks.save(task)
 
 
 def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
     """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
-    if queue.name in state.flow.asking:
-        reserve_for(state, queue.name, plain)
-    line = next_line(state, state.flow.bands[queue.name], plain)
-    if line is None:
+    task_id: bytes = state.lines.next_in_turn(state, queue.name, plain)
+    if not task_id:
         return plain
     if plain is not None:
         queue.window.push(plain.place, plain.id)
-    task = state.tasks.load(line.front[0][keys.PLACE_SIZE :])
+    task = state.tasks.load(task_id)
     assert task is not None, "a line without its task"
     return task
 
@@ -172,7 +168,7 @@ def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
 def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     stop_ttl(state, task)
     if task.line:
-        step_out(state, task)
+        state.lines.take(state, task)
     else:
         leave_ready(state, task)
     move(state, task, LEASED)
@@ -184,8 +180,7 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
         deadline = min(deadline, run_deadline)
         claim.plain = False
     state.leases.begin(Lease(claim, state.token, task.id, lease_ms, deadline, run_deadline), task)
-    if state.flow.bands:
-        count_run(state, task, 1)
+    state.tell("started", task)
 
 
 def with_payloads(state: State, granted: Granted) -> Claimed:
@@ -203,7 +198,7 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
         )
         # fmt: on
-        tasks.append(tuple.__new__(ClaimedTask, fields))  # the call takes twice as long
+        tasks.append(_NEW(_CLAIMED_TASK, fields))  # the call takes twice as long
     return tuple.__new__(Claimed, (tasks, granted.max_tasks))
 
 

@@ -2,28 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from taskq.commands import DeleteDead, RedriveDead
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow.submits.unique import retake_key
-from taskq.machine.flow.traffic import join_line
 from taskq.machine.live.age import died_at
 from taskq.machine.live.ready import make_ready
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
-from taskq.machine.rules.ending import finish
 from taskq.machine.rules.removal import remove_task
 from taskq.machine.store.task import DEAD, Task, no_task, shown
 from taskq.results import BatchReply, Done
-
-if TYPE_CHECKING:
-    from taskq.commands import DeleteDead, RedriveDead
-    from taskq.machine.live.state import State
-
-
-def bury(state: State, task: Task, reason: str) -> None:
-    """The task is dead. The caller saves it."""
-    finish(state, task, DEAD, reason)
 
 
 def redrive_dead(state: State, command: RedriveDead) -> BatchReply:
@@ -44,12 +32,9 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
     task = _dead(state, task_id)
     if isinstance(task, Refusal):
         return task
-    terms = task.terms
-    if terms is not None:
-        if terms.unique and (refusal := retake_key(state, task, terms)) is not None:
-            return refusal
-        if terms.lane or terms.limits:
-            join_line(state, task)
+    refusal: Refusal | None = state.ask("redrive", task)
+    if refusal is not None:
+        return refusal
     state.indices[keys.DEAD].remove(died_at(state, task), task.id)
     task.retries = task.expiries = task.unknown_releases = 0
     task.cancel_requested = False
@@ -68,6 +53,7 @@ def _delete(state: State, task_id: bytes) -> Done | Refusal:
         return task
     state.indices[keys.DEAD].remove(died_at(state, task), task.id)
     remove_task(state, task)
+    state.tasks.forgotten_ids.save()
     return Done()
 
 

@@ -6,27 +6,19 @@ at once, but for dead tasks, which may be redriven.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
-from taskq.machine.flow.submits.unique import after_run, free_key
-from taskq.machine.flow.submits.webhooks import note_end
-from taskq.machine.flow.traffic import quit_line
 from taskq.machine.live import age
 from taskq.machine.live.moves import move
 from taskq.machine.live.ready import leave_ready, make_ready
-from taskq.machine.live.ttl import has_run_out, start_ttl, stop_ttl
+from taskq.machine.live.state import State
+from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
 from taskq.machine.store.task import CANCELLED, DEAD, EXPIRED, READY, Task, shown
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-
 # Of an error text, what the head keeps; the whole stands with the attempt.
 REASON_SIZE_MAX = 500
-TTL_ENDED = "TTL ended before a worker took it"
 
 
 def finish(state: State, task: Task, to: int, reason: str) -> None:
@@ -40,14 +32,7 @@ def finish(state: State, task: Task, to: int, reason: str) -> None:
         state.finished.add(task.id)
         state.tasks.delete_payload(task)
     state.ended.append(task.id)
-    if task.line:
-        quit_line(state, task)
-    terms = task.terms
-    if terms is not None:
-        if terms.unique:
-            free_key(state, task, terms)
-        if terms.notify:
-            note_end(state, task, terms.notify)
+    state.tell("ended", task)
 
 
 def cancel_now(state: State, task: Task, reason: str) -> None:
@@ -65,29 +50,25 @@ def leave_waiting(state: State, task: Task) -> None:
         leave_schedule(state, task)
 
 
-def end_waiting(state: State, task: Task, to: int, reason: str) -> None:
-    """Ends a waiting task as CANCELLED or EXPIRED, and saves it."""
+def cancel_waiting(state: State, task: Task, reason: str) -> None:
+    """Cancels a waiting task, and saves it."""
     leave_waiting(state, task)
-    if to == EXPIRED:
-        finish(state, task, EXPIRED, reason)
-        state.counters.expired += 1
-    else:
-        cancel_now(state, task, reason)
+    cancel_now(state, task, reason)
     state.tasks.save(task)
 
 
-def expire_if_over(state: State, task: Task) -> bool:
-    """Ends a waiting task if its TTL has run out. Returns whether it did."""
-    if not has_run_out(state, task):
-        return False
-    end_waiting(state, task, EXPIRED, TTL_ENDED)
-    return True
+def expire(state: State, task: Task) -> None:
+    """Ends a waiting task whose TTL has run out, and saves it."""
+    leave_waiting(state, task)
+    finish(state, task, EXPIRED, "TTL ended before a worker took it")
+    state.counters.expired += 1
+    state.tasks.save(task)
 
 
 def cancel_if_replaced(state: State, task: Task) -> bool:
     """A task would be tried again after a run. Cancels it instead if a later submit of its unique
     key has replaced it meanwhile, and returns whether it did. The caller saves it."""
-    successor: bytes = b"" if task.terms is None else after_run(state, task)
+    successor: bytes | None = None if task.terms is None else state.ask("replaced_by", task)
     if successor:
         cancel_now(state, task, f"replaced by {shown(successor)}")
     return bool(successor)

@@ -5,22 +5,18 @@ Named by (task id, token). The same again is answered the same; an older token i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from taskq.commands import TaskResult
+from taskq.commands import Ack, ExtendLease, TaskResult, TaskResults
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
-from taskq.machine.flow.traffic import count_run
+from taskq.machine.live.state import State
 from taskq.machine.rules.ending import finish
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import COMPLETED, DID_COMPLETE, DID_FAIL, LEASED, Task, no_task, shown
+from taskq.messages.flow import RetryAfter
 from taskq.results import BatchReply, Extended, OutcomeReply
-
-if TYPE_CHECKING:
-    from taskq.commands import Ack, ExtendLease, TaskResults
-    from taskq.machine.live.state import State
-    from taskq.messages.flow import RetryAfter
 
 # A result is read together with the task's headers and attempts: it must fit a frame with them.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -88,10 +84,7 @@ def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
     assert task.token == lease.token, "two leases of one task"
     state.leases.remove(lease)
     task.outcome = how
-    if state.flow.bands:
-        count_run(state, task, -1)
-    if state.flow.waits.count:
-        state.flow.waits.run_ended(lease.token)
+    state.tell("stopped", task)
 
 
 def _complete(
@@ -106,7 +99,7 @@ def _complete(
         text = f"result: {size} bytes; at most {state.settings.result_size_max} (result_size_max)"
         return refuse(ErrorCode.RESULT_TOO_LARGE, text)
     if size + task.head_size + task.history_size > CONTENT_SIZE_MAX and result is not None:
-        text = f"result: {size} bytes do not fit a frame beside headers and attempts"
+        text = f"result: {size} bytes do not fit in a frame with headers and attempts"
         return refuse(ErrorCode.RESULT_TOO_LARGE, text)
     end_lease(state, task, lease, DID_COMPLETE)
     if task.keep_result:
@@ -133,7 +126,7 @@ def stale(state: State, task_id: bytes) -> Refusal:
     """What a token that is not valid is answered with: NOT_FOUND or STALE_TOKEN."""
     if state.tasks.load(task_id) is None:
         return no_task(task_id)
-    text = f"the token for task {shown(task_id)} is not valid (any more); nothing was changed"
+    text = f"the token for task {shown(task_id)} is stale or invalid; nothing was changed"
     return refuse(ErrorCode.STALE_TOKEN, text)
 
 

@@ -9,27 +9,23 @@ that it is the same number whichever workers they came from. Nothing but a redri
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from taskq.commands import Nack
 from taskq.errors import Refusal
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_DELAY_MS_MAX, UNKNOWN_RELEASES_MAX
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
-from taskq.machine.rules.dead_letter import bury
 from taskq.machine.rules.ending import (
     cancel_if_replaced,
     cancel_now,
+    finish,
     record_attempt,
     return_to_place,
 )
 from taskq.machine.rules.outcome import end_lease, repeated
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import BY_ELAPSED, DID_RELEASE, SCHEDULED, Task
+from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, Task
 from taskq.results import OutcomeReply
-
-if TYPE_CHECKING:
-    from taskq.commands import Nack
-    from taskq.machine.live.state import State
 
 # First word of the reason of a task that nobody knew.
 UNKNOWN_TASK = "UNKNOWN_TASK"
@@ -83,7 +79,7 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
     text = f'{task.unknown_releases} times given back by workers that know no task "{task.name}"'
     reason = f"{UNKNOWN_TASK}: {text}"
     record_attempt(state, task, "unknown_task", reason)
-    bury(state, task, reason)
+    finish(state, task, DEAD, reason)
     task.outcome_state = task.state
     state.tasks.save(task)
 

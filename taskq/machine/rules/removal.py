@@ -3,32 +3,17 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
-from taskq.machine.flow.submits.joined import keep_longer
+from taskq.commands import Retain
 from taskq.machine.live import age
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.store.task import (
-    CANCELLED,
-    DEAD,
-    ENDED_STATES,
-    RECORD_SIZE,
-    Task,
-)
+from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, RECORD_SIZE, Task
 from taskq.results import Done
-
-if TYPE_CHECKING:
-    from taskq.commands import Retain
-    from taskq.machine.live.state import State
 
 
 def remove_task(state: State, task: Task) -> None:
-    """Deletes a dead task; it must have left its retention index."""
-    _delete(state, task)
-    state.tasks.forgotten_ids.save()
-
-
-def _delete(state: State, task: Task) -> None:
+    """Deletes a task that has left its retention index. `forgotten_ids.save` must follow."""
     known_until, counters = state.window_end(task.ended_ms), state.counters
     state.tasks.delete(task, known_until if known_until > state.elapsed else 0)
     counters.by_state.add(task.state, -1)
@@ -37,9 +22,10 @@ def _delete(state: State, task: Task) -> None:
         # To a state that no queue counts: not back to the new ones.
         state.queues.by_name[task.queue].moved(task.priority, DEAD, CANCELLED)
     else:
-        assert task.state in ENDED_STATES
+        assert task.state >= COMPLETED
         counters.finished_size -= task.size_ended
     counters.removed += 1
+    state.tell("removed", task)
 
 
 def retain(state: State, command: Retain) -> Done:
@@ -50,7 +36,7 @@ def retain(state: State, command: Retain) -> Done:
     _drop_finished(state, limit)
     _drop_dead(state, limit)
     tasks.forgotten_ids.save()
-    tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(keep_longer, state))
+    tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(state.ask, "keeps_id"))
     if tasks.index is not None:
         tasks.index.build(limit)
     return Done()
@@ -65,7 +51,7 @@ def _drop_finished(state: State, limit: int) -> None:
         if not ids:
             return
         count = min(limit, 1 + excess // RECORD_SIZE)
-        _delete(state, state.tasks.load_oldest(ids[0], upcoming, count))
+        remove_task(state, state.tasks.load_oldest(ids[0], upcoming, count))
         limit -= 1
     if limit > 0:
         _remove(state, finished.take(now, now - settings.retention_ms, limit))
@@ -90,7 +76,7 @@ def _remove(state: State, ids: list[bytes]) -> None:
         return rest[: -count - 1 : -1]
 
     while rest:
-        _delete(state, state.tasks.load_oldest(rest.pop(), upcoming, len(ids)))
+        remove_task(state, state.tasks.load_oldest(rest.pop(), upcoming, len(ids)))
 
 
 def next_retention(state: State) -> tuple[int, bool]:

@@ -6,24 +6,21 @@ id and attempt, so that every node computes the same.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 from taskq.limits import ERROR_SIZE_MAX
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
-from taskq.machine.rules.dead_letter import bury
 from taskq.machine.rules.ending import (
     cancel_if_replaced,
     cancel_now,
     cut,
+    finish,
     last_line,
     record_attempt,
 )
 from taskq.machine.rules.schedule import wait_until
-from taskq.machine.store.task import BY_ELAPSED, RETRYING, Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
+from taskq.machine.store.task import BY_ELAPSED, DEAD, RETRYING, Task
 
 JITTER_PERMILLE = 200
 
@@ -48,7 +45,7 @@ def fail_run(
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif not retry or task.retries >= task.max_retries:
-        bury(state, task, last_line(error) or outcome)
+        finish(state, task, DEAD, last_line(error) or outcome)
     elif not cancel_if_replaced(state, task):
         task.retries += 1
         task.place = b""  # at the end of its priority when it comes back

@@ -7,16 +7,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from taskq.machine.live.moves import move
 from taskq.machine.live.ready import make_ready
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HEADS_AT_ONCE, NO_DUE, Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 _FAMILY = {BY_ELAPSED: keys.DUE_ELAPSED, BY_WALL: keys.DUE_WALL}
 

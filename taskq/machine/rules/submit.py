@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from taskq.commands import SubmitTask
+from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX, WEBHOOK_QUEUE
-from taskq.machine.flow.traffic import join_line
 from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.ready import make_ready
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Task
 from taskq.results import BatchReply, Submitted
-
-if TYPE_CHECKING:
-    from taskq.commands import SubmitTasks
-    from taskq.machine.live.state import State
 
 RETRY_AFTER_MS = 1_000
 # A task that no frame can carry could never be claimed.
@@ -79,9 +75,7 @@ def count_submitted(state: State, task: Task) -> None:
     """The task exists from now on. The caller moves it to its first state and stores it."""
     task.submitted_wall = state.wall
     state.counters.submitted += 1
-    terms = task.terms
-    if terms is not None and (terms.lane or terms.limits):
-        join_line(state, task)
+    state.tell("submitted", task)
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:

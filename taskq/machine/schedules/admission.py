@@ -6,14 +6,17 @@ exist, but its name is taken.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
 from taskq.cron.schedules import canonical, timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
 from taskq.machine.schedules.changes import invalid, not_found
 from taskq.machine.schedules.declaration import Declaration, load_app, puts_of, schedules_of
+from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import (
     DeclareRelease,
     DeclareSchedules,
@@ -21,10 +24,6 @@ from taskq.messages.schedules import (
     PutSchedule,
     check_schedule,
 )
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
 
 # The commands that `admitted` is for.
 WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease)
@@ -62,7 +61,7 @@ def _check(
     zone_of(put.timezone)
     if put.cron:
         expression_of(put.cron)
-    timing, known = timing_of(put, wall), state.schedules.by_name.get(put.name)
+    timing, known = timing_of(put, wall), state.memory(Schedules).by_name.get(put.name)
     if known is not None and known.timing._replace(anchor=timing.anchor) == timing:
         return
     if effort.steps >= STEPS_MAX or timing.following(wall, effort):
@@ -75,7 +74,7 @@ def _check(
 
 def by_name(state: State, message: Any, limit: Limit) -> Refusal | None:
     """The rule of messages about a schedule that exists."""
-    schedule = state.schedules.by_name.get(message.name)
+    schedule = state.memory(Schedules).by_name.get(message.name)
     return None if schedule and limit.covers(schedule.queue) else not_found(message.name)
 
 
@@ -86,7 +85,7 @@ def by_filter(_: State, question: ListSchedules, limit: Limit) -> Refusal | None
 
 def by_put(state: State, command: PutSchedule, limit: Limit) -> Refusal | None:
     """The key must cover the schedule as it is, and as it will be."""
-    known = state.schedules.by_name.get(command.name)
+    known = state.memory(Schedules).by_name.get(command.name)
     if known is not None and not limit.covers(known.queue):
         return _in_use(command.name)
     return _uncovered(command.queue, limit)
@@ -105,7 +104,7 @@ def by_declaration(state: State, command: Declaration, limit: Limit) -> Refusal 
 def _uncovered(queue: str, limit: Limit) -> Refusal | None:
     if limit.covers(queue):
         return None
-    return refuse(ErrorCode.PERMISSION_DENIED, f"the key is limited to other queues than {queue}")
+    return refuse(ErrorCode.PERMISSION_DENIED, f"the key does not cover the queue {queue}")
 
 
 def _in_use(name: str) -> Refusal:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from taskq.cron.schedules import timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.live.state import State
 from taskq.machine.records.record import pack
-from taskq.machine.schedules.memory import Schedule
+from taskq.machine.schedules.memory import Schedule, Schedules
 from taskq.messages.schedules import (
     SCHEDULE_COUNT_MAX,
     SCHEDULES_SIZE_MAX,
@@ -21,9 +21,6 @@ from taskq.messages.schedules import (
 )
 from taskq.results import Done
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-
 # The fields of a `PutSchedule` that are the record of its task.
 TEMPLATE_FIELDS = PutSchedule._fields[PutSchedule._fields.index("payload") :]
 
@@ -31,9 +28,9 @@ TEMPLATE_FIELDS = PutSchedule._fields[PutSchedule._fields.index("payload") :]
 def put_schedule(state: State, command: PutSchedule) -> Done | Refusal:
     """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE, WRONG_STATE, and ALREADY_EXISTS for a schedule
     that stands in code."""
-    known = state.schedules.by_name.get(command.name)
+    known = state.memory(Schedules).by_name.get(command.name)
     if known is not None and known.app:
-        text = f"the schedule {known.name} stands in the code of the app {known.app}"
+        text = f"the schedule {known.name} is declared in the code of the app {known.app}"
         return refuse(ErrorCode.ALREADY_EXISTS, f"{text}: change it there")
     refusal = why_not(state, [command])
     if refusal is not None:
@@ -44,7 +41,7 @@ def put_schedule(state: State, command: PutSchedule) -> Done | Refusal:
 
 def why_not(state: State, commands: Sequence[PutSchedule]) -> Refusal | None:
     """Why these schedules cannot all be stored, or None."""
-    schedules, size_max = state.schedules, state.settings.payload_size_max
+    schedules, size_max = state.memory(Schedules), state.settings.payload_size_max
     count, size = len(schedules.by_name), schedules.size
     for command in commands:
         try:
@@ -70,18 +67,18 @@ def store(state: State, command: PutSchedule, app: str) -> bool:
     if schedule is None:
         return False
     template = _template(command)
-    state.schedules.put_template(command.name, template)
-    state.schedules.size += len(template) - schedule.size
+    state.memory(Schedules).put_template(command.name, template)
+    state.memory(Schedules).size += len(template) - schedule.size
     schedule.size, schedule.rests_until = len(template), 0
     schedule.jitter_ms = min(schedule.jitter_ms, schedule.jitter_max_ms)
-    state.schedules.revise(schedule)
+    state.memory(Schedules).revise(schedule)
     return True
 
 
 def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
     """A copy of the schedule as the command wants it; None if it is so already."""
     timing = timing_of(command, state.wall)
-    known = state.schedules.by_name.get(command.name)
+    known = state.memory(Schedules).by_name.get(command.name)
     schedule = replace(
         known or Schedule(timing, command.name, since=state.wall),
         queue=command.queue,
@@ -97,7 +94,7 @@ def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
     if timing != schedule.timing:
         schedule.timing = timing
         schedule.begin_anew(state.wall)
-    if schedule == known and state.schedules.template(command.name) == _template(command):
+    if schedule == known and state.memory(Schedules).template(command.name) == _template(command):
         return None
     return schedule
 
@@ -108,32 +105,32 @@ def _template(command: PutSchedule) -> bytes:
 
 def delete_schedule(state: State, command: DeleteSchedule) -> Done | Refusal:
     """Refused: NOT_FOUND."""
-    if command.name not in state.schedules.by_name:
+    if command.name not in state.memory(Schedules).by_name:
         return not_found(command.name)
-    state.schedules.remove(command.name)
+    state.memory(Schedules).remove(command.name)
     return Done()
 
 
 def pause_schedule(state: State, command: PauseSchedule) -> Done | Refusal:
     """Due times that still wait are dropped. Refused: NOT_FOUND."""
-    schedule = state.schedules.by_name.get(command.name)
+    schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     schedule.paused, schedule.note = True, command.note
     schedule.begin_anew(state.wall)
-    state.schedules.revise(schedule)
+    state.memory(Schedules).revise(schedule)
     return Done()
 
 
 def resume_schedule(state: State, command: ResumeSchedule) -> Done | Refusal:
     """A schedule that is not paused stays as it is. Refused: NOT_FOUND."""
-    schedule = state.schedules.by_name.get(command.name)
+    schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     if schedule.paused:
         schedule.paused, schedule.note = False, ""
         schedule.begin_anew(state.wall)
-        state.schedules.revise(schedule)
+        state.memory(Schedules).revise(schedule)
     return Done()
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from taskq.cron.schedules import timing_of, timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.live.state import State
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.schedules.changes import changed, store, why_not
-from taskq.machine.schedules.memory import APP, Schedule
+from taskq.machine.schedules.memory import APP, Schedule, Schedules
 from taskq.machine.schedules.versions import compare, plain_rank
 from taskq.messages.schedules import (
     WARNING_COUNT_MAX,
@@ -20,9 +21,6 @@ from taskq.messages.schedules import (
     DeclareSchedules,
     PutSchedule,
 )
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # An app's record stays without schedules, so that older code cannot put them back.
 APP_COUNT_MAX = 10_000
@@ -48,7 +46,7 @@ def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Ref
     if not command.schedules and (had_none or foreign):
         return Declared(False, command.version, [], [], [])
     if foreign:
-        text = f"another app, with other queues, has the name {app}: give this one a name"
+        text = f"another app, with other queues, has the name {app}: use another name"
         return refuse(ErrorCode.ALREADY_EXISTS, text)
     if refusal := why_no_app(state, known, command):
         return refusal
@@ -66,7 +64,7 @@ def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Ref
     if refusal is not None:
         return refusal
     for name in dropped:
-        state.schedules.remove(name)
+        state.memory(Schedules).remove(name)
     stored = [one.name for one in puts if store(state, one, app)]
     if known is not None and not (stored or dropped or command.force):
         record = record._replace(programs=known.programs)
@@ -76,7 +74,7 @@ def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Ref
 
 def why_no_app(state: State, known: AppRecord | None, command: Declaration) -> Refusal | None:
     """Refuses an app for which there is no room, or that has a schedule's name twice."""
-    if known is None and state.schedules.app_count >= APP_COUNT_MAX:
+    if known is None and state.memory(Schedules).app_count >= APP_COUNT_MAX:
         return refuse(ErrorCode.WRONG_STATE, f"at most {APP_COUNT_MAX} apps can have schedules")
     if len({one.name for one in puts_of(command)}) < len(command.schedules):
         return refuse(ErrorCode.INVALID_REQUEST, "schedules: two of them have the same name")
@@ -98,8 +96,8 @@ def warnings_of(state: State, puts: Iterable[PutSchedule]) -> list[str]:
 def save_app(state: State, app: str, record: AppRecord, *, is_new: bool) -> None:
     """Writes an app's record. Without programs it has the bytes of feature level 2."""
     state.view.put(APP + app.encode(), pack(*(record if record.programs else record[:-1])))
-    state.schedules.app_count += is_new
-    state.schedules.save_counts()
+    state.memory(Schedules).app_count += is_new
+    state.memory(Schedules).save_counts()
 
 
 def puts_of(command: Declaration) -> list[PutSchedule]:
@@ -116,7 +114,7 @@ def load_app(state: State, app: str) -> AppRecord | None:
 def schedules_of(state: State, app: str) -> list[Schedule]:
     """The schedules that belong to an app."""
     known = load_app(state, app)
-    found = map(state.schedules.by_name.get, [] if known is None else known.names)
+    found = map(state.memory(Schedules).by_name.get, [] if known is None else known.names)
     return [one for one in found if one is not None and one.app == app]
 
 
@@ -127,7 +125,7 @@ def is_another_program(known: AppRecord, command: Declaration) -> bool:
 
 def is_taken(state: State, name: str, command: Declaration) -> bool:
     """Whether a schedule of this name belongs to another app, or was made at run time."""
-    known = state.schedules.by_name.get(name)
+    known = state.memory(Schedules).by_name.get(name)
     return known is not None and known.app != command.app and not (command.force and known.app)
 
 

@@ -11,47 +11,37 @@ from taskq.machine.schedules import (
     release,
 )
 from taskq.machine.schedules.tally import ScheduleTally
-from taskq.messages.schedules import (
-    BackfillSchedule,
-    DeclareRelease,
-    DeclareSchedules,
-    DeleteSchedule,
-    Fire,
-    GetSchedule,
-    ListSchedules,
-    PauseSchedule,
-    PutSchedule,
-    ResumeSchedule,
-    TriggerSchedule,
-)
+from taskq.messages import schedules
+
+_CHANGES = (schedules.DeleteSchedule, schedules.PauseSchedule, schedules.ResumeSchedule)
+_SUBMITS = (schedules.TriggerSchedule, schedules.BackfillSchedule)
+_DECLARATIONS = (schedules.DeclareSchedules, schedules.DeclareRelease)
 
 SCHEDULES = Feature(
     handlers={
-        PutSchedule: changes.put_schedule,
-        DeleteSchedule: changes.delete_schedule,
-        PauseSchedule: changes.pause_schedule,
-        ResumeSchedule: changes.resume_schedule,
-        TriggerSchedule: firing.trigger_schedule,
-        BackfillSchedule: firing.backfill_schedule,
-        DeclareSchedules: declaration.declare_schedules,
-        DeclareRelease: release.declare_release,
-        Fire: firing.fire,
+        schedules.PutSchedule: changes.put_schedule,
+        schedules.DeleteSchedule: changes.delete_schedule,
+        schedules.PauseSchedule: changes.pause_schedule,
+        schedules.ResumeSchedule: changes.resume_schedule,
+        schedules.TriggerSchedule: firing.trigger_schedule,
+        schedules.BackfillSchedule: firing.backfill_schedule,
+        schedules.DeclareSchedules: declaration.declare_schedules,
+        schedules.DeclareRelease: release.declare_release,
+        schedules.Fire: firing.fire,
     },
-    questions={ListSchedules: questions.list_schedules, GetSchedule: questions.get_schedule},
+    questions={
+        schedules.ListSchedules: questions.list_schedules,
+        schedules.GetSchedule: questions.get_schedule,
+    },
     scope_rules={
-        PutSchedule: admission.by_put,
-        DeleteSchedule: admission.by_name,
-        PauseSchedule: admission.by_name,
-        ResumeSchedule: admission.by_name,
-        TriggerSchedule: admission.by_name,
-        BackfillSchedule: admission.by_name,
-        DeclareSchedules: admission.by_declaration,
-        DeclareRelease: admission.by_declaration,
-        ListSchedules: admission.by_filter,
-        GetSchedule: admission.by_name,
+        schedules.PutSchedule: admission.by_put,
+        schedules.ListSchedules: admission.by_filter,
+        **dict.fromkeys(_DECLARATIONS, admission.by_declaration),
+        **dict.fromkeys((*_SUBMITS, *_CHANGES, schedules.GetSchedule), admission.by_name),
     },
-    growing=(PutSchedule, TriggerSchedule, BackfillSchedule, DeclareSchedules, DeclareRelease),
-    listings=(ListSchedules, GetSchedule),
+    memory=memory.Schedules,
+    growing=(schedules.PutSchedule, *_SUBMITS, *_DECLARATIONS),
+    listings=(schedules.ListSchedules, schedules.GetSchedule),
     settle=firing.wake_waiting,
     families=(memory.SCHEDULE, memory.TEMPLATE, memory.APP),
     tally=ScheduleTally,

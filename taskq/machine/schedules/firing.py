@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.submits.enqueue import enqueue_one
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.made_id import made_id
@@ -16,7 +16,7 @@ from taskq.machine.records.record import unpack
 from taskq.machine.rules.cancel import cancel_task
 from taskq.machine.rules.submit import submit
 from taskq.machine.schedules.changes import TEMPLATE_FIELDS, not_found
-from taskq.machine.schedules.memory import RUN_SIZE, Schedule
+from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import COMPLETED, shown
 from taskq.messages.schedules import (
@@ -32,9 +32,6 @@ from taskq.messages.schedules import (
 from taskq.primitives.shaped import shaped
 from taskq.results import BatchReply, Done
 
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-
 # A due time that found no room, or could not be computed, is tried again after this.
 RETRY_MS = 2_000
 # Refusals that may pass: no room, or a missing limit. After any other the due time is skipped.
@@ -45,7 +42,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 def fire(state: State, command: Fire) -> Done:
     """Carries out the firings that still fit their schedules."""
-    schedules = state.schedules
+    schedules = state.memory(Schedules)
     for fields in command.firings:
         firing: Firing = shaped(Firing, _FIELD_COUNT, fields)
         schedule = schedules.by_name.get(firing.name)
@@ -83,7 +80,7 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
     if overlaps and schedule.overlap == "queue":
         schedule.rests_until = NEVER
         schedule.waits = f"waits for the run before, task {shown(previous)}"
-        state.schedules.awaited[previous] = schedule.name
+        state.memory(Schedules).awaited[previous] = schedule.name
         return
     if overlaps and schedule.overlap == "skip":
         _skip(schedule, f"the run before, task {shown(previous)}, had not ended")
@@ -97,7 +94,7 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
             schedule.previous = task_id
         else:
             _skip(schedule, f"task {shown(answer.task_id)} was there already")
-    elif answer.code in _PASSING:
+    elif answer.code in _PASSING:  # so the texts of a submit's refusals are part of the state
         schedule.rests_until = state.wall + RETRY_MS
         schedule.waits = f"waits: {answer.message}"
     else:
@@ -116,7 +113,7 @@ def _is_under_way(state: State, task_id: bytes) -> bool:
 
 def wake_waiting(state: State) -> None:
     """After each entry: schedules that waited for a task which has ended go on."""
-    schedules = state.schedules
+    schedules = state.memory(Schedules)
     if not schedules.awaited:
         return
     for task_id in state.ended:
@@ -128,7 +125,7 @@ def wake_waiting(state: State) -> None:
 
 def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refusal:
     """Refused: NOT_FOUND, and as a submit."""
-    schedule = state.schedules.by_name.get(command.name)
+    schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     # No name has a space, so this is not the id of a due time.
@@ -136,13 +133,13 @@ def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refu
     answer = _submit(state, schedule, task_id, state.wall)
     if isinstance(answer, Triggered) and answer.made:
         schedule.previous, schedule.rests_until = task_id, 0
-        state.schedules.save(schedule)
+        state.memory(Schedules).save(schedule)
     return answer
 
 
 def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | Refusal:
     """Refused: NOT_FOUND. Each due time: WRONG_STATE, and as a submit."""
-    schedule = state.schedules.by_name.get(command.name)
+    schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     answers = [
@@ -151,14 +148,14 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
         else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} has not come")
         for due in command.due_wall_ms
     ]
-    state.schedules.save(schedule)
+    state.memory(Schedules).save(schedule)
     return BatchReply([[type(answer) is Triggered, answer] for answer in answers])
 
 
 def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:
     """The caller saves the schedule."""
     options = dict(
-        zip(TEMPLATE_FIELDS, unpack(state.schedules.template(schedule.name)), strict=True)
+        zip(TEMPLATE_FIELDS, unpack(state.memory(Schedules).template(schedule.name)), strict=True)
     )
     headers, terms = options["headers"], options.pop("terms")
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)

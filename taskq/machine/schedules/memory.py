@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from taskq.cron.due_times import Timing
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
-from taskq.machine.records.view import View
+from taskq.machine.records.view import View, pairs_of
 
 SCHEDULE, TEMPLATE, APP = b"S", b"T", b"U"
 # The key of the counts. No schedule has an empty name.
@@ -117,7 +117,8 @@ class Schedules:
         self.revision: int = counts[2]
         # Runs, skipped and missed due times of deleted schedules: totals must never fall.
         self._of_deleted: list[int] = counts[3]
-        found = [] if record is None else list(self._load())
+        pairs = [] if record is None else pairs_of(view, SCHEDULE, COUNTS, _SCAN_COUNT)
+        found = [Schedule.decode(one) for _, one in pairs]
         self.by_name = {one.name: one for one in found}
         # Sorted. Names are ASCII, so this is the order of their keys.
         self.names = list(self.by_name)
@@ -132,12 +133,6 @@ class Schedules:
         self._wakes = {one.name: one.wake for one in found}
         self._order = deque(sorted([(one.wake, one.name) for one in found]))
         self._templates: dict[str, bytes] = {}  # small ones, by name
-
-    def _load(self) -> Iterator[Schedule]:
-        after = COUNTS
-        while found := self._view.scan(SCHEDULE, after, _SCAN_COUNT):
-            yield from (Schedule.decode(record) for _, record in found)
-            after = found[-1][0]
 
     def template(self, name: str) -> bytes:
         """The record of a schedule's task."""

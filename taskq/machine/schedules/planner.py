@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING
 
 from taskq.cron.due_times import Timing
 from taskq.cron.expression import Effort
 from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
+from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.schedules.firing import RETRY_MS, run_id
-from taskq.machine.schedules.memory import Schedule
+from taskq.machine.schedules.memory import Schedule, Schedules
 from taskq.messages.schedules import Fire, Firing
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # A greater move of wall time is a jump. If it goes back by less, schedules wait for it.
 JUMP_MS = 60_000
@@ -45,16 +42,16 @@ class Planner:
 
     def begin(self, state: State) -> None:
         """This node leads from now on."""
-        self._reviewed, self._inherited = "", state.schedules.revision
+        self._reviewed, self._inherited = "", state.memory(Schedules).revision
 
     def next_wake(self, state: State, wall: int) -> int:
         """The wall time at which `plan` has something to do, or NEVER."""
         if wall < self._wall or state.wall_moved != self._wall_moved:
             self._reviewed = ""
         self._wall, self._wall_moved = wall, state.wall_moved
-        if not state.schedules.names:
+        if not state.memory(Schedules).names:
             self._reviewed = None
-        return state.schedules.next_wake() if self._reviewed is None else wall
+        return state.memory(Schedules).next_wake() if self._reviewed is None else wall
 
     def plan(self, state: State, wall: int) -> Fire | None:
         """What has to be proposed now, at most as much as one entry should do."""
@@ -63,17 +60,17 @@ class Planner:
         batch = _Batch(wall, self._inherited)
         if self._reviewed is not None:
             self._review_some(state, self._reviewed, batch)
-        for schedule in state.schedules.awake(wall):
+        for schedule in state.memory(Schedules).awake(wall):
             if batch.is_full:
                 break
             batch.add(schedule)
         return Fire(batch.firings) if batch.firings else None
 
     def _review_some(self, state: State, after: str, batch: _Batch) -> None:
-        first = bisect_right(state.schedules.names, after)
-        names = state.schedules.names[first : first + REVIEW_COUNT]
+        first = bisect_right(state.memory(Schedules).names, after)
+        names = state.memory(Schedules).names[first : first + REVIEW_COUNT]
         for name in names:
-            schedule = state.schedules.by_name[name]
+            schedule = state.memory(Schedules).by_name[name]
             if not schedule.paused and schedule.wake > batch.wall:
                 batch.add(schedule)
             if 2 * batch.effort.steps >= STEPS_MAX:  # the other half is for those that are due

@@ -12,14 +12,12 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from zlib import crc32
 
+from taskq.machine.live.state import State
 from taskq.machine.schedules.versions import compare
 from taskq.messages.schedules import DeclareRelease
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # A release from before so many others is taken for a new one.
 RELEASE_COUNT_MAX = 50

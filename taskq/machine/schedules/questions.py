@@ -5,15 +5,16 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from heapq import nsmallest
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from taskq.cron.expression import Effort
 from taskq.cron.schedules import timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.reads.name_ranges import BEHIND, prefix_of
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.reads.name_ranges import BEHIND, asked_queue, covers, prefix_of
 from taskq.machine.records import keys
 from taskq.machine.schedules.changes import not_found
-from taskq.machine.schedules.memory import RUN_SIZE, Schedule
+from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
 from taskq.messages.schedules import (
     GetSchedule,
     ListSchedules,
@@ -21,10 +22,6 @@ from taskq.messages.schedules import (
     ScheduleRun,
     ScheduleView,
 )
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-    from taskq.machine.reads.queries import Limit
 
 # Ten tasks are read for each schedule of a page: about 15 ms in all.
 PAGE_COUNT_MAX = 100
@@ -37,23 +34,22 @@ def list_schedules(state: State, command: ListSchedules, limit: Limit | None) ->
     """Schedules in the order of their names."""
     after = (command.after or b"").decode("utf-8", "replace")
     count = min(command.limit, PAGE_COUNT_MAX)
-    names = _names_after(state, command.queue, after, limit, count + 1)
-    found = [state.schedules.by_name[name] for name in names[:count]]
+    names = _names_after(state.memory(Schedules), command.queue, after, limit, count + 1)
+    found = [state.memory(Schedules).by_name[name] for name in names[:count]]
     effort = Effort()
     views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT, effort)) for one in found]
     return SchedulePage(views, views[-1].name.encode() if len(names) > count else None)
 
 
 def _names_after(
-    state: State, queue: str | None, after: str, limit: Limit | None, count: int
+    schedules: Schedules, queue: str | None, after: str, limit: Limit | None, count: int
 ) -> list[str]:
     """The first `count` names of schedules of a queue, or of all that the asker may know of."""
-    names, by_queue = state.schedules.names, state.schedules.by_queue
+    names, by_queue = schedules.names, schedules.by_queue
     if queue is None and limit is None:
         start = bisect_right(names, after)
         return names[start : start + count]
-    if queue is None and limit is not None:
-        queue = limit.only
+    queue = asked_queue(queue, limit)
     first, last = (prefix_of(limit), prefix_of(limit) + BEHIND) if queue is None else (queue, queue)
     found: list[str] = []
     position = bisect_left(by_queue, (first, ""))
@@ -61,14 +57,14 @@ def _names_after(
         one = by_queue[position][0]
         start = bisect_right(by_queue, (one, after), position)
         position = bisect_right(by_queue, (one, BEHIND), position)
-        if limit is None or limit.covers(one):
+        if covers(limit, one):
             found += [name for _, name in by_queue[start : min(start + count, position)]]
     return nsmallest(count, found)
 
 
 def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> ScheduleView | Refusal:
     """Refused: NOT_FOUND; WRONG_STATE if this node cannot compute the due times of a backfill."""
-    schedule = state.schedules.by_name.get(command.name)
+    schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     if command.since_wall_ms is None:

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
+from taskq.machine.live.state import State
 from taskq.machine.schedules.changes import changed, store, why_not
 from taskq.machine.schedules.declaration import (
     APP_COUNT_MAX,
@@ -27,12 +27,9 @@ from taskq.machine.schedules.declaration import (
     warnings_of,
     why_no_app,
 )
-from taskq.machine.schedules.memory import Schedule
+from taskq.machine.schedules.memory import Schedule, Schedules
 from taskq.machine.schedules.programs import Owner, Program, Standing, mark, release_id
 from taskq.messages.schedules import WARNING_COUNT_MAX, Declared, DeclareRelease, PutSchedule
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Unrelated apps that share one name.
 PROGRAM_COUNT_MAX = 8
@@ -80,7 +77,11 @@ def declare_release(state: State, command: DeclareRelease) -> Declared | Refusal
         return refuse(ErrorCode.INVALID_REQUEST, "modules: give one for each schedule")
     # An app without schedules is remembered, too: its next release may have some. Such apps leave
     # room for the others.
-    if known is None and not command.schedules and 2 * state.schedules.app_count >= APP_COUNT_MAX:
+    if (
+        known is None
+        and not command.schedules
+        and 2 * state.memory(Schedules).app_count >= APP_COUNT_MAX
+    ):
         return Declared(False, command.version, [], [], [])
     return why_no_app(state, known, command) or _Declaration(state, command, known).carry_out()
 
@@ -130,7 +131,7 @@ class _Declaration:
         before = {name for name, owner in program.owners.items() if owner.release == self._release}
         went_back = self._standing is Standing.UNCERTAIN and bool(program.current)
         for name in dropped:
-            state.schedules.remove(name)
+            state.memory(Schedules).remove(name)
             del program.owners[name]
         stored = [one.name for one in puts if store(state, one, command.app)]
         program.owners |= {one.name: Owner(self._modules[one.name], self._release) for one in puts}
@@ -163,12 +164,12 @@ class _Declaration:
             return is_taken(self._state, put.name, self._command)
         # Two modules of one release that no process imports together.
         twice = owner.release == self._release and self._is_unloaded(owner.module)
-        stored = self._state.schedules.by_name[put.name]
+        stored = self._state.memory(Schedules).by_name[put.name]
         return twice and stored.task != put.task and not self._command.force
 
     def _fate(self, name: str) -> Fate:
         command, program = self._command, self._program
-        owner, schedule = program.owners[name], self._state.schedules.by_name[name]
+        owner, schedule = program.owners[name], self._state.memory(Schedules).by_name[name]
         if command.force:
             return Fate.DELETED
         if self._is_unloaded(owner.module):
@@ -205,7 +206,7 @@ class _Declaration:
     def _why_not(self, puts: list[PutSchedule], kept_count: int) -> Refusal | None:
         app = self._command.app
         if len(self._others) >= PROGRAM_COUNT_MAX:
-            text = f"{PROGRAM_COUNT_MAX} other apps have the name {app}: give this one a name"
+            text = f"{PROGRAM_COUNT_MAX} other apps have the name {app}: use another name"
             return refuse(ErrorCode.ALREADY_EXISTS, text)
         if len(puts) + kept_count > BATCH_COUNT_MAX:
             text = f"an app has at most {BATCH_COUNT_MAX} schedules, and {kept_count} are kept"

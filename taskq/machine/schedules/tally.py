@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from taskq.machine.live.feature import Tally
 from taskq.machine.records.record import unpack
 from taskq.machine.schedules.memory import APP, COUNTS, TEMPLATE, Schedule
 
 
-class ScheduleTally:
+class ScheduleTally(Tally):
     """A `Tally`."""
 
     def __init__(self) -> None:
@@ -31,6 +32,6 @@ class ScheduleTally:
     def mistakes(self) -> Iterator[str]:
         """What does not add up."""
         if self._told != self._found:
-            yield f"the state counts {self._told} schedules and apps, and {self._found} are there"
+            yield f"the state counts {self._told} schedules and apps, but contains {self._found}"
         if self._templates_left:
-            yield "the tasks to submit are not those of its schedules"
+            yield "the tasks to submit do not match its schedules"

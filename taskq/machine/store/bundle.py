@@ -106,10 +106,9 @@ class Bundle:
     def drop_first(self) -> None:
         """Removes the task that ended first."""
         self._start += ID_SIZE
-        if self._counts[0] == 1:
+        left = self._counts[0] = self._counts[0] - 1
+        if not left:
             del self._counts[0], self._groups[0]
-        else:
-            self._counts[0] -= 1
 
     def _group(self, number: int) -> _Group:
         group = self._last

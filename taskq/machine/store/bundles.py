@@ -60,16 +60,8 @@ class Bundles:
 
     def read(self, ids: list[bytes]) -> dict[bytes, Task]:
         """The tasks of those ids that have a head, in a bundle or not. At most `HEADS_AT_ONCE`."""
-        found: dict[bytes, Task] = {}
-        others: list[bytes] = []
-        for task_id in ids:
-            task = self.find(task_id)
-            if task is None:
-                others.append(task_id)
-            else:
-                found[task_id] = task
-        if others:
-            found.update(read_heads(self._view, others))
+        found = {one: task for one in ids if (task := self.find(one)) is not None}
+        found.update(read_heads(self._view, [one for one in ids if one not in found]))
         return found
 
     def first(self, task_id: bytes) -> Task | None:
@@ -77,9 +69,8 @@ class Bundles:
         the next call."""
         return self._bundle_of(task_id).first(task_id)
 
-    def drop_first(self, task_id: bytes) -> None:
+    def drop_first(self) -> None:
         """Removes the task that `first` has just returned."""
-        assert task_id.startswith(self._moment), "another bundle was read meanwhile"
         self._last.drop_first()
         self._changed[self._moment] = self._last
 

@@ -6,15 +6,13 @@ Part of the replicated state, so that they survive restarts and failover; writte
 
 from __future__ import annotations
 
-from typing import Final
+from bisect import bisect_left
 
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.state_counts import StateCounts
-
-_BOUNDS_MS: Final[list[int]] = list(DURATION_BUCKETS_MS)
 
 # Cumulative counts, in the order of the record; append only.
 TOTALS = (
@@ -28,7 +26,7 @@ class Counters:
 
     __slots__ = (
         *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
-        *("dead_size", "waiting_size_max", *TOTALS),
+        *("dead_size", "waiting_size_max", "_bucket", "_last_ms", *TOTALS),
     )
 
     by_state: StateCounts
@@ -56,6 +54,7 @@ class Counters:
 
     def __init__(self, record: bytes | None) -> None:
         self.by_state = StateCounts()
+        self._last_ms = self._bucket = 0
         if record is None:
             self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
             self.duration_sum_ms = self.waiting_size = self.finished_size = self.dead_size = 0
@@ -89,10 +88,9 @@ class Counters:
 
     def observe(self, duration_ms: int) -> None:
         """Counts the run time of a completed task."""
-        bucket = 0
-        while bucket < len(_BOUNDS_MS) and _BOUNDS_MS[bucket] < duration_ms:
-            bucket += 1
-        self.durations[bucket] += 1
+        if duration_ms != self._last_ms:  # tasks of one claim mostly end together
+            self._last_ms, self._bucket = duration_ms, bisect_left(DURATION_BUCKETS_MS, duration_ms)
+        self.durations[self._bucket] += 1
         self.duration_sum_ms += duration_ms
 
     def totals(self) -> dict[str, int]:

@@ -37,26 +37,29 @@ class Draft:
 
     def __init__(self, fields: list[Any]) -> None:
         """`fields`: those of a `SubmitTask`; the last may be missing, and more may follow."""
-        options = fields
-        if len(fields) == _SHORT_COUNT:
-            options = _DEFAULTS
-        elif len(fields) < len(_DEFAULTS):
-            options = fields = fields + _DEFAULTS[len(fields) :]
+        if len(fields) != _SHORT_COUNT and len(fields) < len(_DEFAULTS):
+            fields = fields + _DEFAULTS[len(fields) :]
         task_id: bytes | None = fields[_ID]
         task = self.task = Task(b"" if task_id is None else task_id)
         task.queue, task.name = fields[_QUEUE], fields[_NAME]
         self.payload: bytes = fields[_PAYLOAD]
-        self.delay_ms: int = options[_DELAY]
-        self.run_at_wall_ms: int | None = options[_RUN_AT]
+        self.delay_ms = 0
+        self.run_at_wall_ms: int | None = None
         task.payload_size = len(self.payload)
-        task.priority, task.max_retries = options[_PRIORITY], options[_RETRIES]
-        task.backoff_ms, task.backoff_max_ms = options[_BACKOFF], options[_BACKOFF_MAX]
-        task.keep_result = options[_KEEP_RESULT]
-        task.ttl_left = NO_TTL if options[_TTL] is None else options[_TTL]
-        task.timeout_ms = 0 if options[_TIMEOUT] is None else options[_TIMEOUT]
         # Texts can be large, and stay as long as the record.
         task.head_size = RECORD_SIZE + len(task.queue) + len(task.name.encode())
-        if options[_HEADERS]:
-            task.headers = options[_HEADERS]
+        if len(fields) > _SHORT_COUNT:
+            self._take_options(fields)
+
+    def _take_options(self, fields: list[Any]) -> None:
+        task = self.task
+        self.delay_ms, self.run_at_wall_ms = fields[_DELAY], fields[_RUN_AT]
+        task.priority, task.max_retries = fields[_PRIORITY], fields[_RETRIES]
+        task.backoff_ms, task.backoff_max_ms = fields[_BACKOFF], fields[_BACKOFF_MAX]
+        task.keep_result = fields[_KEEP_RESULT]
+        task.ttl_left = NO_TTL if fields[_TTL] is None else fields[_TTL]
+        task.timeout_ms = 0 if fields[_TIMEOUT] is None else fields[_TIMEOUT]
+        if fields[_HEADERS]:
+            task.headers = fields[_HEADERS]
             for key, value in task.headers.items():
                 task.head_size += len(key.encode()) + len(value.encode())

@@ -91,7 +91,7 @@ class ForgottenIds:
             self.due.add(self._until, self._removed[0], b"".join(self._removed[1:]))
             self._removed = []
 
-    def forget_due(self, now: int, limit: int, is_kept: Callable[[bytes], bool]) -> None:
+    def forget_due(self, now: int, limit: int, is_kept: Callable[[bytes], object]) -> None:
         """Forgets ids whose time is over: at most `limit`, and the rest of the last record.
         `is_kept` is asked for each id that could have a note, and may add it to `due` again."""
         ids: list[bytes] = []

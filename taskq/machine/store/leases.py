@@ -14,13 +14,14 @@ view needs them (`late_writes.py`).
 from __future__ import annotations
 
 from heapq import nsmallest
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from taskq.machine.records import keys
 from taskq.machine.records.deadline_heap import DeadlineHeap
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.sorted_keys import SortedKeys
+from taskq.machine.records.view import pairs_of
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.task import LEASED, RUNNING, Task
 
@@ -112,7 +113,7 @@ class Lease:
 
     __slots__ = (
         *("claim", "token", "task_id", "lease_ms", "deadline", "run_deadline"),
-        *("cancel_requested", "task"),
+        *("cancel_requested", "task", "key"),
     )
 
     def __init__(
@@ -127,6 +128,7 @@ class Lease:
     ) -> None:
         self.claim = claim
         self.token = token
+        self.key: Any = token  # for dictionaries: compiled code would make an object at each use
         self.task_id = task_id
         self.lease_ms = lease_ms
         self.deadline = deadline
@@ -163,22 +165,19 @@ class Leases:
     __slots__ = ("_changed", "_deadlines", "_holding", "_order", "_writes", "by_task", "by_token")
 
     def __init__(self, writes: LateWrites, workers: Workers) -> None:
-        self._writes, view = writes, writes.view
+        self._writes = writes
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
         self._order = SortedKeys()  # of `by_task`
         self._changed: dict[Claim, None] = {}  # in the order of the changes
         self._holding: dict[int, Claim] = {}  # claims with leases, by their `first_token`
-        after = None
-        while found := view.scan(keys.CLAIM, after, _SCAN_COUNT):
-            after = found[-1][0]
-            for key, record in found:
-                worker = workers.find(key[1:17])
-                assert worker is not None, "a claim of an unknown worker"
-                claim = Claim.decode(worker, keys.from_u64(key[17:]), record)
-                for token, lease in claim.leases.items():
-                    self.by_token[token] = self.by_task[lease.task_id] = lease
-                self._hold(claim)
+        for key, record in pairs_of(writes.view, keys.CLAIM, None, _SCAN_COUNT):
+            worker = workers.find(key[1:17])
+            assert worker is not None, "a claim of an unknown worker"
+            claim = Claim.decode(worker, keys.from_u64(key[17:]), record)
+            for token, lease in claim.leases.items():
+                self.by_token[token] = self.by_task[lease.task_id] = lease
+            self._hold(claim)
         self._deadlines = DeadlineHeap(self._holding)
 
     def _hold(self, claim: Claim) -> None:
@@ -192,7 +191,7 @@ class Leases:
 
     def begin(self, lease: Lease, task: Task) -> None:
         """A run starts. `add` must follow the last one of its claim."""
-        lease.claim.leases[lease.token] = self.by_token[lease.token] = self.by_task[task.id] = lease
+        lease.claim.leases[lease.key] = self.by_token[lease.key] = self.by_task[task.id] = lease
         _begin_run(task, lease)
 
     def add(self, claim: Claim) -> None:
@@ -206,9 +205,7 @@ class Leases:
     def remove(self, lease: Lease) -> None:
         """The run ended."""
         claim = lease.claim
-        del self.by_token[lease.token]
-        del self.by_task[lease.task_id]
-        del claim.leases[lease.token]
+        del self.by_token[lease.key], self.by_task[lease.task_id], claim.leases[lease.key]
         claim.worker.leased -= 1
         if not claim.leases:
             del claim.worker.holding[claim.number]

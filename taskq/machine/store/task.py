@@ -12,7 +12,12 @@ from typing import Any, Final
 import msgpack
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import PRIORITY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.limits import (
+    BACKOFF_MAX_MS_DEFAULT,
+    BACKOFF_MS_DEFAULT,
+    MAX_RETRIES_DEFAULT,
+    PRIORITY_DEFAULT,
+)
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
 from taskq.primitives.hints import mypyc_attr
@@ -123,15 +128,16 @@ class Task:
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
 
     def __init__(self, task_id: bytes) -> None:
-        """A task in no state yet. Compiled code need not test attributes that are all set here."""
+        """In no state, with default options. Compiled code need not test attributes set here."""
         self.id = task_id
         self.state, self.terms, self.line, self.headers = NEW, None, 0, _NO_HEADERS
         self.queue = self.name = self.reason = ""
         self.content = self.place = self.worker = b""
-        self.keep_result = self.cancel_requested = False
+        self.keep_result, self.cancel_requested = True, False
         self.result_size, self.ttl_left, self.due_clock, self.outcome = -1, NO_TTL, NO_DUE, RUNNING
-        self.priority = self.payload_size = self.head_size = self.history_size = 0
-        self.timeout_ms = self.max_retries = self.backoff_ms = self.backoff_max_ms = 0
+        self.priority, self.max_retries = PRIORITY_DEFAULT, MAX_RETRIES_DEFAULT
+        self.backoff_ms, self.backoff_max_ms = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
+        self.timeout_ms = self.payload_size = self.head_size = self.history_size = 0
         self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
         self.submitted_wall = self.started_wall = self.started_ms = 0
@@ -195,13 +201,6 @@ class Task:
         # fmt: on
         assert version == keys.FORMAT, f"task record of format {version}"
         return task
-
-
-# Priority -> 0 high, 1 normal, 2 low.
-TIERS: Final = tuple(
-    0 if priority >= TIER_HIGH_MIN else 1 if priority >= TIER_NORMAL_MIN else 2
-    for priority in range(PRIORITY_MAX + 1)
-)
 
 
 def shown(task_id: bytes) -> str:

@@ -15,7 +15,7 @@ from taskq.limits import ATTEMPT_HISTORY_MAX, KIB
 from taskq.machine.records import keys
 from taskq.machine.records.due import DueIndex
 from taskq.machine.records.record import pack_raw, unpack_raw
-from taskq.machine.records.view import View
+from taskq.machine.records.view import View, pairs_of
 from taskq.machine.store.bundles import Bundles
 from taskq.machine.store.forgotten_ids import ForgottenIds
 from taskq.machine.store.late_writes import LateWrites
@@ -66,13 +66,12 @@ class TaskStore:
         """As `load`, for the first of about `count` waiting tasks: they are read together."""
         task = self._in_memory(task_id) or self._ahead.get(task_id)
         if task is None:
-            ids = [task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)]
-            self._ahead = self._read(ids)
+            self._ahead = self._read([task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)])
             task = self._ahead.get(task_id) or self._bundles.find(task_id)
         return task
 
     def load_oldest(self, task_id: bytes, upcoming: Upcoming, count: int) -> Task:
-        """As `load_next`, for retention. The task must be deleted before the next is loaded."""
+        """As `load_next`, for retention. The task must be deleted before any other is loaded."""
         task = self._ahead.get(task_id) or self._bundles.first(task_id)
         if task is None:
             ids = [task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)]
@@ -105,13 +104,16 @@ class TaskStore:
             or self.forgotten_ids.has(task_id)
         )
 
-    def scan_ids(self, after: bytes, count: int) -> list[bytes]:
-        """At most `count` ids greater than `after`, in order. Only while the index is not complete:
-        later it misses tasks."""
-        return [key[1:] for key, _ in self._view.scan(keys.TASK, keys.TASK + after, count)]
+    def find(self, wanted: Wanted, after: bytes, count: int) -> Iterator[bytes]:
+        """As `TaskIndex.find`. Until all tasks are indexed, it reads all, `count` at a time."""
+        if self.index is not None and self.index.complete:
+            yield from self.index.find(wanted, after)
+            return
+        for key, _ in pairs_of(self._view, keys.TASK, keys.TASK + after, count):
+            yield key[1:]
 
     def scan(self, after: bytes | None, count: int, *, back: bool) -> Iterator[tuple[Task, int]]:
-        """As `scan_ids`, in either direction: each task, with the bytes that were read for it."""
+        """Until all tasks are indexed: at most `count` of them, each with the bytes read for it."""
         scan = self._view.scan_back if back else self._view.scan
         for key, head in scan(keys.TASK, None if after is None else keys.TASK + after, count):
             yield self._in_memory(key[1:]) or Task.decode(key[1:], head), len(head)
@@ -202,10 +204,11 @@ class TaskStore:
         view, task_id = self._view, task.id
         if self.index is not None:
             self.index.removed(task)
-        is_bundled = self._ahead.pop(task_id, None) is None and task.state == COMPLETED
+        is_bundled = task.state == COMPLETED and task_id not in self._ahead
         if is_bundled:
-            self._bundles.drop_first(task_id)
+            self._bundles.drop_first()
         else:
+            self._ahead.pop(task_id, None)
             view.delete(keys.TASK + task_id)
         if task.state == DEAD:
             self.delete_payload(task)

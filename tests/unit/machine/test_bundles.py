@@ -5,8 +5,8 @@ import random
 import pytest
 
 from taskq import commands as c
+from taskq.machine.account import Account
 from taskq.machine.machine import Machine
-from taskq.machine.reads.account import Account
 from taskq.machine.records import keys
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.id_records import position_of
@@ -190,4 +190,4 @@ def test_a_state_without_one_of_its_bundles_is_not_whole():
     for key, record in sorted(twins.view.values.items()):
         if not key.startswith(keys.BUNDLE):
             account.take(key, record)
-    assert "the ended tasks are not those of its tasks" in list(account.mistakes())
+    assert "the ended tasks do not match its tasks" in list(account.mistakes())

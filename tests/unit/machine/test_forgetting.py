@@ -3,8 +3,8 @@
 import pytest
 
 from taskq import commands as c
+from taskq.machine.account import Account
 from taskq.machine.machine import Machine
-from taskq.machine.reads.account import Account
 from taskq.machine.records import keys
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
@@ -84,4 +84,4 @@ def test_a_record_with_part_of_an_id_is_a_mistake_of_the_state():
     account = Account()
     account.take(keys.FORGET_DUE + keys.u64(1) + IDS[1], b"part")
     account.take(keys.FORGOTTEN + IDS[1], b"")
-    assert list(account.mistakes()) == ["the ids of removed tasks are not those of its tasks"]
+    assert list(account.mistakes()) == ["the ids of removed tasks do not match its tasks"]

@@ -71,13 +71,13 @@ def entries_of_other_versions() -> Iterator[tuple[str, bytes, str]]:
     )
     yield "zero", b"\0" + good[1:], "of feature level 0"
     yield "empty", b"", "of feature level 0"
-    yield "kind", b"\1" + msgpack.packb((5, 5, [(0x7D, [1])])), "what no version makes.*125"
-    yield "field", b"\1" + msgpack.packb((5, 5, [(code, [*fields, 1])])), "what no version makes"
-    yield "cut", good[:-2], "what no version makes at feature level 1"
-    yield "behind", good + b"\0", "what no version makes"
-    yield "shape", b"\1" + msgpack.packb(5), "what no version makes"
+    yield "kind", b"\1" + msgpack.packb((5, 5, [(0x7D, [1])])), "not a valid entry.*125"
+    yield "field", b"\1" + msgpack.packb((5, 5, [(code, [*fields, 1])])), "not a valid entry"
+    yield "cut", good[:-2], "not a valid entry of feature level 1"
+    yield "behind", good + b"\0", "not a valid entry"
+    yield "shape", b"\1" + msgpack.packb(5), "not a valid entry"
     first = msgpack.packb((5, 5, [(code, fields), (0x7D, [])]))
-    yield "second", b"\1" + first, "what no version makes"
+    yield "second", b"\1" + first, "not a valid entry"
 
 
 @pytest.mark.parametrize(

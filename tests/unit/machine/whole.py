@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from taskq.limits import ATTEMPT_HISTORY_MAX
+from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.machine.account import Account
 from taskq.machine.features import FEATURES
 from taskq.machine.live.level import load_level
-from taskq.machine.reads.account import Account
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import MemoryView
@@ -26,7 +26,6 @@ from taskq.machine.store.task import (
     RETRYING,
     RUNNING,
     SCHEDULED,
-    TIERS,
     Task,
 )
 from taskq.machine.store.task_index import sets_of
@@ -275,7 +274,8 @@ def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
     positions = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
     recount: dict[str, list[int]] = {}
     for task in tasks:
-        position = TIERS[task.priority] if task.state == READY else positions.get(task.state)
+        tier = 0 if task.priority >= TIER_HIGH_MIN else 1 if task.priority >= TIER_NORMAL_MIN else 2
+        position = tier if task.state == READY else positions.get(task.state)
         if position is not None:  # the queue of a task that has ended may be gone
             recount.setdefault(task.queue, [0] * 7)[position] += 1
     names = {key[1:].decode() for key in families[keys.QUEUE]}

@@ -6,8 +6,8 @@ from datetime import datetime
 from typing import Any
 
 from taskq import commands
+from taskq.machine.account import Account
 from taskq.machine.machine import Machine
-from taskq.machine.reads.account import Account
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.schedules.planner import Planner

@@ -10,6 +10,7 @@ from cluster.config.load import load_config
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import check_cron
 from taskq.cron.schedules import canonical, put_warnings
+from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import PutSchedule
 from taskq.text.duration import duration_warning, parse_duration
 from tests.unit.server.rig import Rig
@@ -97,7 +98,7 @@ def test_refusals_say_what_to_write(written, advice):
 def test_the_log_has_only_translated_lines():
     rig = Rig()
     rig.peer().ask(put("CRON_TZ=Asia/Tokyo 0 9 ? * SAT-SUN"))
-    timing = rig.replica.machine.state.schedules.by_name["s"].timing
+    timing = rig.replica.machine.state.memory(Schedules).by_name["s"].timing
     assert (timing.cron, timing.timezone) == ("0 9 * * SAT,SUN", "Asia/Tokyo")
 
 

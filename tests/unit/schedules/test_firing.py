@@ -12,6 +12,7 @@ import pytest
 from taskq import commands
 from taskq.cron import due_times
 from taskq.machine.schedules import changes, planner
+from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import (
     BackfillSchedule,
     DeclareSchedules,
@@ -300,7 +301,7 @@ def test_any_missing_record_is_found(leader: Leader) -> None:
 def test_figures_tell_what_is_late_and_totals_never_fall(leader: Leader) -> None:
     leader.put(every_ms=MINUTE_MS, overlap="queue")
     leader.at(60, 150)
-    assert leader.machine.state.schedules.figures(leader.wall) == (1, 0, 1, 30_000, 1, 0, 0)
+    assert leader.machine.state.memory(Schedules).figures(leader.wall) == (1, 0, 1, 30_000, 1, 0, 0)
     leader.do(DeleteSchedule("s"))
     leader.replace()
-    assert leader.machine.state.schedules.figures(leader.wall) == (0, 0, 0, 0, 1, 0, 0)
+    assert leader.machine.state.memory(Schedules).figures(leader.wall) == (0, 0, 0, 0, 1, 0, 0)

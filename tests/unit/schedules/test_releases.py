@@ -9,6 +9,7 @@ from packaging.version import Version
 
 from cluster.server.access.scope import Scope, refusal_of
 from taskq.commands import DeregisterWorker, RegisterWorker
+from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.versions import compare
 from taskq.messages.schedules import (
     DeclareRelease,
@@ -105,7 +106,7 @@ class Cluster(Leader):
 
     @property
     def names(self):
-        return "".join(self.machine.state.schedules.names)
+        return "".join(self.machine.state.memory(Schedules).names)
 
 
 @pytest.fixture

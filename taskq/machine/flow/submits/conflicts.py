@@ -14,26 +14,23 @@ A submit runs with its own arguments and terms, or joins a task that will still 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from taskq.machine.flow.submits.unique import Hold, find_hold, newest_waiting, save_hold
+from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records.due import NEVER
-from taskq.machine.rules.ending import expire_if_over
+from taskq.machine.rules.ending import expire
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import LEASED, NO_TTL, Task
 from taskq.terms import Tokens
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 
 def living_hold(state: State, key: bytes) -> Hold | None:
     """Expires the key's waiting tasks whose TTL has passed, and returns the remaining hold."""
     hold = find_hold(state, key)
     while hold is not None and (task := newest_waiting(state, hold)) is not None:
-        if not expire_if_over(state, task):
+        if not 0 < task.ttl_deadline <= state.elapsed:
             break
+        expire(state, task)
         hold = find_hold(state, key)
     return hold
 

@@ -10,21 +10,20 @@ other is blocked, and else replaces it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LIMITS_PER_TASK_MAX
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.conflicts import delay_ms_of, set_ttl
 from taskq.machine.flow.submits.unique import Hold, newest_waiting, save_hold
 from taskq.machine.flow.traffic import is_blocked, join_line, line_name, quit_line
-from taskq.machine.rules.ending import end_waiting, leave_waiting
+from taskq.machine.live.state import State
+from taskq.machine.rules.ending import cancel_waiting, leave_waiting
 from taskq.machine.rules.schedule import set_due, wait_until
 from taskq.machine.rules.submit import why_full
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
-    CANCELLED,
     NO_DUE,
     READY,
     SCHEDULED,
@@ -33,9 +32,6 @@ from taskq.machine.store.task import (
     shown,
 )
 from taskq.terms import NO_TERMS, Terms, limit_names, terms_size
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # A clock, and a time of it.
 Due = tuple[int, int]
@@ -47,7 +43,9 @@ def must_stay(state: State, task: Task, new: Task) -> bool:
     if len(_both_limits(old, own)) > LIMITS_PER_TASK_MAX:
         return True
     is_moved = task.name != new.name or own.lane not in ("", old.lane)
-    return is_moved and (is_blocked(state, task) or state.flow.blocks_lane(task.name, old.lane))
+    return is_moved and (
+        is_blocked(state, task) or state.memory(Flow).blocks_lane(task.name, old.lane)
+    )
 
 
 def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
@@ -88,7 +86,7 @@ def take_over(state: State, hold: Hold, task: Task, draft: Draft) -> None:
 def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
     """Adds the limits and lane of a waiting task to those of a submit."""
     old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
-    names = [name for name in _both_limits(old, own) if state.flow.find_limit(name)]
+    names = [name for name in _both_limits(old, own) if state.memory(Flow).find_limit(name)]
     terms = own._replace(limits=",".join(names)) if len(names) <= LIMITS_PER_TASK_MAX else own
     if own.lane in ("", old.lane):
         concurrency = min(filter(None, (old.lane_concurrency, own.lane_concurrency)), default=0)
@@ -164,7 +162,7 @@ def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
     holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
     if holder.state in WAITING_STATES and holder.token and not must_stay(state, holder, successor):
-        end_waiting(state, holder, CANCELLED, f"replaced by {shown(successor.id)}")
+        cancel_waiting(state, holder, f"replaced by {shown(successor.id)}")
 
 
 def _take_content(state: State, task: Task, draft: Draft, head_size: int) -> None:

@@ -7,11 +7,12 @@ tried again as usual. The id of a submit that joined is remembered, so a repeat 
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine.flow.line import LineName
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits import debounce
 from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
 from taskq.machine.flow.submits.joined import joined_by, keep_joined
@@ -27,7 +28,8 @@ from taskq.machine.flow.submits.unique import (
 from taskq.machine.flow.submits.webhooks import keep_webhook_queue
 from taskq.machine.flow.traffic import line_name
 from taskq.machine.live.queue import Queue, ensure_queue
-from taskq.machine.rules.ending import end_waiting
+from taskq.machine.live.state import State
+from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.rules.submit import (
     RETRY_AFTER_MS,
@@ -37,7 +39,7 @@ from taskq.machine.rules.submit import (
     why_invalid,
 )
 from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, CANCELLED, NO_DUE, SCHEDULED, Task, shown
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, SCHEDULED, Task, shown
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.messages.schedules import DUE_HEADER
 from taskq.results import BatchReply
@@ -52,9 +54,6 @@ from taskq.terms import (
     read_tokens,
     terms_size,
 )
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 _TERMS_AT: Final[int] = NewTask._fields.index("terms")
 
@@ -121,7 +120,7 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
     if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
         return refuse(ErrorCode.INVALID_REQUEST, "debounce: cannot go with a delay or a date")
     for name in limit_names(terms.limits):
-        if state.flow.find_limit(name) is None:
+        if state.memory(Flow).find_limit(name) is None:
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
             return refuse(ErrorCode.NOT_FOUND, text)
     task = draft.task
@@ -135,17 +134,17 @@ def _new_lines(state: State, new: Task, terms: Terms) -> list[LineName]:
     if not (terms.lane or terms.limits):
         return []
     name = line_name(new)
-    return [] if name in state.flow.named else [LineName(*name)]
+    return [] if name in state.memory(Flow).named else [LineName(*name)]
 
 
 def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
     if not names:
         return None
-    if len(state.flow.lines) + len(names) > LINE_COUNT_MAX:
+    if len(state.memory(Flow).lines) + len(names) > LINE_COUNT_MAX:
         text = f"tasks of {LINE_COUNT_MAX} different lanes, names and limits have not ended"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     for (queue, name), count in Counter([(one.queue, one.lane) for one in names]).items():
-        lane = state.flow.find_lane(queue, name)
+        lane = state.memory(Flow).find_lane(queue, name)
         if name and count + (len(lane.lines) if lane else 0) > LINES_PER_LANE_MAX:
             text = f"lane {name} has {LINES_PER_LANE_MAX} different names, priorities and limits"
             return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
@@ -233,7 +232,7 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
             if debounce.must_stay(state, old, new):
                 break
             debounce.take_over(state, hold, old, draft)
-        end_waiting(state, old, CANCELLED, f"replaced by {shown(new.id)}")
+        cancel_waiting(state, old, f"replaced by {shown(new.id)}")
         hold = find_hold(state, key)
     return hold
 

@@ -7,14 +7,13 @@ is looked at again in growing steps.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from taskq.machine.flow.memory import Flow
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import COMPLETED, RECORD_SIZE
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # The longest step: a joined id is known for at most this much longer than its task. Six hours.
 _STEP_MS_MAX: Final = 21_600_000
@@ -38,7 +37,7 @@ def keep_longer(state: State, task_id: bytes) -> bool:
     note = state.tasks.forgotten_ids.note_of(task_id) if state.runs(3) else b""
     if not note or note[ID_SIZE:] == _BRIEF:
         return False
-    records, joined, since = state.flow.records, note[:ID_SIZE], note[ID_SIZE:]
+    records, joined, since = state.memory(Flow).records, note[:ID_SIZE], note[ID_SIZE:]
     if not _is_needed(state, joined):
         records.joined_count -= bool(since)
         return False
@@ -59,5 +58,5 @@ def _is_needed(state: State, joined: bytes) -> bool:
         return state.tasks.knows(joined)
     if task.state < COMPLETED or state.window_end(task.ended_ms) > state.elapsed:
         return True
-    size: int = state.flow.records.joined_count * RECORD_SIZE
+    size: int = state.memory(Flow).records.joined_count * RECORD_SIZE
     return size < state.settings.retention_size_max

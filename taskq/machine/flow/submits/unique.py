@@ -9,19 +9,17 @@ successor is scheduled without a time, and gets the key and its time when the ho
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.records import KEY
+from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.schedule import set_due
 from taskq.machine.store.task import COMPLETED, NO_DUE, NO_TTL, WAITING_STATES, Task, shown
 from taskq.terms import Terms
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
-
 
 # Fields of a `Hold` at feature level 2.
 _LEVEL_2_COUNT = 6
@@ -105,7 +103,7 @@ def save_hold(state: State, key: bytes, hold: Hold) -> None:
 
 def take_key(state: State, key: bytes, task_id: bytes) -> None:
     """Gives a task a key that is free, or kept by a completed task."""
-    flow, old, new = state.flow, _read(state, key), Hold(task_id, state.elapsed)
+    flow, old, new = state.memory(Flow), _read(state, key), Hold(task_id, state.elapsed)
     if old is None:
         state.view.create(KEY + key, new.encode())
         flow.records.count += 1
@@ -133,7 +131,7 @@ def retake_key(state: State, task: Task, terms: Terms) -> Refusal | None:
 
 def free_key(state: State, task: Task, terms: Terms) -> None:
     """A task with a unique key has ended."""
-    flow, key = state.flow, key_in(task.queue, terms.unique)
+    flow, key = state.memory(Flow), key_in(task.queue, terms.unique)
     hold = _read(state, key)
     assert hold is not None, "a task without its key"
     until = hold.since_ms + terms.unique_for_ms
@@ -157,7 +155,7 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
 
 def drop_kept_keys(state: State, count_max: int) -> int:
     """Deletes the records of keys whose time is over; returns how many."""
-    flow = state.flow
+    flow = state.memory(Flow)
     if flow.kept_keys.next() > state.elapsed:
         return 0
     over = flow.kept_keys.take(state.elapsed, count_max)

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
 
 from taskq.commands import SubmitTask
 from taskq.errors import Refusal
 from taskq.limits import LEASE_MS_DEFAULT, WEBHOOK_QUEUE
+from taskq.machine.flow.memory import Flow
 from taskq.machine.live.queue import ensure_queue
+from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.made_id import made_id
 from taskq.machine.rules.submit import add_task
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import Task, shown
 from taskq.results import TaskState
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Tried for about three hours.
 _DELIVERY = SubmitTask(None, WEBHOOK_QUEUE, "taskq.webhook", max_retries=12, backoff_ms=5_000)
@@ -46,12 +44,12 @@ def note_end(state: State, task: Task, url: str) -> None:
         "reason": task.reason,
         "ended_wall_ms": task.ended_wall,
     }
-    state.flow.notices.append(json.dumps(notice).encode())
+    state.memory(Flow).notices.append(json.dumps(notice).encode())
 
 
 def submit_notices(state: State) -> None:
     """Submits what was noted, also if the cluster is full: each takes the room of an ended task."""
-    notices, state.flow.notices = state.flow.notices, []
+    notices, state.memory(Flow).notices = state.memory(Flow).notices, []
     if keep_webhook_queue(state) is not None:
         return  # an operator has deleted the queue, and there is no room for another
     for notice in notices:

@@ -4,7 +4,7 @@ import pytest
 
 from cluster.server.access.scope import LIMITED_CODES, Scope, refusal_of, refusals_of
 from taskq.commands import ExplainQueues
-from taskq.machine.reads.account import Account
+from taskq.machine.account import Account
 from taskq.messages import flow
 from taskq.registry import MESSAGE_OF
 from tests.unit.machine.flow.twins import WALL, Twins

@@ -6,6 +6,7 @@ import pytest
 
 from taskq import commands
 from taskq.machine.flow import memory
+from taskq.machine.flow.memory import Flow
 from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.terms import NO_TERMS, limit_names
@@ -50,7 +51,7 @@ class Life:
         )
 
     def is_reserved(self):
-        memory = self.twins.machine.state.flow
+        memory = self.twins.machine.state.memory(Flow)
         return bool(memory.reservations.at or memory.asking)
 
     def wait(self):
@@ -127,6 +128,6 @@ def test_a_life(seed, level, monkeypatch):
     twins.do(*map(flow.DeleteLimit, "xy"), *(flow.UnblockTasks(*one) for one in life.blocks))
     twins.wait(30_000)
     assert [key for key in twins.view.values if key[:1] in b"FJKr"] == [b"F"]
-    left = twins.machine.state.flow
+    left = twins.machine.state.memory(Flow)
     assert not any([left.limits, left.bands, left.lanes, left.lines, left.named, left.lines_of])
     assert not any([left.task_names, left.lane_names, left.idle, left.asking, left.waits.count])

@@ -6,6 +6,7 @@ import pytest
 
 from taskq.commands import CancelTask, Configure, GetStats, RedriveDead, Retain, SubmitTask
 from taskq.limits import WEBHOOK_QUEUE
+from taskq.machine.flow.memory import Flow
 from taskq.machine.store.task import shown
 from taskq.messages.flow import BlockTasks, Enqueue, RetryAfter, UnblockTasks
 from taskq.messages.schedules import BackfillSchedule, PutSchedule, TriggerSchedule
@@ -157,7 +158,7 @@ def test_the_id_of_a_submit_that_joined_is_known_as_long_as_its_task(twins):
             assert twins.send(second) == (first.task_id, True)
     twins.now += day // 4
     twins.do(Retain())
-    assert twins.machine.state.flow.records.joined_count == 0
+    assert twins.machine.state.memory(Flow).records.joined_count == 0
     assert twins.send(second) == (second.id, False)
 
 

@@ -11,6 +11,7 @@ from cluster.replication.state.overlay import Overlay
 from taskq import commands as c
 from taskq.errors import Refusal
 from taskq.machine.machine import QUESTIONS, Machine
+from taskq.machine.maps.memory import Maps
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
 from taskq.messages import flow, maps, schedules
@@ -153,7 +154,7 @@ class World:
         return then
 
     def full_maps(self):
-        return c.Configure({"retention_size_max": self.machine.state.maps.size})
+        return c.Configure({"retention_size_max": self.machine.state.memory(Maps).size})
 
     def firing(self):
         self.apply(schedules.PutSchedule(self.new_name(), "extra", every_ms=DAY))

@@ -11,9 +11,10 @@ import pytest
 from cluster.server.access.scope import Scope, refusal_of
 from taskq.commands import Advance, Configure, RaiseLevel, SkipTokens
 from taskq.limits import MIB
+from taskq.machine.account import Account
 from taskq.machine.machine import Machine
+from taskq.machine.maps.memory import Maps
 from taskq.machine.maps.questions import awaited
-from taskq.machine.reads.account import Account
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.maps import (
@@ -138,7 +139,7 @@ def test_full_maps_evict_then_refuse_and_still_delete() -> None:
     assert rig.do(SetKey("m", "b", large), last).code == "QUEUE_FULL"
     assert rig.do(DeleteKey("m", "a", change_id=TWO), last).changed
     rig.do(*(DeleteKey("m", "none", change_id=bytes([n]) * 16) for n in range(200)))
-    assert rig.machine.state.maps.size < 3_600
+    assert rig.machine.state.memory(Maps).size < 3_600
 
 
 def test_answers_and_clearing_are_bounded() -> None:
@@ -211,4 +212,4 @@ def test_random_changes_against_a_dictionary_and_nothing_is_left() -> None:
     rig.do(*(ClearMap(view.map) for view in rig.ask(ListMaps()).maps))
     rig.pass_time(50)
     assert [key for key in rig.view.values if key[:1] in b"MNOP"] == [b"N"]
-    assert rig.machine.state.maps.size == 0
+    assert rig.machine.state.memory(Maps).size == 0

@@ -4,6 +4,7 @@ import pytest
 
 from taskq.commands import Configure, RaiseLevel
 from taskq.errors import ErrorCode, Refusal
+from taskq.machine.maps.memory import Maps
 from taskq.messages.maps import AddToKey, SetKey
 from tests.unit.machine.maps.test_maps import Rig
 
@@ -14,7 +15,7 @@ def full(*commands, level=3):
     """Maps that these commands have filled exactly."""
     rig = Rig()
     rig.do(RaiseLevel(level), *commands)
-    rig.do(Configure({"retention_size_max": rig.machine.state.maps.size}))
+    rig.do(Configure({"retention_size_max": rig.machine.state.memory(Maps).size}))
     return rig
 
 
@@ -23,7 +24,7 @@ def cached(count):
 
 
 def cached_count(rig):
-    return rig.machine.state.maps.count_of("cache")
+    return rig.machine.state.memory(Maps).count_of("cache")
 
 
 def is_full(answer):
@@ -33,7 +34,7 @@ def is_full(answer):
 def test_as_many_keys_give_way_as_a_large_value_needs():
     rig = full(*cached(3_000))
     assert rig.do(SetKey("m", "k", b"x" * 200_000)).changed
-    maps = rig.machine.state.maps
+    maps = rig.machine.state.memory(Maps)
     assert 0 <= rig.machine.settings.retention_size_max - maps.size < 100
     assert min(rig.content("cache")) == f"{3_000 - cached_count(rig):04}"
 
@@ -86,4 +87,4 @@ def test_maps_shrink_to_a_lowered_limit_while_writes_go_on():
     rig.do(Configure({"retention_size_max": 1_000}))
     for number in range(3):
         assert rig.do(SetKey("m", str(number), b"")).changed
-    assert rig.machine.state.maps.size <= 1_000
+    assert rig.machine.state.memory(Maps).size <= 1_000

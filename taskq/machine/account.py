@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from taskq.levels import LEVEL_FIRST
+from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.features import FEATURES
-from taskq.machine.flow.records import LINE, key_of
 from taskq.machine.live.level import load_level
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -31,7 +31,6 @@ from taskq.machine.store.task import (
     READY,
     RETRYING,
     SCHEDULED,
-    TIERS,
     Task,
 )
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
@@ -46,11 +45,10 @@ _OWNED = {
     keys.DUE_ELAPSED: "delays",
     keys.DUE_WALL: "dates",
     keys.WAITING: "waiting tasks of queues",
-    keys.TTL: "ends of TTLs",
+    keys.TTL: "TTL deadlines",
     keys.FINISHED: "ended tasks",
     keys.DEAD: "dead letters",
     keys.FORGOTTEN: "ids of removed tasks",
-    LINE: "lines of lanes and limits",
 }
 # State -> position in a queue's counts, where ready tasks stand by tier in the first three.
 _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
@@ -123,8 +121,6 @@ class Account:
             if self.format == keys.FORMAT:
                 self.elapsed_ms, self.wall_ms = unpack(record)[:2]
         else:
-            if key.startswith(LINE):
-                self._left[LINE] -= hash(key) * unpack(record)[1]
             for families, tally in self._tallies:
                 if family in families:
                     tally.take(key, record)
@@ -142,11 +138,13 @@ class Account:
             self._leased.remove(task_id)
             state = LEASED
         self.states[state] += 1
-        if task.line:
-            left[LINE] += hash(key_of(LINE, task.line))
+        if task.line or task.terms is not None:
+            for _, tally in self._tallies:
+                tally.take_task(task)
         if state not in ENDED_STATES:
             counts = self._counted.setdefault(task.queue, [0] * 7)
-            counts[TIERS[task.priority] if state == READY else _POSITION[state]] += 1
+            tier = (task.priority < TIER_HIGH_MIN) + (task.priority < TIER_NORMAL_MIN)
+            counts[tier if state == READY else _POSITION[state]] += 1
             if task.payload_size > CONTENT_SIZE_IN_HEAD:
                 left[keys.PAYLOAD] += hash(keys.PAYLOAD + task_id) * task.payload_size
         if task.history_size:
@@ -183,25 +181,25 @@ class Account:
         """What does not add up, when all records were taken; nothing for a whole state."""
         counters = self._counters
         if counters.states != self.states:
-            yield f"the state counts {_named(counters.states)}, and {_named(self.states)} are there"
+            yield f"the state counts {_named(counters.states)}, but contains {_named(self.states)}"
         if counters.submitted != sum(counters.states) + counters.removed:
-            yield f"of {counters.submitted} submitted tasks some are neither there nor removed"
+            yield f"some of the {counters.submitted} submitted tasks are neither stored nor removed"
         sizes = [counters.waiting_size, counters.finished_size, counters.dead_size]
         if sizes != self._sizes:
-            yield f"waiting, ended and dead tasks have {self._sizes} bytes, and it counts {sizes}"
+            yield f"waiting, ended and dead tasks take {self._sizes} bytes, but it counts {sizes}"
         if self._leased:
-            yield f"{len(self._leased)} tasks run that are not there"
+            yield f"{len(self._leased)} running tasks have no record"
         if self._claimants:
-            yield f"{len(self._claimants)} workers hold tasks and are not there"
+            yield f"{len(self._claimants)} workers that hold tasks have no record"
         told = {name: counts for name, counts in self.queues.items() if any(counts)}
         if told != self._counted:
             wrong = [
                 name for name in told | self._counted if told.get(name) != self._counted.get(name)
             ]
-            yield f"the tasks of {len(wrong)} queues are not those that are counted: {wrong[0]}"
+            yield f"the task counts of {len(wrong)} queues are wrong, for example of {wrong[0]}"
         for family, left in self._left.items():
             if left:
-                yield f"the {_OWNED[family]} are not those of its tasks"
+                yield f"the {_OWNED[family]} do not match its tasks"
         for _, tally in self._tallies:
             yield from tally.mistakes()
 

@@ -1,0 +1,71 @@
+"""A new feature hears of the moves of tasks, and has memory and causes, by its form alone."""
+
+import pytest
+
+from taskq import commands as c
+from taskq.machine import machine as machine_module
+from taskq.machine.features import FEATURES
+from taskq.machine.live.feature import Feature
+from taskq.machine.machine import Machine
+from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.view import MemoryView
+from taskq.messages.flow import Enqueue, NewTask
+from taskq.results import Cause
+
+ID = b"i" * 16
+MOVES = ("submitted", "readied", "started", "stopped", "ended", "removed")
+LIFE = [
+    c.ClaimTask(b"w" * 16, 1, 1, ["q"]),
+    c.Nack(ID, 1),
+    c.ClaimTask(b"w" * 16, 2, 2, ["q"]),
+    c.Ack(ID, 2),
+    c.Retain(),
+]
+HEARD = ["submitted", *["readied", "started", "stopped"] * 2, "ended", "removed"]
+
+
+class Diary:
+    def __init__(self, view):
+        self.moves = []
+
+
+def noting(move):
+    def note(state, task):
+        assert task.id == ID
+        if move == "started":
+            assert state.tasks.load(ID) is task
+        state.memory(Diary).moves.append(move)
+
+    return note
+
+
+@pytest.fixture
+def run(monkeypatch):
+    """Applies commands, an entry each, to a machine with one more feature."""
+
+    def run(*commands, **form):
+        feature = Feature({}, {}, {}, Diary, **{move: noting(move) for move in MOVES}, **form)
+        monkeypatch.setattr(machine_module, "FEATURES", (feature, *FEATURES))
+        machine = Machine(MemoryView())
+        for command in (c.RaiseLevel(3), c.Configure({"retention_ms": 0}), *commands):
+            machine.apply(encode_entry(1, 1, [command], 3))
+        return machine
+
+    return run
+
+
+def test_it_hears_of_a_task_with_terms(run):
+    machine = run(Enqueue([NewTask(ID, "q", terms={"unique": "k"})]), *LIFE)
+    assert machine.state.memory(Diary).moves == HEARD
+
+
+@pytest.mark.parametrize(("watches", "heard"), [(True, HEARD), (False, [])])
+def test_it_hears_of_a_plain_task_while_it_watches_all(run, watches, heard):
+    submit = c.SubmitTask(ID, "q", ttl_ms=1_000)
+    machine = run(submit, *LIFE, watches_all=lambda state: watches)
+    assert machine.state.memory(Diary).moves == heard
+
+
+def test_it_says_why_a_task_waits(run):
+    machine = run(c.SubmitTask(ID, "q"), cause=lambda state, task: Cause("parent", task.queue))
+    assert machine.ask(c.ExplainTasks([ID])).causes == [Cause("parent", "q")]
