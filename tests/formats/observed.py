@@ -5,7 +5,11 @@ Released versions import this module, too (`random_log.py`).
 
 from taskq.errors import Refusal
 from taskq.machine.machine import Machine
-from taskq.machine.records.view import MemoryView
+
+try:
+    from taskq.machine.records.view import MemoryView
+except ImportError:  # version 0.2.0
+    from taskq.machine.view import MemoryView
 
 
 class NotingView(MemoryView):

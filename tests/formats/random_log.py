@@ -16,11 +16,15 @@ import msgpack
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal
 from taskq.levels import LEVEL_MAX
-from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
 from taskq.messages import flow, maps, schedules
 from taskq.results import BatchReply
 from tests.formats.observed import Observed
+
+try:
+    from taskq.machine.records.entry import encode_entry
+except ImportError:  # version 0.2.0
+    from taskq.machine.entry import encode_entry
 
 WALL = 1_800_000_000_000
 QUEUES = ("q", "q", "q", "r", "s")
