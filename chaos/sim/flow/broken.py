@@ -105,10 +105,10 @@ def _free_while_running(stack: ExitStack) -> None:
 
 @build("a key that is kept for ever", "left behind")
 def _kept_for_ever(stack: ExitStack) -> None:
-    read = read_terms
-    stack.enter_context(
-        patch.object(enqueue, "read_terms", lambda terms: read(terms)._replace(unique_for_ms=10**9))
-    )
+    def read(*arguments: Any) -> Any:
+        return read_terms(*arguments)._replace(unique_for_ms=10**9)
+
+    stack.enter_context(patch.object(enqueue, "read_terms", read))
 
 
 @build("a late due time that is fired twice", "doubled")
