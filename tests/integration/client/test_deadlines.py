@@ -58,7 +58,7 @@ async def test_result_gives_up_in_time():
         node.script = lambda command: Delayed(command.wait_ms / 1000)
         seconds, error = await timed(handle.result(timeout=0.3))
         assert isinstance(error, TimeoutError)
-        assert "did not finish within 0.3 s" in str(error)
+        assert "has not ended within 0.3 s" in str(error)
         assert 0.29 <= seconds < 0.3 + SLACK_SECONDS
 
 

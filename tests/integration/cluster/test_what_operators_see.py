@@ -84,7 +84,7 @@ def test_a_member_with_a_full_disk_is_not_relied_on(cluster: LiveCluster) -> Non
         assert TWO_SERVE in status(cluster.url)
         shown = CliRunner().invoke(cli, ["cluster", "transfer", full, "--url", cluster.url])
         assert shown.exit_code == 0, shown.output
-        until(lambda: f"{full} leads, but its disk is full" in status(cluster.url))
+        until(lambda: f"{full} is the leader, but its disk is full" in status(cluster.url))
     cluster.start([full])
     asyncio.run(cluster.whole())
 
@@ -104,7 +104,9 @@ def test_a_disk_that_does_not_answer_is_told(tmp_path: Path, count: int) -> None
             client.submit("q")
         until(lambda: conditions(stalling.url)[stalled] == "disk_stuck")
         shown = status(stalling.url)
-        assert (TWO_SERVE if others else "n1 leads, but its disk is not responding.") in shown
+        assert (
+            TWO_SERVE if others else "n1 is the leader, but its disk is not responding."
+        ) in shown
         disk.heal()
         until(lambda: not any(conditions(stalling.url).values()))
 
