@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import gc
 import os
 import signal
@@ -42,6 +43,21 @@ sys.dont_write_bytecode = False
 # start use the extension.
 with mock.patch.dict(os.environ, TASKQ_BUILD=os.environ.get("TASKQ_BUILD") or "pure"):
     import taskq  # noqa: F401
+
+# These versions raise SystemError if a finalizer runs in the parser (CPython's issue 106905).
+if sys.version_info < (3, 11, 8):
+    _parse = ast.parse
+
+    def _parse_undisturbed(*args: Any, **options: Any) -> Any:
+        if not gc.isenabled():
+            return _parse(*args, **options)
+        gc.disable()
+        try:
+            return _parse(*args, **options)
+        finally:
+            gc.enable()
+
+    ast.parse = _parse_undisturbed
 
 # In the background of a shell SIGINT is ignored, which programs under test would inherit.
 signal.signal(signal.SIGINT, signal.default_int_handler)

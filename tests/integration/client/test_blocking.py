@@ -123,9 +123,10 @@ def test_threads_survive_lost_connections(node):
 def test_clients_share_one_thread(node):
     with taskq.Client(node.url) as one, taskq.Client(node.url) as two:
         one.ping()
+        before = set(threading.enumerate())  # other tests have made loop threads of their own
         two.ping()
-        names = [thread.name for thread in threading.enumerate()]
-        assert names.count("taskq-client") == 1
+        assert "taskq-client" in {thread.name for thread in before}
+        assert "taskq-client" not in {one.name for one in set(threading.enumerate()) - before}
 
 
 def test_a_call_from_the_client_loop_is_an_error_and_no_deadlock(node):

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import time
 import warnings
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -18,11 +19,22 @@ from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, 
 SLACK_SECONDS = 0.1
 
 
+class Took(float):
+    """Seconds. `own`: without those in which other processes had the processors."""
+
+
+def queued_seconds():
+    stats = Path("/proc/thread-self/schedstat")
+    return int(stats.read_text().split()[1]) / 1e9 if stats.exists() else 0.0
+
+
 async def timed(awaitable):
-    started = time.perf_counter()
+    queued, started = queued_seconds(), time.perf_counter()
     with pytest.raises((TaskqError, TimeoutError)) as caught:
         await awaitable
-    return time.perf_counter() - started, caught.value
+    took = Took(time.perf_counter() - started)
+    took.own = took - (queued_seconds() - queued)
+    return took, caught.value
 
 
 @pytest.mark.parametrize("action", [Silent(), Drop(carried_out=False), Delayed(5.0)])
@@ -31,14 +43,16 @@ async def test_a_deadline_is_kept(action):
         await client.ping()
         node.script = lambda command: action
         seconds, error = await timed(client.submit("q", timeout=0.3))
-        assert 0.3 <= seconds < 0.3 + SLACK_SECONDS
+        assert seconds >= 0.3
+        assert seconds.own < 0.3 + SLACK_SECONDS
         assert isinstance(error, OutcomeUnknown)
 
 
 async def test_a_deadline_is_kept_while_connecting(unused_tcp_port):
     async with AsyncClient(f"taskq://127.0.0.1:{unused_tcp_port}") as client:
         seconds, error = await timed(client.submit("q", timeout=0.3))
-        assert 0.3 <= seconds < 0.3 + SLACK_SECONDS
+        assert seconds >= 0.3
+        assert seconds.own < 0.3 + SLACK_SECONDS
         assert isinstance(error, ConnectionFailed)
 
 
@@ -48,8 +62,10 @@ async def test_the_shorter_of_two_deadlines_ends_first():
         long = asyncio.create_task(timed(client.submit("q", timeout=0.5)))
         await asyncio.sleep(0)
         seconds, _ = await timed(client.submit("q", timeout=0.1))
-        assert seconds < 0.1 + SLACK_SECONDS
-        assert 0.5 <= (await long)[0] < 0.5 + SLACK_SECONDS
+        assert seconds.own < 0.1 + SLACK_SECONDS
+        seconds, _ = await long
+        assert seconds >= 0.5
+        assert seconds.own < 0.5 + SLACK_SECONDS
 
 
 async def test_result_gives_up_in_time():
@@ -59,7 +75,8 @@ async def test_result_gives_up_in_time():
         seconds, error = await timed(handle.result(timeout=0.3))
         assert isinstance(error, TimeoutError)
         assert "has not ended within 0.3 s" in str(error)
-        assert 0.29 <= seconds < 0.3 + SLACK_SECONDS
+        assert seconds >= 0.29
+        assert seconds.own < 0.3 + SLACK_SECONDS
 
 
 async def test_a_timeout_of_nothing_asks_once():
@@ -260,7 +277,7 @@ def test_the_loop_of_the_caller_may_be_uvloop():
             assert node.connection_count == 2
             node.script = lambda command: Silent()
             seconds, error = await timed(client.submit("q", timeout=0.2))
-            assert seconds < 0.2 + SLACK_SECONDS
+            assert seconds.own < 0.2 + SLACK_SECONDS
             assert isinstance(error, OutcomeUnknown)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
