@@ -77,10 +77,17 @@ class Revision:
         gap = self.gaps.before(key)
         if gap is not None and gap.low not in deleted and gap.high not in deleted:
             return gap
-        low = cursor.seek_before(key)
+        # Where a known gap has an end that stays, the disk is not searched for that end.
+        following = self.gaps.by_low.get(key) if key in deleted else None
+        low = cursor.seek_before(key) if gap is None else gap.low
+        if gap is not None and low in deleted:
+            low = cursor.seek_before(low)
         while low in deleted:
             low = cursor.previous(low)
-        high = cursor.seek(key)
+        known = following or gap
+        high = key if known is None else known.high
+        if known is None or high in deleted:
+            high = cursor.seek(high)
         while high in deleted:
             high = cursor.next(high)
         covered = self.gaps.within(low, high)
