@@ -19,7 +19,7 @@ def standard_duties() -> list[Duty]:
             begin=schedules.begin,
             submits=True,
         ),
-        Duty("retention", retention.propose, retention.wake_ms, retention.warning),
+        Duty("retention", retention.Pace().propose, retention.wake_ms, retention.warning),
         Duty("time mark", time_mark.propose, time_mark.wake_ms),
         Duty("queues", queues.propose, queues.wake_ms, queues.warning),
     ]

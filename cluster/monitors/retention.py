@@ -16,6 +16,27 @@ COLLECT_MS = 1_000
 WARN_MS = 86_400_000
 # The warning begins at this share of the byte limit of dead letters.
 WARN_PERCENT = 80
+# An entry deletes at least so many tasks, and as many forgotten ids. That takes some milliseconds
+# even if each of them must be read from the disk.
+PIECE_COUNT = 200
+
+
+class Pace:
+    """Keeps each `Retain` as small as the load allows: twice the tasks that came or started since
+    the last one. So retention keeps up, and works off a backlog without holding up requests."""
+
+    def __init__(self) -> None:
+        self._submitted = self._claimed = 0
+
+    def propose(self, machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | None:
+        """As `propose`."""
+        command = propose(machine, elapsed_ms, wall_ms)
+        if command is None:
+            return None
+        counters = machine.state.counters
+        count = max(counters.submitted - self._submitted, counters.claimed - self._claimed)
+        self._submitted, self._claimed = counters.submitted, counters.claimed
+        return Retain(min(max(2 * count, PIECE_COUNT), command.limit))
 
 
 def propose(machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | None:

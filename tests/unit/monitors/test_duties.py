@@ -150,6 +150,16 @@ def test_ended_tasks_go_when_their_time_is_over() -> None:
     assert retention.propose(*log.now) is None
 
 
+def test_retention_keeps_up_with_the_load_and_works_off_a_backlog_in_pieces() -> None:
+    log, pace = Log(retention_size_max=1_000), retention.Pace()
+    limits = []
+    for first, count in ((1, 700), (701, 0), (701, 150), (851, 3)):
+        for number in range(first, first + count):
+            finished(log, number)
+        limits.append(pace.propose(*log.now).limit)
+    assert limits == [commands.Retain().limit, retention.PIECE_COUNT, 300, retention.PIECE_COUNT]
+
+
 def test_ended_tasks_go_when_they_take_too_much() -> None:
     log = Log(retention_size_max=1_000)
     for number in range(1, 10):
