@@ -25,7 +25,6 @@ from taskq.client.leases.holder import Holder, Report
 from taskq.client.leases.link import WorkerLink
 from taskq.client.leases.reports import Reports
 from taskq.client.worker_session import CLAIM_SIZE_DEFAULT, HEARTBEAT_SECONDS
-from taskq.commands import Nack
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
@@ -142,12 +141,12 @@ class Keeper:
     async def _claim(self, queues: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
         began = self._contact.now()
         tasks = await self._contact.repeat(self._link.claim, queues, count, wait_secs)
-        if began >= self._contact.resumed_at:
+        if not tasks or began >= self._contact.resumed_at:
             return tasks
-        # The answer may be old, and its tasks with other workers. If not, the next claim gets them.
-        releases = (self._link.release([Nack(task.task_id, task.token)]) for task in tasks)
-        await asyncio.gather(*releases, return_exceptions=True)
-        return []
+        # The answer may be old, and its tasks with other workers. A heartbeat tells.
+        tokens = [task.token for task in tasks]
+        reply = await self._contact.repeat(self._link.heartbeat, tokens, *self._holder.usage())
+        return [task for task in tasks if task.token not in reply.invalid]
 
     async def _claim_all(self, claims: Claims) -> None:
         if not self.registered.is_set():

@@ -284,14 +284,25 @@ async def test_its_own_stall_is_not_taken_for_the_clusters_silence(rig: Rig) -> 
 
 
 @with_rig()
-async def test_tasks_that_arrived_during_a_stall_are_released(rig: Rig) -> None:
+async def test_a_task_whose_lease_ended_during_a_stall_is_not_started(rig: Rig) -> None:
     (task,) = await rig.hold(1)
+    rig.reply = HeartbeatReply([2], [])
     rig.ready.put_nowait(task._replace(token=2))
     loop: Any = asyncio.get_running_loop()
     loop.now += 300
     await rig.hold()
     await rig.hold(3)
-    assert (rig.taken, len(rig.sent("release"))) == ([1, 3], 1)
+    assert rig.taken == [1, 3]
+
+
+@with_rig()
+async def test_a_task_that_comes_after_a_stall_is_started(rig: Rig) -> None:
+    await rig.hold(1)
+    loop: Any = asyncio.get_running_loop()
+    loop.now += 300
+    await asyncio.sleep(1)
+    await rig.hold(2)
+    assert (rig.taken, rig.sent("release")) == ([1, 2], [])
 
 
 @with_rig()
