@@ -27,6 +27,10 @@ def test_the_defaults_are_those_of_the_protocol():
     assert submit_command("q").id != command.id
 
 
+def test_a_backoff_of_true_is_the_default_as_in_celery():
+    assert submit_command("q", backoff=True).backoff_ms == limits.BACKOFF_MS_DEFAULT
+
+
 def test_every_field():
     command = submit_command(
         "mails",
