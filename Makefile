@@ -178,8 +178,8 @@ attack: $(READY) ## Try to get into clusters on every port; the table in SECURIT
 
 .PHONY: docs
 docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
-	@$(BIN)/python -m taskq.protocol.page > docs/.page && mv docs/.page docs/protocol.md || \
-		{ rm -f docs/.page; exit 1; }
+	@$(BIN)/python -m taskq.protocol.page < docs/protocol.md.in > docs/.page && \
+		mv docs/.page docs/protocol.md || { rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m cluster.config.page > docs/.page && mv docs/.page docs/taskq.example.yaml || \
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m cluster.config.reference > docs/.page && mv docs/.page docs/configuration.md || \

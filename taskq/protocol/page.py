@@ -1,18 +1,19 @@
-"""Writes `docs/protocol.md` from the registry: `python -m taskq.protocol.page > docs/protocol.md`.
+"""Writes `docs/protocol.md`: `python -m taskq.protocol.page < docs/protocol.md.in`.
 
-Tables come from the messages, prose from `page_text.py`, the examples from the codec
-(`page_examples.py`). A test compares the file with what is rendered.
+The template has the prose. Its `{names}` are replaced by numbers from the code, tables from the
+registry and examples from the codec (`page_examples.py`). A test compares the page with the result.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 
 from taskq import limits
 from taskq.commands import PROTOCOL_VERSION
 from taskq.errors import MEANINGS, RETRYABLE, Refusal
 from taskq.fields import kinds_of, meaning_of, record_in
-from taskq.protocol import page_text, unpack
+from taskq.protocol import unpack
 from taskq.protocol.codec import FORMAT, NO_REQUEST, REFUSAL_TYPE, REPLY_BIT
 from taskq.protocol.connection import HELLO_SIZE_MAX
 from taskq.protocol.page_examples import render_examples, shown_value
@@ -25,18 +26,11 @@ _NUMBERS = {
     "format": FORMAT,
     "refusal_type": REFUSAL_TYPE,
     "no_request": NO_REQUEST,
-    "frame_size_max": limits.FRAME_SIZE_MAX,
     "length_max": limits.FRAME_SIZE_MAX + 1,
     "hello_size_max": HELLO_SIZE_MAX,
-    "array_count_least": unpack.ARRAY_COUNT_LEAST,
-    "large_array_count_max": unpack.LARGE_ARRAY_COUNT_MAX,
-    "map_count_max": unpack.MAP_COUNT_MAX,
-    "plain_size_max": unpack.PLAIN_SIZE_MAX,
-    "deadline_default": limits.DEADLINE_MS_DEFAULT,
-    "deadline_max": limits.DURATION_MS_MAX,
-    "hello_secs": limits.HELLO_SECS,
-    "claims_remembered": limits.CLAIMS_REMEMBERED_MAX,
-    "unknown_releases": limits.UNKNOWN_RELEASES_MAX,
+    "duration_bounds": ", ".join(map(str, limits.DURATION_BUCKETS_MS)),
+    "limits": limits,
+    "unpack": unpack,
 }
 
 _STATE_MEANINGS = {
@@ -56,7 +50,7 @@ _WAIT_MEANINGS = {
     WaitCode.RETRYING: "it failed with `error`, and is tried again at `until_wall_ms`",
     WaitCode.RELEASED: "its worker released it, to wait until `until_wall_ms`",
     WaitCode.UNKNOWN_NAME: "the workers that got it know no task of its name; again at "
-    "`until_wall_ms`, and dead after {unknown_releases} times",
+    f"`until_wall_ms`, and dead after {limits.UNKNOWN_RELEASES_MAX} times",
     WaitCode.PAUSED: "its queue is paused",
     WaitCode.NO_WORKER: "no worker serves its queue, as far as is known (`unheard`)",
     WaitCode.QUEUED: "`ahead` tasks are before it, and `busy` of `workers` workers are busy",
@@ -74,26 +68,20 @@ _WAIT_MEANINGS = {
 }
 
 
-def render() -> str:
+def render(template: str) -> str:
     """The whole page, as Markdown."""
-    chapters = [
-        page_text.BEGINNING.format(**_NUMBERS),
-        render_examples(),
-        page_text.SESSION.format(**_NUMBERS),
-        page_text.REFUSALS + "\n" + _codes() + "\n### Refusal\n\n" + _fields(Refusal),
-        page_text.REPEATING,
-        "## Tasks\n\n### States\n\n" + _states(),
-        page_text.TASKS.format(**_NUMBERS),
-        "### Why a task waits\n\n" + _waits().format(**_NUMBERS),
-        page_text.BACKUPS,
-        page_text.VERSIONS,
-        "## Messages\n\n" + _overview(),
-        *(_message(row) for row in _ROWS if row.sort is not Sort.INTERNAL),
-        "## Replies, and records inside messages\n",
-        *_records(),
-        _limits(),
-    ]
-    return "\n".join(chapter.rstrip("\n") + "\n" for chapter in chapters)
+    parts = {
+        "examples": render_examples(),
+        "codes": _codes(),
+        "refusal": _fields(Refusal),
+        "states": _states(),
+        "waits": _waits(),
+        "overview": _overview(),
+        "messages": "\n".join(_message(row) for row in _ROWS if row.sort is not Sort.INTERNAL),
+        "records": "\n".join(_records()),
+    }
+    trimmed = {name: text.rstrip("\n") for name, text in parts.items()}
+    return template.format(**_NUMBERS, **trimmed)
 
 
 def _codes() -> str:
@@ -128,11 +116,7 @@ def _overview() -> str:
             continue
         reply = f"{_link(row.reply)} | 0x{row.code | REPLY_BIT:02X}" if row.reply else "(a push) |"
         rows.append(f"| 0x{row.code:02X} | {_link(row.shape)} | {_role(row)} | {reply} |")
-    note = (
-        "Role: what the key given in Hello must carry where the cluster asks for keys; `admin` may"
-        " send everything.\n\n"
-    )
-    return note + "\n".join(rows)
+    return "\n".join(rows)
 
 
 def _message(row: Message) -> str:
@@ -187,28 +171,5 @@ def _inside(shape: type) -> list[type | None]:
     return [record_in(kind) for kind in kinds_of(shape).values()]
 
 
-def _limits() -> str:
-    bounds = ", ".join(map(str, limits.DURATION_BUCKETS_MS))
-    rows = [
-        ("payload of a frame", f"{limits.FRAME_SIZE_MAX} bytes"),
-        ("payload of a task, result", "`payload_size_max`, `result_size_max` of the HelloReply"),
-        ("members of a batch", limits.BATCH_COUNT_MAX),
-        ("error text that is kept", f"{limits.ERROR_SIZE_MAX} bytes; longer ones are cut"),
-        ("queues of a cluster", limits.QUEUE_COUNT_MAX),
-        ("limits, weights, blocks of a cluster", f"{limits.RULE_COUNT_MAX} each"),
-        ("workers of a cluster", limits.WORKER_COUNT_MAX),
-        ("ended runs kept with a task", limits.ATTEMPT_HISTORY_MAX),
-        ("unconfirmed claims of a worker", limits.CLAIMS_REMEMBERED_MAX),
-        (
-            "records one listing looks at",
-            f"{limits.LIST_SCAN_MAX}; a page may be short: ask for the next",
-        ),
-        ("deadline of a request by default", f"{limits.DEADLINE_MS_DEFAULT} ms"),
-        ("upper bounds of `durations`", f"{bounds} ms, then the rest"),
-    ]
-    table = "\n".join(f"| {what} | {most} |" for what, most in rows)
-    return f"## Limits\n\nLimits of single fields are in their tables.\n\n| | |\n|---|---|\n{table}"
-
-
 if __name__ == "__main__":
-    print(render(), end="")  # noqa: T201  # the page goes to standard output
+    sys.stdout.write(render(sys.stdin.read()))

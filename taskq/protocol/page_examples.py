@@ -45,8 +45,8 @@ def examples() -> Iterator[tuple[str, bytes, Any]]:
 
 
 def render_examples() -> str:
-    """The chapter of the page."""
-    parts = ["## Worked examples\n\nFrames as they travel, in hex: length, type, payload.\n"]
+    """Each example with its bytes, as Markdown."""
+    parts = []
     for title, frame, value in examples():
         rows = [frame[:4].hex(), f"{frame[4]:02x}", *_lines(frame[HEAD_SIZE:])]
         text = "\n".join(rows)

@@ -490,6 +490,19 @@ def test_the_reference_is_up_to_date() -> None:
     assert page == reference.render(), "docs/configuration.md is out of date: make docs"
 
 
+def test_the_reference_replaces_old_tables_and_keeps_the_prose(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = reference.render() + "\nA new sentence.\n"
+    page = tmp_path / "configuration.md"
+    monkeypatch.setattr(reference, "_PAGE", page)
+    page.write_text(current.replace("| `broker.port` |", "| `broker.gone` |"), "utf-8")
+    assert reference.render() == current
+    page.write_text(current.replace("\n## raft\n", "\n## Raft\n"), "utf-8")
+    with pytest.raises(ValueError, match="needs a heading '## raft'"):
+        reference.render()
+
+
 def test_the_reference_has_a_row_for_every_key() -> None:
     rows = [line for line in reference.render().splitlines() if line.startswith("| `")]
     assert [row.split("`")[1] for row in rows] == list(keys())

@@ -10,17 +10,20 @@ from taskq.app import reference
 from taskq.protocol import page
 
 DOCS = Path(__file__).parents[2] / "docs"
+TEMPLATE = (DOCS / "protocol.md.in").read_text(encoding="utf-8")
 
 
 def test_the_protocol_page_is_up_to_date() -> None:
     found = (DOCS / "protocol.md").read_text(encoding="utf-8")
-    assert found == page.render(), "docs/protocol.md is out of date: make docs"
+    assert found == page.render(TEMPLATE), "docs/protocol.md is out of date: make docs"
 
 
 def test_the_protocol_page_does_not_depend_on_the_run() -> None:
-    assert page.render() == page.render()
-    assert "0x7f" not in page.render()  # no address of an object
-    assert "{" not in "".join(line for line in page.render().splitlines() if "`" not in line)
+    assert page.render(TEMPLATE) == page.render(TEMPLATE)
+    assert "0x7f" not in page.render(TEMPLATE)  # no address of an object
+    assert "{" not in "".join(
+        line for line in page.render(TEMPLATE).splitlines() if "`" not in line
+    )
 
 
 def test_the_table_of_routes_is_up_to_date() -> None:
