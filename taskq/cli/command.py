@@ -6,11 +6,13 @@ import os
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import wraps
 from pathlib import Path
 from typing import Any, TypeVar
 from uuid import UUID
 
 import click
+from click.core import ParameterSource
 
 from taskq.cli import exits
 from taskq.cli.terminal.output import DEBUG_VARIABLE, debugging, note, print_json_line
@@ -103,6 +105,11 @@ class CommandGroup(click.Group):
 def concerns(task_id: UUID) -> None:
     """Sets the task of the running command. With `--json`, an error names it from now on."""
     click.get_current_context().meta[_TASK_ID] = task_id
+
+
+def on_command_line(option: str) -> bool:
+    """Whether an option of the running command was typed, and not taken from elsewhere."""
+    return click.get_current_context().get_parameter_source(option) is ParameterSource.COMMANDLINE
 
 
 def _let_go_of_stdout() -> None:
@@ -247,3 +254,14 @@ def connected(url: str | None, request_timeout_secs: float) -> Iterator[Client]:
         raise _wrong_place(str(error)) from None
     with client:
         yield client
+
+
+def pass_client(function: Callable[..., None]) -> Callable[..., None]:
+    """Adds `cluster_options`, and passes the command a `client` instead of URL and time-out."""
+
+    @wraps(function)
+    def run(url: str | None, request_timeout: float, **others: Any) -> None:
+        with connected(url, request_timeout) as client:
+            function(client=client, **others)
+
+    return cluster_options(run)

@@ -8,7 +8,7 @@ import click
 from click.shell_completion import CompletionItem, get_completion_class
 
 from taskq.cli.command import Command, connected, json_option
-from taskq.cli.terminal.output import print_json, print_text
+from taskq.cli.terminal.output import print_answer
 from taskq.commands import ListQueues
 from taskq.errors import TaskqError
 
@@ -35,7 +35,7 @@ def completion_command(shell: str, as_json: bool) -> None:
     fish   taskq completion fish > ~/.config/fish/completions/taskq.fish
     """
     script = script_for(shell)
-    print_json({"shell": shell, "script": script}) if as_json else print_text(script)
+    print_answer({"shell": shell, "script": script}, script, as_json)
 
 
 def script_for(shell: str) -> str:

@@ -1,13 +1,4 @@
-"""The exit codes, on which scripts may rely.
-
-0    done
-1    the task failed, or the cluster refused the request, or a check found a mistake
-2    the command line is wrong
-3    no node could be reached
-4    the outcome is unknown: the request may or may not have been carried out
-5    timed out: the task has not ended
-130  Ctrl-C
-"""
+"""The exit codes, on which scripts may rely. `ABOUT` has their meanings."""
 
 from __future__ import annotations
 

@@ -7,9 +7,10 @@ from datetime import UTC, datetime, time, timedelta
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected, warn
-from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.command import Command, cluster_options, connected, pass_client, warn
+from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import count_text, date_text
+from taskq.client import Client
 from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.text.waiting_text import block_words
@@ -75,10 +76,8 @@ def block_command(
     end = None if until is None else end_of(until, datetime.now(UTC)).astimezone(UTC)
     with connected(url, request_timeout) as client:
         client.blocks.put(name, lane=lane, until=end, note=why)
-    if as_json:
-        print_json({"name": name, "lane": lane, "blocked": True, "until": end})
-    else:
-        print_text(f"Tasks of {words} are blocked until {date_text(end) or '`taskq unblock`'}.")
+    text = f"Tasks of {words} are blocked until {date_text(end) or '`taskq unblock`'}."
+    print_answer({"name": name, "lane": lane, "blocked": True, "until": end}, text, as_json)
 
 
 @click.command("unblock", cls=Command)
@@ -92,20 +91,17 @@ def unblock_command(
     words = _named(name, lane)
     with connected(url, request_timeout) as client:
         client.blocks.lift(name, lane=lane)
-    if as_json:
-        print_json({"name": name, "lane": lane, "blocked": False, "until": None})
-    else:
-        print_text(f"The block of {words} is lifted.")
+    text = f"The block of {words} is lifted."
+    print_answer({"name": name, "lane": lane, "blocked": False, "until": None}, text, as_json)
 
 
 @click.command("blocks", cls=Command)
-@cluster_options
-def blocks_command(url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def blocks_command(client: Client, as_json: bool) -> None:
     """List the active blocks."""
     from taskq.cli.terminal.table import table
 
-    with connected(url, request_timeout) as client:
-        blocks = client.blocks.list()
+    blocks = client.blocks.list()
     if as_json:
         print_json({"blocks": blocks})
     elif not blocks:

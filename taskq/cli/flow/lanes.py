@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import click
 
-from taskq.cli.command import CommandGroup, cluster_options, connected
+from taskq.cli.command import CommandGroup, pass_client
 from taskq.cli.completion import queue_names
-from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import count_text
+from taskq.client import Client
 from taskq.limits import WEIGHT_MAX
 
 
@@ -19,15 +20,12 @@ def lanes_command() -> None:
 @lanes_command.command("list")
 @click.option("--queue", shell_complete=queue_names, help="Show only the lanes of this queue.")
 @click.option("--limit", type=click.IntRange(1), help="Maximum number of lanes to show.")
-@cluster_options
-def list_lanes(
-    queue: str | None, limit: int | None, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bool) -> None:
     """Show lanes that have tasks or a weight, and which are held back."""
     from taskq.cli.terminal.table import table
 
-    with connected(url, request_timeout) as client:
-        lanes = client.lanes.list(queue=queue, limit=limit)
+    lanes = client.lanes.list(queue=queue, limit=limit)
     if as_json:
         print_json({"lanes": lanes})
     elif not lanes:
@@ -51,14 +49,8 @@ def list_lanes(
 @lanes_command.command("weight")
 @click.argument("lane")
 @click.argument("weight", type=click.IntRange(1, WEIGHT_MAX))
-@cluster_options
-def weigh_lane(
-    lane: str, weight: int, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def weigh_lane(client: Client, lane: str, weight: int, as_json: bool) -> None:
     """Set a lane's relative share of worker time. The default weight is 1."""
-    with connected(url, request_timeout) as client:
-        client.lanes.weight(lane, weight)
-    if as_json:
-        print_json({"lane": lane, "weight": weight})
-    else:
-        print_text(f"Lane {lane} has weight {weight}.")
+    client.lanes.weight(lane, weight)
+    print_answer({"lane": lane, "weight": weight}, f"Lane {lane} has weight {weight}.", as_json)

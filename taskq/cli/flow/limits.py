@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
-from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, pass_client, warn
+from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import count_text, date_text
+from taskq.client import Client
 from taskq.limits import CONCURRENCY_MAX
 from taskq.text.duration import duration_text, duration_warning
 from taskq.text.rate import parse_rate, rate_text
@@ -19,13 +20,12 @@ def limits_command() -> None:
 
 
 @limits_command.command("list")
-@cluster_options
-def list_limits(url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def list_limits(client: Client, as_json: bool) -> None:
     """Show all limits, and what each holds back."""
     from taskq.cli.terminal.table import table
 
-    with connected(url, request_timeout) as client:
-        limits = client.limits.list()
+    limits = client.limits.list()
     if as_json:
         print_json({"limits": limits})
     elif not limits:
@@ -82,38 +82,30 @@ def put_limit(
     "--for", "secs", type=DURATION, required=True, help="How long to close the limit, e.g. 10m."
 )
 @click.option("--note", "why", default="", help="Note to show with the waiting tasks.")
-@cluster_options
-def close_limit(
-    name: str, secs: float, why: str, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def close_limit(client: Client, name: str, secs: float, why: str, as_json: bool) -> None:
     """Stop a limit's tasks from starting for a time. Running tasks continue."""
-    with connected(url, request_timeout) as client:
-        client.limits.close(name, secs, note=why)
+    client.limits.close(name, secs, note=why)
     _done(as_json, name, "closed", f"closed for {duration_text(secs)}")
 
 
 @limits_command.command("open")
 @click.argument("name")
-@cluster_options
-def open_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def open_limit(client: Client, name: str, as_json: bool) -> None:
     """Reopen a closed limit early."""
-    with connected(url, request_timeout) as client:
-        client.limits.open(name)
+    client.limits.open(name)
     _done(as_json, name, "opened", "open")
 
 
 @limits_command.command("delete")
 @click.argument("name")
-@cluster_options
-def delete_limit(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def delete_limit(client: Client, name: str, as_json: bool) -> None:
     """Delete a limit. Its tasks still run; new ones that use it are refused."""
-    with connected(url, request_timeout) as client:
-        client.limits.delete(name)
+    client.limits.delete(name)
     _done(as_json, name, "deleted", "deleted; new tasks that use it are refused")
 
 
 def _done(as_json: bool, name: str, act: str, words: str) -> None:
-    if as_json:
-        print_json({"limit": name, "done": act})
-    else:
-        print_text(f"Limit {name}: {words}.")
+    print_answer({"limit": name, "done": act}, f"Limit {name}: {words}.", as_json)

@@ -7,19 +7,27 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, BinaryIO
 
 import click
-from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
 from taskq.app.periodic import send_declaration
 from taskq.cli import exits
-from taskq.cli.command import DURATION, CommandGroup, cluster_options, connected, warn
+from taskq.cli.command import (
+    DURATION,
+    CommandGroup,
+    cluster_options,
+    connected,
+    on_command_line,
+    pass_client,
+    warn,
+)
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.tasks.app_submission import load_app
 from taskq.cli.tasks.option_flags import task_flags
 from taskq.cli.tasks.submit import payload_of, tell_joined
-from taskq.cli.terminal.output import note, print_json, print_text, show
+from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
+from taskq.client import Client
 from taskq.client.features.schedule_options import (
     SET_BY_SCHEDULE,
     ScheduleOptions,
@@ -76,13 +84,10 @@ def schedules_command() -> None:
 
 @schedules_command.command("list")
 @click.option("--queue", shell_complete=queue_names, help="Show only the schedules of this queue.")
-@cluster_options
-def list_schedules(
-    queue: str | None, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def list_schedules(client: Client, queue: str | None, as_json: bool) -> None:
     """Show all schedules with their next due time."""
-    with connected(url, request_timeout) as client:
-        found = client.schedules.list(queue=queue)
+    found = client.schedules.list(queue=queue)
     if as_json:
         print_json({"schedules": found})
     elif found:
@@ -101,13 +106,10 @@ def list_schedules(
     show_default=True,
     help="How many due times to show.",
 )
-@cluster_options
-def show_schedule(
-    name: str, count: int, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def show_schedule(client: Client, name: str, count: int, as_json: bool) -> None:
     """Show a schedule, its next due times and its last runs."""
-    with connected(url, request_timeout) as client:
-        status = client.schedules[name].status(count)
+    status = client.schedules[name].status(count)
     print_json(status) if as_json else show(*schedule_parts(status))
 
 
@@ -170,40 +172,35 @@ def put_schedule(
     with connected(url, request_timeout) as client:
         client.call(command)
         status = client.schedules[name].status()
-    print_json(status) if as_json else print_text(f"Schedule {name}, next: {next_text(status)}.")
+    print_answer(status, f"Schedule {name}, next: {next_text(status)}.", as_json)
 
 
 @schedules_command.command("pause")
 @name_argument
 @click.option("--note", "why", default="", help="The reason for the pause.")
-@cluster_options
-def pause_schedule(
-    name: str, why: str, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def pause_schedule(client: Client, name: str, why: str, as_json: bool) -> None:
     """Pause a schedule. Tasks that it has submitted are not affected."""
-    with connected(url, request_timeout) as client:
-        client.schedules[name].pause(why)
+    client.schedules[name].pause(why)
     _done(as_json, name, "paused")
 
 
 @schedules_command.command("resume")
 @name_argument
-@cluster_options
-def resume_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def resume_schedule(client: Client, name: str, as_json: bool) -> None:
     """Resume a schedule at its next due time."""
-    with connected(url, request_timeout) as client:
-        client.schedules[name].resume()
+    client.schedules[name].resume()
     _done(as_json, name, "resumed")
 
 
 @schedules_command.command("delete")
 @name_argument
-@cluster_options
-def delete_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def delete_schedule(client: Client, name: str, as_json: bool) -> None:
     """Delete a schedule. Tasks that it has submitted are not affected."""
-    with connected(url, request_timeout) as client:
-        app = client.schedules[name].status(0).app
-        client.schedules.delete(name)
+    app = client.schedules[name].status(0).app
+    client.schedules.delete(name)
     _done(as_json, name, "deleted")
     if app:
         note(f"It is defined in the code of {app}: the next worker to start will restore it.")
@@ -211,13 +208,12 @@ def delete_schedule(name: str, url: str | None, request_timeout: float, as_json:
 
 @schedules_command.command("trigger")
 @name_argument
-@cluster_options
-def trigger_schedule(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def trigger_schedule(client: Client, name: str, as_json: bool) -> None:
     """Submit a schedule's task now and print its id."""
-    with connected(url, request_timeout) as client:
-        handle = client.schedules[name].trigger()
+    handle = client.schedules[name].trigger()
     joined = tell_joined(handle, as_json=as_json)
-    print_json({"id": handle.id, **joined}) if as_json else print_text(str(handle.id))
+    print_answer({"id": handle.id, **joined}, str(handle.id), as_json)
 
 
 @schedules_command.command("backfill")
@@ -236,31 +232,24 @@ def trigger_schedule(name: str, url: str | None, request_timeout: float, as_json
     show_default=True,
     help="Submit nothing if there are more due times than this.",
 )
-@cluster_options
+@pass_client
 def backfill_schedule(
-    name: str,
-    since: str,
-    until: str | None,
-    limit: int,
-    url: str | None,
-    request_timeout: float,
-    as_json: bool,
+    client: Client, name: str, since: str, until: str | None, limit: int, as_json: bool
 ) -> None:
     """Submit a task for each past due time that has none.
 
     A date without a time zone is in that of the schedule.
     """
-    with connected(url, request_timeout) as client:
-        schedule = client.schedules[name]
-        zone = schedule.status(0).timezone
-        last = None if until is None else _past(until, zone, "--until")
-        try:
-            handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
-        except TaskqError as error:
-            for line in getattr(error, "__notes__", ()):
-                note(line)
-            raise
-        report_backfill(name, handles, as_json=as_json)
+    schedule = client.schedules[name]
+    zone = schedule.status(0).timezone
+    last = None if until is None else _past(until, zone, "--until")
+    try:
+        handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
+    except TaskqError as error:
+        for line in getattr(error, "__notes__", ()):
+            note(line)
+        raise
+    report_backfill(name, handles, as_json=as_json)
 
 
 @schedules_command.command("sync")
@@ -282,7 +271,7 @@ def sync_schedules(
     """
     app = load_app(target)
     command = app.worker_schedules()._replace(force=force)
-    if ctx.get_parameter_source("url") is not ParameterSource.COMMANDLINE:
+    if not on_command_line("url"):
         url = app.worker_url() or url
     with connected(url, request_timeout) as client:
         answer = send_declaration(client, command)
@@ -299,7 +288,4 @@ def sync_schedules(
 
 
 def _done(as_json: bool, name: str, what: str) -> None:
-    if as_json:
-        print_json({"schedule": name, "done": what})
-    else:
-        print_text(f"Schedule {name} {what}.")
+    print_answer({"schedule": name, "done": what}, f"Schedule {name} {what}.", as_json)

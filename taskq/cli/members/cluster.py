@@ -10,13 +10,13 @@ from typing import Any
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import CommandGroup, Failure, cluster_options, connected, report, sentence
+from taskq.cli.command import CommandGroup, Failure, pass_client, report, sentence
 from taskq.cli.members.clocks import clock_text
 from taskq.cli.members.members import add_member, remove_member, replace_member
 from taskq.cli.members.recover import examine_command, recover_command
 from taskq.cli.members.survey import survey
 from taskq.cli.members.upgrade import level_text, upgrade_cluster
-from taskq.cli.terminal.output import note, print_json, print_json_line, print_text, show
+from taskq.cli.terminal.output import note, print_answer, print_json, print_json_line, show
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
@@ -75,20 +75,17 @@ for command in (
 
 @cluster_command.command("status")
 @click.option("--watch", is_flag=True, help="Refresh every second until Ctrl-C.")
-@cluster_options
+@pass_client
 @click.pass_context
-def cluster_status(
-    ctx: click.Context, watch: bool, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: bool) -> None:
     """Show the members, the leader, and how up to date each member is.
 
     Asks all nodes in the URL and all members. If there is no leader, the exit code is 1. With
     --watch and --json, it prints one JSON document a line.
     """
-    with connected(url, request_timeout) as client:
-        if watch:
-            _watch_json(client) if as_json else _watch(client)
-        found = survey(client, _ask_leader(client))
+    if watch:
+        _watch_json(client) if as_json else _watch(client)
+    found = survey(client, _ask_leader(client))
     status = found.status
     if as_json:
         print_json(document_of(status))
@@ -99,20 +96,16 @@ def cluster_status(
 
 @cluster_command.command("transfer")
 @click.argument("node", default="")
-@cluster_options
-def transfer_lead(node: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def transfer_lead(client: Client, node: str, as_json: bool) -> None:
     """Make NODE the leader, or the member that is most up to date.
 
     No request fails meanwhile. The command ends when another node is the leader.
     """
-    with connected(url, request_timeout) as client:
-        if node:
-            _check_target(node, ask(client))
-        done = client.call(TransferLeadership(node))
-    if as_json:
-        print_json(done)
-    else:
-        print_text(f"{done.leader} is now the leader (term {done.term}).")
+    if node:
+        _check_target(node, ask(client))
+    done = client.call(TransferLeadership(node))
+    print_answer(done, f"{done.leader} is now the leader (term {done.term}).", as_json)
 
 
 def _check_target(node: str, status: ClusterStatus) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import DURATION, Command, Failure, cluster_options, connected
+from taskq.cli.command import DURATION, Command, Failure, cluster_options, connected, pass_client
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, list_text
 from taskq.client import Client
@@ -45,18 +45,15 @@ timeout_option = click.option(
 @click.argument("node")
 @click.argument("address")
 @timeout_option
-@cluster_options
-def add_member(
-    node: str, address: str, timeout: float, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def add_member(client: Client, node: str, address: str, timeout: float, as_json: bool) -> None:
     """Make NODE a member. ADDRESS is its Raft port (host:port).
 
     Start the node first, with an empty data folder, raft.enabled, and raft.peers naming the members
     and itself. It gets the log while the cluster keeps running, and becomes a member when it has
     caught up.
     """
-    with connected(url, request_timeout) as client:
-        done = _insist(client, AddMember(node, address), timeout)
+    done = _insist(client, AddMember(node, address), timeout)
     _tell(done, f"{node} is now a member", as_json)
     if not as_json:
         print_text(_advice(done))
@@ -65,17 +62,14 @@ def add_member(
 @click.command("remove", cls=Command)
 @click.argument("node")
 @timeout_option
-@cluster_options
-def remove_member(
-    node: str, timeout: float, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def remove_member(client: Client, node: str, timeout: float, as_json: bool) -> None:
     """Remove NODE from the cluster, or stop adding it.
 
     It is refused if the remaining members would have no majority. If NODE is the leader, another
     member takes over first. A removed node serves no requests; you can stop it at any time.
     """
-    with connected(url, request_timeout) as client:
-        done = _insist(client, RemoveMember(node), timeout)
+    done = _insist(client, RemoveMember(node), timeout)
     _tell(done, f"{node} was removed", as_json)
 
 

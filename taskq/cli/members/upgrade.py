@@ -7,10 +7,11 @@ from collections.abc import Sequence
 
 import click
 
-from taskq.cli.command import Command, Failure, cluster_options, connected
+from taskq.cli.command import Command, Failure, pass_client
 from taskq.cli.terminal.output import ask as ask_person
 from taskq.cli.terminal.output import print_json, print_text
 from taskq.cli.terminal.quantity import list_text
+from taskq.client import Client
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.levels import LEVEL_LIMIT
 from taskq.results import ClusterStatus, MemberView
@@ -23,28 +24,25 @@ from taskq.results import ClusterStatus, MemberView
     help="The new level. Default: the highest that all members can run.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@cluster_options
-def upgrade_cluster(
-    level: int | None, yes: bool, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def upgrade_cluster(client: Client, level: int | None, yes: bool, as_json: bool) -> None:
     """Raise the feature level, after every node runs the new version.
 
     This is the last step of a rolling upgrade. Before it, the cluster uses nothing that the old
     version does not know, and every node can go back to that version. After it there is no way
     back: nodes of the old version refuse to start.
     """
-    with connected(url, request_timeout) as client:
-        status: ClusterStatus = client.call(GetCluster())
-        target = level or status.level_possible
-        if target > status.level and not yes:
-            question = (
-                f"Raise the feature level from {status.level} to {target}? This cannot be undone."
+    status: ClusterStatus = client.call(GetCluster())
+    target = level or status.level_possible
+    if target > status.level and not yes:
+        question = (
+            f"Raise the feature level from {status.level} to {target}? This cannot be undone."
+        )
+        if not ask_person(question):
+            raise Failure(
+                "Nothing was changed. Pass --yes to raise the level without confirmation."
             )
-            if not ask_person(question):
-                raise Failure(
-                    "Nothing was changed. Pass --yes to raise the level without confirmation."
-                )
-        done = client.call(UpgradeCluster(level or 0))
+    done = client.call(UpgradeCluster(level or 0))
     if as_json:
         print_json(done)
     elif done.level == done.before:

@@ -8,13 +8,12 @@ import secrets
 import sys
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
 
 import click
 
 from taskq.cli.command import CommandGroup, Failure, Function, json_option
 from taskq.cli.private_file import write_private
-from taskq.cli.terminal.output import note, print_json, print_text
+from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.client.network.credential import FILE_SIZE_MAX
 from taskq.limits import NAME_PATTERN
 from taskq.text.encoding import NotText, decode
@@ -131,14 +130,7 @@ def hash_key(role: str, queues: str, name: str | None, as_json: bool) -> None:
     everybody on the machine can read a command line.
     """
     entry = entry_of(hash_of(_read_key()), role, queues, name)
-    _answer({"entry": entry}, as_yaml(entry), as_json)
-
-
-def _answer(document: dict[str, Any], text: str, as_json: bool) -> None:
-    if as_json:
-        print_json(document)
-    else:
-        print_text(text)
+    print_answer({"entry": entry}, as_yaml(entry), as_json)
 
 
 def _of_file(raw: bytes) -> str:

@@ -9,7 +9,7 @@ import click
 from taskq.cli.command import Command, Failure, json_option
 from taskq.cli.local.process import require_broker
 from taskq.cli.node import skip_entry as skip
-from taskq.cli.terminal.output import ask, note, print_json, print_text
+from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text
 
 
 @click.command("repair", cls=Command)
@@ -61,10 +61,8 @@ def repair_command(
                 print_text(line)
         document = {"healthy": found.healthy, "lossless": found.lossless, "findings": lines}
         if found.healthy or dry_run:
-            if as_json:
-                print_json(document | {"repaired": False, "set_aside": []})
-            else:
-                print_text("Nothing to repair." if found.healthy else "Nothing was changed.")
+            text = "Nothing to repair." if found.healthy else "Nothing was changed."
+            print_answer(document | {"repaired": False, "set_aside": []}, text, as_json)
             return
         if not _agreed(found.lossless, yes, accept_loss):
             raise Failure(

@@ -10,12 +10,19 @@ from uuid import UUID
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import DURATION, CommandGroup, Failure, cluster_options, connected
+from taskq.cli.command import (
+    DURATION,
+    CommandGroup,
+    Failure,
+    cluster_options,
+    connected,
+    pass_client,
+)
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.failures import show_dead_by_error, show_failures
 from taskq.cli.tasks.task import show_status, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
-from taskq.cli.terminal.output import ask, note, print_json, print_text, show
+from taskq.cli.terminal.output import ask, note, print_answer, print_json, show
 from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
@@ -100,12 +107,11 @@ def _show_rows(found: list[TaskStatus]) -> None:
 
 @dead_command.command("show")
 @click.argument("given", metavar="ID", type=TASK_ID)
-@cluster_options
-def show_dead(given: Given, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def show_dead(client: Client, given: Given, as_json: bool) -> None:
     """Show why a task is dead: its attempts, with the whole error text of each."""
-    with connected(url, request_timeout) as client:
-        task_id = whole(client, given)
-        status = client.status(task_id)
+    task_id = whole(client, given)
+    status = client.status(task_id)
     if status.state is not TaskState.DEAD:
         text = f"Task {task_id} is not dead. Its state is {status.state.name.lower()}"
         raise Failure(f"{text}; taskq status {task_id} shows more.")
@@ -130,24 +136,22 @@ def _show_earlier_errors(status: TaskStatus) -> None:
 @click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
-@cluster_options
+@pass_client
 @click.pass_context
 def redrive_dead(
     ctx: click.Context,
+    client: Client,
     given: tuple[Given, ...],
     queue: str | None,
     every: bool,
-    url: str | None,
-    request_timeout: float,
     as_json: bool,
 ) -> None:
     """Make dead tasks ready again.
 
     They keep their ids and their history. Their counters start at zero.
     """
-    with connected(url, request_timeout) as client:
-        wanted = _chosen(client, given, queue, every)
-        answers = _in_chunks(client.redrive, wanted)
+    wanted = _chosen(client, given, queue, every)
+    answers = _in_chunks(client.redrive, wanted)
     ctx.exit(_tell("redriven", wanted, answers, as_json))
 
 
@@ -156,24 +160,22 @@ def redrive_dead(
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@cluster_options
+@pass_client
 @click.pass_context
 def delete_dead(
     ctx: click.Context,
+    client: Client,
     given: tuple[Given, ...],
     queue: str | None,
     every: bool,
     yes: bool,
-    url: str | None,
-    request_timeout: float,
     as_json: bool,
 ) -> None:
     """Delete dead tasks permanently."""
-    with connected(url, request_timeout) as client:
-        wanted = _chosen(client, given, queue, every)
-        if wanted and not yes and not ask(f"Delete {counted(len(wanted), 'dead task')}?"):
-            raise Failure("Nothing was deleted. Pass --yes to delete without confirmation.")
-        answers = _in_chunks(client.delete_dead, wanted)
+    wanted = _chosen(client, given, queue, every)
+    if wanted and not yes and not ask(f"Delete {counted(len(wanted), 'dead task')}?"):
+        raise Failure("Nothing was deleted. Pass --yes to delete without confirmation.")
+    answers = _in_chunks(client.delete_dead, wanted)
     ctx.exit(_tell("deleted", wanted, answers, as_json))
 
 
@@ -197,11 +199,8 @@ def _tell(what: str, wanted: list[UUID], answers: list[TaskqError | None], as_js
         task_id: error for task_id, error in zip(wanted, answers, strict=True) if error is not None
     }
     done = len(wanted) - len(refused)
-    if as_json:
-        errors = {task_id: str(error) for task_id, error in refused.items()}
-        print_json({what: done, "errors": errors})
-    else:
-        print_text(f"{counted(done, 'task')} {what}.")
+    errors = {task_id: str(error) for task_id, error in refused.items()}
+    print_answer({what: done, "errors": errors}, f"{counted(done, 'task')} {what}.", as_json)
     for task_id, error in refused.items():
         note(f"{task_id}: {error}")
     return exits.FAILED if refused else exits.OK

@@ -8,18 +8,12 @@ from typing import Any
 
 import click
 
-from taskq.cli.command import (
-    DURATION,
-    CommandGroup,
-    Failure,
-    cluster_options,
-    connected,
-    for_each,
-)
+from taskq.cli.command import DURATION, CommandGroup, Failure, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.reasons import reasons_of
-from taskq.cli.terminal.output import ask, note, print_json, print_text, show, to_json
+from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.quantity import count_text, counted
+from taskq.client import Client
 from taskq.client.views import QueueStatus
 from taskq.client.waiting import WaitReason
 from taskq.text.duration import duration_text
@@ -72,12 +66,11 @@ def queues_command() -> None:
 
 
 @queues_command.command("list")
-@cluster_options
-def list_queues(url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def list_queues(client: Client, as_json: bool) -> None:
     """Show all queues with their depth by tier."""
-    with connected(url, request_timeout) as client:
-        queues = client.queues()
-        reasons = reasons_of(client, queues)
+    queues = client.queues()
+    reasons = reasons_of(client, queues)
     if as_json:
         print_json(
             {"queues": [to_json(queue) | {"waits": reasons.get(queue.name)} for queue in queues]}
@@ -101,81 +94,65 @@ def list_queues(url: str | None, request_timeout: float, as_json: bool) -> None:
     type=DURATION,
     help="Lease duration for the queue's tasks. Default: the broker's setting.",
 )
-@cluster_options
+@pass_client
 def create_queue(
-    name: str,
-    ageing: float,
-    lease: float | None,
-    url: str | None,
-    request_timeout: float,
-    as_json: bool,
+    client: Client, name: str, ageing: float, lease: float | None, as_json: bool
 ) -> None:
     """Create a queue with its own settings."""
-    with connected(url, request_timeout) as client:
-        client.create_queue(name, ageing=ageing, lease=lease)
+    client.create_queue(name, ageing=ageing, lease=lease)
     _done(as_json, name, "created")
 
 
 @queues_command.command("pause")
 @click.argument("name", shell_complete=queue_names)
-@cluster_options
-def pause_queue(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def pause_queue(client: Client, name: str, as_json: bool) -> None:
     """Stop giving a queue's tasks to workers. Running tasks continue."""
-    with connected(url, request_timeout) as client:
-        client.pause_queue(name)
+    client.pause_queue(name)
     _done(as_json, name, "paused")
 
 
 @queues_command.command("resume")
 @click.argument("name", shell_complete=queue_names)
-@cluster_options
-def resume_queue(name: str, url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def resume_queue(client: Client, name: str, as_json: bool) -> None:
     """Resume a paused queue."""
-    with connected(url, request_timeout) as client:
-        client.resume_queue(name)
+    client.resume_queue(name)
     _done(as_json, name, "resumed")
 
 
 @queues_command.command("purge")
 @click.argument("name", shell_complete=queue_names)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@cluster_options
-def purge_queue(
-    name: str, yes: bool, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Cancel all waiting and scheduled tasks of a queue. Running tasks continue."""
-    with connected(url, request_timeout) as client:
-        found = [queue for queue in client.queues() if queue.name == name]
-        waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
-        if not yes and not ask(f"Cancel {counted(waiting, 'waiting task')} of {name}?"):
-            raise Failure("Nothing was purged. Pass --yes to purge without confirmation.")
-        count = client.purge_queue(name)
+    found = [queue for queue in client.queues() if queue.name == name]
+    waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
+    if not yes and not ask(f"Cancel {counted(waiting, 'waiting task')} of {name}?"):
+        raise Failure("Nothing was purged. Pass --yes to purge without confirmation.")
+    count = client.purge_queue(name)
     _done(as_json, name, "purged", count=count)
 
 
 @queues_command.command("delete")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True, shell_complete=queue_names)
-@cluster_options
+@pass_client
 @click.pass_context
 def delete_queues(
-    ctx: click.Context,
-    names: tuple[str, ...],
-    url: str | None,
-    request_timeout: float,
-    as_json: bool,
+    ctx: click.Context, client: Client, names: tuple[str, ...], as_json: bool
 ) -> None:
     """Delete empty queues.
 
     A queue is empty if none of its tasks waits, runs or is dead. Other tasks that have ended stay
     known. A later submit makes the queue again, without settings of its own.
     """
-    with connected(url, request_timeout) as client:
 
-        def delete(name: str) -> str:
-            client.delete_queue(name)
-            return name
+    def delete(name: str) -> str:
+        client.delete_queue(name)
+        return name
 
-        deleted, errors, code = for_each(names, delete)
+    deleted, errors, code = for_each(names, delete)
     if as_json:
         print_json({"deleted": deleted, "errors": errors})
     else:
@@ -185,8 +162,5 @@ def delete_queues(
 
 
 def _done(as_json: bool, name: str, what: str, **more: Any) -> None:
-    if as_json:
-        print_json({"queue": name, "done": what, **more})
-    else:
-        counts = "".join(f", {counted(value, 'task')} cancelled" for value in more.values())
-        print_text(f"Queue {name} {what}{counts}.")
+    counts = "".join(f", {counted(value, 'task')} cancelled" for value in more.values())
+    print_answer({"queue": name, "done": what, **more}, f"Queue {name} {what}{counts}.", as_json)

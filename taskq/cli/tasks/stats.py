@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected
+from taskq.cli.command import Command, pass_client
 from taskq.cli.tasks.queues import queue_rows
 from taskq.cli.tasks.workers import busiest_first, worker_rows
 from taskq.cli.terminal.output import print_json, show, state_text
 from taskq.cli.terminal.quantity import count_text, size_text
+from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
 from taskq.client.views import QueueStatus, WorkerStatus
 from taskq.limits import DURATION_BUCKETS_MS
@@ -38,11 +39,10 @@ def stats_document(
 
 
 @click.command("stats", cls=Command)
-@cluster_options
-def stats_command(url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def stats_command(client: Client, as_json: bool) -> None:
     """Show counts by state, queues and workers."""
-    with connected(url, request_timeout) as client:
-        stats, queues, workers = client.stats(), client.queues(), client.workers()
+    stats, queues, workers = client.stats(), client.queues(), client.workers()
     workers = busiest_first(workers)
     if as_json:
         print_json(stats_document(stats, queues, workers))

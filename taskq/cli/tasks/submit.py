@@ -6,15 +6,21 @@ import json
 from typing import Any, BinaryIO
 
 import click
-from click.core import ParameterSource
 
-from taskq.cli.command import DURATION, Command, cluster_options, concerns, connected
+from taskq.cli.command import (
+    DURATION,
+    Command,
+    cluster_options,
+    concerns,
+    connected,
+    on_command_line,
+)
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.app_submission import app_spec
 from taskq.cli.tasks.arguments import parse_arguments
 from taskq.cli.tasks.option_flags import task_flags
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
-from taskq.cli.terminal.output import note, print_json, print_text
+from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client.handle import TaskHandle
 from taskq.client.options import OPTION_OF_TERM
 from taskq.client.submission import TaskSpec, make_command
@@ -43,11 +49,6 @@ def json_arguments(text: str) -> list[Any] | dict[str, Any]:
         return parse_arguments(text)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--json-args") from None
-
-
-def _is_said(option: str) -> bool:
-    """Whether an option is on the command line."""
-    return click.get_current_context().get_parameter_source(option) is ParameterSource.COMMANDLINE
 
 
 def _check_terms(options: dict[str, Any]) -> None:
@@ -108,10 +109,10 @@ def submit_command(
     if app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
-        said = {option: value for option, value in options.items() if _is_said(option)}
+        said = {option: value for option, value in options.items() if on_command_line(option)}
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app_url = app_spec(app_name, (queue, name), arguments, said)
-        url = url if _is_said("url") else app_url or url
+        url = url if on_command_line("url") else app_url or url
     else:
         _check_terms(options)
         options["headers"] = headers | options["headers"]
@@ -122,7 +123,7 @@ def submit_command(
             handle = client.submit_spec(spec)
         joined = tell_joined(handle, as_json=as_json)
         if not wait:
-            print_json({"id": handle.id, **joined}) if as_json else print_text(str(handle.id))
+            print_answer({"id": handle.id, **joined}, str(handle.id), as_json)
             return
         # Printed in scripts, too: if the wait is interrupted, the id is known.
         note(f"Task {handle.id}: waiting for it to end.")

@@ -18,6 +18,7 @@ from taskq.cli.command import (
     concerns,
     connected,
     for_each,
+    pass_client,
 )
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
 from taskq.cli.terminal.output import note, print_json, print_text, show, state_text, to_json
@@ -99,16 +100,13 @@ def show_status(status: TaskStatus) -> None:
 @click.command("status", cls=Command)
 @click.argument("given", metavar="ID", type=TASK_ID)
 @click.option("--no-args", is_flag=True, help="Do not show the arguments of the task.")
-@cluster_options
-def status_command(
-    given: Given, no_args: bool, url: str | None, request_timeout: float, as_json: bool
-) -> None:
+@pass_client
+def status_command(client: Client, given: Given, no_args: bool, as_json: bool) -> None:
     """Show the state and history of a task, and why it waits.
 
     A unique prefix of the id is enough.
     """
-    with connected(url, request_timeout) as client:
-        status = client.status(whole(client, given), args=not no_args)
+    status = client.status(whole(client, given), args=not no_args)
     if as_json:
         print_json(task_document(status))
     else:
@@ -207,29 +205,23 @@ def result_command(
     is_flag=True,
     help="Cancel a running task immediately, without waiting for its worker.",
 )
-@cluster_options
+@pass_client
 @click.pass_context
 def cancel_command(
-    ctx: click.Context,
-    given: tuple[Given, ...],
-    force: bool,
-    url: str | None,
-    request_timeout: float,
-    as_json: bool,
+    ctx: click.Context, client: Client, given: tuple[Given, ...], force: bool, as_json: bool
 ) -> None:
     """Cancel tasks.
 
     A waiting task is cancelled at once. A running task is asked to stop; if it completes before it
     stops, its result counts. With --force it is cancelled at once, and its result is refused.
     """
-    with connected(url, request_timeout) as client:
 
-        def cancel(task_id: UUID) -> dict[str, Any]:
-            answer = client.cancel(task_id, force=force)
-            state = answer.state.name.lower()
-            return {"id": task_id, "state": state, "requested": answer.requested}
+    def cancel(task_id: UUID) -> dict[str, Any]:
+        answer = client.cancel(task_id, force=force)
+        state = answer.state.name.lower()
+        return {"id": task_id, "state": state, "requested": answer.requested}
 
-        answers, errors, code = for_each(all_whole(client, given), cancel)
+    answers, errors, code = for_each(all_whole(client, given), cancel)
     # Printed at the end: if the output is closed early, all tasks are cancelled all the same.
     if as_json:
         print_json({"tasks": answers, "errors": errors})

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected
+from taskq.cli.command import Command, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import note, print_json, show, state_text
 from taskq.cli.terminal.quantity import age_text, moment_text
+from taskq.client import Client
 from taskq.results import TaskState
 
 STATES = [state.name.lower() for state in TaskState]
@@ -24,23 +25,19 @@ STATES = [state.name.lower() for state in TaskState]
     help="Sort by id in descending order: newest first, if all ids are UUIDv7 (the default).",
 )
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
-@cluster_options
+@pass_client
 def tasks_command(
+    client: Client,
     queue: str | None,
     state: str | None,
     name: str | None,
     newest: bool,
     limit: int,
-    url: str | None,
-    request_timeout: float,
     as_json: bool,
 ) -> None:
     """List tasks, oldest first."""
-    with connected(url, request_timeout) as client:
-        # One more than is shown, to know whether there are more.
-        found = list(
-            client.tasks(queue=queue, state=state, name=name, limit=limit + 1, newest=newest)
-        )
+    # One more than is shown, to know whether there are more.
+    found = list(client.tasks(queue=queue, state=state, name=name, limit=limit + 1, newest=newest))
     more, found = len(found) > limit, found[:limit]
     if as_json:
         print_json({"tasks": [task_document(task) for task in found], "more": more})

@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from taskq.cli import exits
-from taskq.cli.command import DURATION, URL_VARIABLE, url_option
+from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
 from taskq.cli.tasks.size import SIZE
 from taskq.cli.tasks.worker_environment import ARGUMENTS, WorkerCommand
@@ -89,9 +89,11 @@ def worker_command(
     if reload:
         arguments = [word for word in ctx.meta[ARGUMENTS] if word != "--reload"]
         raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
-    _prepare(ctx, url)
+    # The URL of the command line comes before the app's own, and the app's before the variable.
+    url = url if on_command_line("url") else None
+    _prepare(url)
     try:
-        worker = Worker(_url_of(ctx, url), tasks, queues, **options)
+        worker = Worker(url, tasks, queues, **options)
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
     except ValueError as error:
@@ -111,12 +113,12 @@ def worker_command(
     raise click.exceptions.Exit(exits.OK)
 
 
-def _prepare(ctx: click.Context, url: str | None) -> None:
+def _prepare(url: str | None) -> None:
     """What the process needs before the user's modules are loaded."""
     make_streams_sturdy()
     # First, as with `python -m`. What this process needs of other packages it has imported.
     sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
-    if url is not None and _on_command_line(ctx):
+    if url is not None:
         # For tasks that submit tasks, here and in pool processes.
         os.environ[URL_VARIABLE] = url
 
@@ -143,13 +145,3 @@ class JsonLines(logging.Formatter):
         elif record.exc_text:  # of a pool process
             document["error"] = record.exc_text
         return json_text(document)
-
-
-def _url_of(ctx: click.Context, url: str | None) -> str | None:
-    """The url of the command line, which comes before the app's own. The app's comes before that of
-    the variable, for which this returns None."""
-    return url if _on_command_line(ctx) else None
-
-
-def _on_command_line(ctx: click.Context) -> bool:
-    return ctx.get_parameter_source("url") is ParameterSource.COMMANDLINE

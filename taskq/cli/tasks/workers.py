@@ -7,9 +7,10 @@ from typing import Any
 
 import click
 
-from taskq.cli.command import Command, cluster_options, connected
+from taskq.cli.command import Command, pass_client
 from taskq.cli.terminal.output import note, print_json, show
 from taskq.cli.terminal.quantity import moment_text, size_text
+from taskq.client import Client
 from taskq.client.views import WorkerStatus
 from taskq.text.duration import duration_text
 
@@ -19,11 +20,10 @@ _NAMES_SHOWN = 3
 
 
 @click.command("workers", cls=Command)
-@cluster_options
-def workers_command(url: str | None, request_timeout: float, as_json: bool) -> None:
+@pass_client
+def workers_command(client: Client, as_json: bool) -> None:
     """List workers with their queues and what they run, the busiest first."""
-    with connected(url, request_timeout) as client:
-        workers = busiest_first(client.workers())
+    workers = busiest_first(client.workers())
     if as_json:
         print_json({"workers": workers})
     elif workers:

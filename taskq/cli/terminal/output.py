@@ -70,6 +70,11 @@ def print_text(text: str) -> None:
     _print(visible(text))
 
 
+def print_answer(document: Any, text: str, as_json: bool) -> None:
+    """Prints the answer of a command: `document` with `--json`, else `text`."""
+    print_json(document) if as_json else print_text(text)
+
+
 def _print(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
