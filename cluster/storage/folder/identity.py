@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cluster.storage.errors import DataDamaged, NewerFormat
+from cluster.storage.errors import DataDamaged, NewerFormat, NoIdentity
 from cluster.storage.folder.files import write_whole
 
 IDENTITY_FORMAT = 1
@@ -96,6 +96,14 @@ def read_identity(path: Path) -> Identity | None:
         return decode_identity(path, path.read_bytes())
     except FileNotFoundError:
         return None
+
+
+def require_identity(folder: Path) -> Identity:
+    """The identity of a data folder. Raises NoIdentity, DataDamaged, NewerFormat."""
+    identity = read_identity(folder / IDENTITY_NAME)
+    if identity is None:
+        raise NoIdentity(f"{folder} has no {IDENTITY_NAME}; it is not a node's data folder")
+    return identity
 
 
 def write_identity(path: Path, identity: Identity) -> None:

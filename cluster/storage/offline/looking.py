@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cluster.storage.errors import DataDamaged, NoIdentity, StorageFailed
+from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import is_there
-from cluster.storage.folder.identity import IDENTITY_NAME, Identity, read_identity
+from cluster.storage.folder.identity import Identity, require_identity
 from cluster.storage.folder.lock import FolderLock
 from cluster.storage.folder.swap import received_name
 from cluster.storage.folder.witness import read_witness
@@ -58,9 +58,7 @@ def look(
     Raises FolderInUse, NoIdentity, NewerFormat, DataDamaged (for the identity file) and
     StorageFailed.
     """
-    identity = read_identity(path / IDENTITY_NAME)
-    if identity is None:
-        raise NoIdentity(f"{path} has no {IDENTITY_NAME}; it is not a node's data folder")
+    identity = require_identity(path)
     lock = FolderLock(path)
     try:
         found = Look(identity)

@@ -11,9 +11,9 @@ import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from cluster.storage.errors import FolderRefused, NoIdentity, StorageFailed
+from cluster.storage.errors import FolderRefused, StorageFailed
 from cluster.storage.folder.files import discard_unfinished, is_there, sync_tree
-from cluster.storage.folder.identity import IDENTITY_NAME, read_identity
+from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.lock import FolderLock
 from cluster.storage.folder.swap import finish_swap, put_received, ready_name, swap_in
 from cluster.storage.folder.unfinished import refuse_unfinished
@@ -60,7 +60,8 @@ def examine(path: Path) -> Examination:
     Raises FolderInUse (stop the node first), NoIdentity, NewerFormat, DataDamaged (for the identity
     file) and StorageFailed.
     """
-    lock = _lock(path)
+    require_identity(path)
+    lock = FolderLock(path)
     try:
         return examine_data(path)
     except OSError as error:
@@ -75,7 +76,8 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
     Raises FolderRefused if acknowledged data would be lost and `accept_loss` is false, and the
     errors of `examine`. After an interruption run it again.
     """
-    lock = _lock(path)
+    require_identity(path)
+    lock = FolderLock(path)
     try:
         refuse_unfinished(path)
         finish_swap(path / "log")
@@ -97,12 +99,6 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
         raise StorageFailed(f"repairing {path} failed: {error}") from error
     finally:
         lock.release()
-
-
-def _lock(path: Path) -> FolderLock:
-    if read_identity(path / IDENTITY_NAME) is None:
-        raise NoIdentity(f"{path} has no {IDENTITY_NAME}; it is not a node's data folder")
-    return FolderLock(path)
 
 
 def _build_log(directory: Path, log: LogReport) -> None:

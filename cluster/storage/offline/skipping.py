@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.storage.directory import DataDirectory
-from cluster.storage.errors import FolderRefused, NoIdentity
+from cluster.storage.errors import FolderRefused
 from cluster.storage.folder.audit_file import note_act
-from cluster.storage.folder.identity import IDENTITY_NAME, read_identity
+from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.skips import read_skips, write_skips
 from cluster.storage.offline.repair import examine
 
@@ -38,9 +38,7 @@ class Skippable:
 def find_entry(path: Path, index: int) -> Skippable:
     """Reads an entry of a stopped node. Its folder must be undamaged. Raises FolderRefused if the
     entry cannot be skipped, and the errors of `examine` and of an opening."""
-    identity = read_identity(path / IDENTITY_NAME)
-    if identity is None:
-        raise NoIdentity(f"{path} has no {IDENTITY_NAME}; it is not a node's data folder")
+    identity = require_identity(path)
     if not examine(path).healthy:
         raise FolderRefused(f"{path} is damaged: repair it first")
     with DataDirectory.open(path, identity.node_id) as directory:
