@@ -43,6 +43,7 @@ from cluster.process import (
     ReadyFile,
     bound_memory,
     fill_standard_streams,
+    loop_factory,
     open_files_max,
     signals_to,
 )
@@ -364,20 +365,12 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()  # full collections then skip all that was imported
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=loop_factory()) as runner:
             file = None if ready_file is None else ReadyFile(ready_file)
             return runner.run(_until_signal(config, file))
     except CannotStart as error:
         log.error("cannot start", why=str(error))
         return FAILED
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 def _path(_context: click.Context, option: click.Parameter, value: str | None) -> Path | None:

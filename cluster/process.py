@@ -1,6 +1,7 @@
 """The process of a node: standard streams, memory, open files, signals, and the ready file.
 
-Knows nothing of queues or disks. `cluster/node.py` uses it once per process.
+Knows nothing of queues or disks. `cluster/node.py` uses it once per process; the gateway uses the
+same kind of event loop.
 """
 
 from __future__ import annotations
@@ -137,3 +138,12 @@ class ReadyFile:
     def remove(self) -> None:
         """Removes the file, if it is there."""
         self._path.unlink(missing_ok=True)
+
+
+def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Makes uvloop's event loop. None if that is not installed."""
+    try:
+        import uvloop
+    except ImportError:
+        return None
+    return uvloop.new_event_loop

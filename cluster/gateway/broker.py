@@ -18,8 +18,10 @@ from taskq.client.network.address import Address, Target
 from taskq.client.network.credential import Credential
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, Listener
-from taskq.errors import ErrorCode, PermissionDenied, Unavailable
+from taskq.commands import Nack
+from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.registry import MESSAGE_OF, Role
+from taskq.results import Claimed
 
 # Connections to the node at once. The node counts them as it counts those of any client.
 LINK_COUNT_MAX = 200
@@ -71,6 +73,7 @@ class Broker:
         self._auth_enabled = auth_enabled
         self._links: dict[Caller, _Shared] = {}  # those that were not used for longest first
         self._sweeping: asyncio.TimerHandle | None = None
+        self._releasing: set[asyncio.Task[None]] = set()
 
     async def call(
         self,
@@ -116,6 +119,23 @@ class Broker:
         itself."""
         key = caller.key if self._auth_enabled else None
         return self._link(key, _address_of(caller), listeners)
+
+    def releaser(self, caller: Caller) -> Callable[[Claimed], None]:
+        """The `late` of a claim: gives back what was claimed for a client that has gone."""
+
+        def release(reply: Claimed) -> None:
+            task = asyncio.get_running_loop().create_task(self._release(caller, reply))
+            self._releasing.add(task)
+            task.add_done_callback(self._releasing.discard)
+
+        return release
+
+    async def _release(self, caller: Caller, reply: Claimed) -> None:
+        for task in reply.tasks:
+            try:
+                await self.call(caller, Nack(task.task_id, task.token))
+            except TaskqError:
+                return  # the lease ends by itself
 
     def _connection_of(self, caller: Caller, command: Any) -> Caller:
         """Which link takes it: callers that are equal share one."""

@@ -7,7 +7,6 @@ import json
 import signal
 import socket
 import sys
-from collections.abc import Callable
 
 import structlog
 
@@ -19,6 +18,7 @@ from cluster.gateway.http.port import certificates_of
 from cluster.gateway.interface import Context, Interface
 from cluster.gateway.settings import GatewaySettings
 from cluster.logging import set_up_logging
+from cluster.process import loop_factory
 from cluster.watched_files import WatchedFiles
 from taskq.client.runtime.parent import KILL, end_with_parent
 
@@ -36,16 +36,8 @@ def main(channel: int, parent_pid: int) -> None:
     settings = GatewaySettings.model_validate(json.loads(read_settings(node)))
     node.setblocking(False)
     set_up_logging(settings.monitoring, node_id=settings.node_id)
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(_serve(settings, node))
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 async def _serve(settings: GatewaySettings, node: socket.socket) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -20,10 +19,10 @@ from cluster.gateway.grpc.messages import (
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import abort
 from cluster.gateway.ids import with_ids
-from taskq.commands import ClaimTask, Nack
+from taskq.commands import ClaimTask
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.registry import Message
-from taskq.results import BatchReply, Claimed
+from taskq.results import BatchReply
 from taskq.telemetry.trace_context import carrying, context_of
 
 # At least this long a request may take, however short the client's deadline is. Seconds.
@@ -35,7 +34,6 @@ class Calls:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._releasing: set[asyncio.Task[None]] = set()
         self.handlers = {
             row.name: grpc.unary_unary_rpc_method_handler(
                 self._handler_of(row),
@@ -67,22 +65,5 @@ class Calls:
         if (remaining := context.time_remaining()) is not None:
             # The broker adds the time that the command itself may wait.
             secs = remaining - getattr(command, "wait_ms", 0) / 1000
-        late = self._releaser(caller) if row.shape is ClaimTask else None
+        late = self._broker.releaser(caller) if row.shape is ClaimTask else None
         return await self._broker.call(caller, command, max(secs, TIMEOUT_SECS_MIN), late)
-
-    def _releaser(self, caller: Caller) -> Callable[[Claimed], None]:
-        """Gives back what was claimed for a client that has gone."""
-
-        def release(reply: Claimed) -> None:
-            task = asyncio.get_running_loop().create_task(self._release(caller, reply))
-            self._releasing.add(task)
-            task.add_done_callback(self._releasing.discard)
-
-        return release
-
-    async def _release(self, caller: Caller, reply: Claimed) -> None:
-        for task in reply.tasks:
-            try:
-                await self._broker.call(caller, Nack(task.task_id, task.token))
-            except TaskqError:
-                return  # the lease ends by itself

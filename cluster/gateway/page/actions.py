@@ -13,13 +13,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from hashlib import sha256
 from typing import Any
-from uuid import UUID
 
 import structlog
 
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.ids import with_ids
-from cluster.gateway.page.asking import Asker
+from cluster.gateway.page.asking import Asker, cursor_of, task_id_of
 from cluster.gateway.rest.documents import read_command
 from taskq.commands import (
     CancelTask,
@@ -60,7 +59,7 @@ async def resume(asker: Asker, asked: Asked) -> dict[str, Any]:
 async def cancel(asker: Asker, asked: Asked) -> dict[str, Any]:
     """Cancels `task`, or asks its worker to stop."""
     task_id = _text(asked, "task")
-    reply = await _audited(asker, CancelTask(_id(task_id)), {"task_id": task_id})
+    reply = await _audited(asker, CancelTask(task_id_of(task_id)), {"task_id": task_id})
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
@@ -137,7 +136,7 @@ async def _on_dead(
 ) -> dict[str, Any]:
     after = None
     if "task" in asked:
-        chosen = [_id(_text(asked, "task"))]
+        chosen = [task_id_of(_text(asked, "task"))]
     else:
         chosen, after = await _piece(asker, asked)
     answers = (await asker.act(command(chosen))).answers if chosen else []
@@ -163,11 +162,7 @@ async def _piece(asker: Asker, asked: Asked) -> tuple[list[bytes], str | None]:
     ):
         text = "expected: task, or group (name, error, message) and until"
         raise Problem(400, ErrorCode.INVALID_REQUEST, text)
-    try:
-        start = bytes.fromhex(after) if after else None
-    except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None
-    page = await asker.ask(ListDead(queue, start, PIECE_COUNT))
+    page = await asker.ask(ListDead(queue, cursor_of(after), PIECE_COUNT))
     views: list[TaskView] = [one for one in page.tasks if one.ended_wall_ms <= until]
     chosen = [one.task_id for one in views if [one.name, *split_error(one.reason)] == group]
     over = page.after is None or len(views) < len(page.tasks)
@@ -179,10 +174,3 @@ def _text(asked: Asked, name: str) -> str:
     if not isinstance(value, str):
         raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name} must be a string")
     return value
-
-
-def _id(text: str) -> bytes:
-    try:
-        return UUID(text).bytes
-    except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None

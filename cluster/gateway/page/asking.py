@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from typing import Any
+from uuid import UUID
 
 from cluster.gateway.broker import Broker, Caller
 from cluster.gateway.http.problem import Problem
@@ -86,3 +87,11 @@ def cursor_of(text: str | None) -> bytes | None:
         return bytes.fromhex(text)
     except ValueError:
         raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None
+
+
+def task_id_of(text: str) -> bytes:
+    """The id of a task. Raises Problem if the text is not one."""
+    try:
+        return UUID(text).bytes
+    except ValueError:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None

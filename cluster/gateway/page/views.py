@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
-from uuid import UUID
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of
+from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, task_id_of
 from cluster.gateway.page.flow import limits, schedules
 from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
 from cluster.gateway.rest.terms import shown_terms
@@ -140,10 +140,7 @@ async def failures(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any
 
 async def _failures(asker: Asker, queue: str | None, seen_max: int) -> dict[str, Any]:
     """Groups of failures, the largest first, of about `seen_max` tasks."""
-
-    async def make() -> dict[str, Any]:
-        return await _grouped(asker, queue, seen_max)
-
+    make = partial(_grouped, asker, queue, seen_max)
     found: dict[str, Any] = await asker.now_and_then(("failures", queue, seen_max), make)
     return found
 
@@ -181,10 +178,7 @@ def _ms(moment: Any) -> int:
 
 async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     """One task: its life, its arguments, its result, and why it waits."""
-    try:
-        task_id = UUID(asked.get("id", "")).bytes
-    except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None
+    task_id = task_id_of(asked.get("id", ""))
     details = await asker.ask(DescribeTask(task_id, SHOWN_SIZE_MAX))
     view = details.tasks[0]
     cause = details.causes[0]

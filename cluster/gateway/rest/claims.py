@@ -10,11 +10,9 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import OrderedDict
-from typing import Any
 
 from cluster.gateway.broker import Broker, Caller
-from taskq.commands import ClaimTask, Nack, RegisterWorker
-from taskq.errors import TaskqError
+from taskq.commands import ClaimTask, RegisterWorker
 from taskq.results import Claimed
 
 # The longest that the protocol takes. After two of them without contact a worker is dead.
@@ -40,7 +38,6 @@ class Claims:
         self._broker = broker
         self._name = name
         self._workers: OrderedDict[str | None, _Worker] = OrderedDict()
-        self._releasing: set[asyncio.Task[None]] = set()
 
     async def claim(self, caller: Caller, command: ClaimTask) -> Claimed:
         """The answer to a claim, in which worker and numbers are put in."""
@@ -52,14 +49,9 @@ class Claims:
             claim_number=number,
             lowest_unanswered=min(worker.unanswered),
         )
-
-        def release(reply: Any) -> None:
-            task = asyncio.get_running_loop().create_task(self._release(caller, reply))
-            self._releasing.add(task)
-            task.add_done_callback(self._releasing.discard)
-
+        late = self._broker.releaser(caller)
         try:
-            reply: Claimed = await self._broker.call(caller, command, late=release)
+            reply: Claimed = await self._broker.call(caller, command, late=late)
             return reply
         finally:
             worker.unanswered.discard(number)
@@ -75,10 +67,3 @@ class Claims:
             await self._broker.call(caller, registration)
             worker.registered_at = now
         return worker
-
-    async def _release(self, caller: Caller, reply: Claimed) -> None:
-        for task in reply.tasks:
-            try:
-                await self._broker.call(caller, Nack(task.task_id, task.token))
-            except TaskqError:
-                return  # the lease ends by itself
