@@ -256,7 +256,7 @@ class RegisterWorker(NamedTuple):
     """Registers a worker."""
 
     worker_id: WorkerId
-    name: Annotated[str, Text(limits.WORKER_NAME_SIZE_MAX), "name of the worker, for people"] = ""
+    name: Annotated[str, Text(limits.WORKER_NAME_SIZE_MAX), "display name of the worker"] = ""
     concurrency: Annotated[int, Int(1, 100_000), "how many tasks the worker runs at once"] = 1
     heartbeat_interval_ms: Annotated[
         int, Duration(100, 3_600_000), "time between two heartbeats"

@@ -106,7 +106,7 @@ class Refusal(NamedTuple):
     """Why a request was refused, and when to retry."""
 
     code: Annotated[str, Text(40, 1), "an error code; a later version may add codes"]
-    message: Annotated[str, Text(ERROR_SIZE_MAX), "a sentence for people; its wording may change"]
+    message: Annotated[str, Text(ERROR_SIZE_MAX), "human-readable text; its wording may change"]
     retry_after_ms: Annotated[int, Duration(0, DURATION_MS_MAX), "when to retry; 0: no hint"] = 0
     unknown: Annotated[bool, Bool(), "true: the request may have taken effect anyway"] = False
 

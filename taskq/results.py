@@ -239,7 +239,7 @@ class Attempt(NamedTuple):
         Word,
         "running, completed, failed, timeout, lease_expired, worker_dead, unknown_task, cancelled",
     ]
-    error: Annotated[Words, "error text for people; at most 64 KiB are kept"]
+    error: Annotated[Words, "error message; at most 64 KiB are kept"]
 
 
 class TaskView(NamedTuple):
@@ -310,7 +310,7 @@ class Cause(NamedTuple):
     busy: Annotated[MaybeCount, "how many of those workers have no free slot; nil: unknown"] = None
     unheard: Annotated[Flag, "true: the queues of some workers are not known yet"] = False
     worker: Annotated[Short, "id of the worker as 32 hex digits; empty for none"] = ""
-    worker_name: Annotated[Short, "name of that worker, for people"] = ""
+    worker_name: Annotated[Short, "display name of that worker"] = ""
     unknown_releases: Annotated[Count, "releases by workers that do not know its name"] = 0
     error: Annotated[Words, "last line of the error that caused the retry"] = ""
     held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
@@ -412,7 +412,7 @@ class WorkerView(NamedTuple):
     it holds."""
 
     worker_id: WorkerId
-    name: Annotated[Short, "name of the worker, for people"]
+    name: Annotated[Short, "display name of the worker"]
     concurrency: Annotated[Count, "how many tasks the worker runs at once"]
     seen_ms: Annotated[DurationMs, "how long ago the worker was last in contact (cluster time)"]
     leased: Annotated[Count, "tasks that the worker holds"]
@@ -464,7 +464,7 @@ class MemberView(NamedTuple):
     heard_ms_ago: Annotated[int | None, Maybe(Duration(0, U63)), "time since the last contact"]
     free_bytes: Annotated[MaybeCount, "free space for the member's data folder"]
     log_bytes: Annotated[MaybeCount, "bytes of the member's log"]
-    state: Annotated[Words, "details for people; empty: nothing to report"]
+    state: Annotated[Words, "human-readable details; empty: nothing to report"]
     version: Annotated[str, Text(100), "version of taskq on the member; empty: unknown"] = ""
     level_min: Annotated[MaybeCount, "lowest feature level that it can run"] = None
     level_max: Annotated[MaybeCount, "highest feature level that it can run"] = None

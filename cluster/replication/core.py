@@ -218,8 +218,7 @@ class Core:
 
     def _not_installed(self, peer_id: str, why: Why, applied: int) -> None:
         notes.warning(
-            "a member did not install the state that it was sent. It is sent again if the member"
-            " still needs it",
+            "a member did not install a snapshot. It is sent again if the member still needs it",
             member=peer_id,
             reason=why.name.lower(),
         )
@@ -269,6 +268,6 @@ def _tell_how_found(log: LogStore, state: StateStore) -> None:
     elif state.index <= 1 < log.last_index:
         # It was lost, or the node crashed before it wrote a state. The log has everything.
         notes.warning(
-            "there is no state on disk. Nothing is lost: it is built again from the log",
+            "there is no state on disk. Nothing is lost: it is rebuilt from the log",
             log_ends_at=log.last_index,
         )

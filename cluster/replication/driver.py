@@ -230,7 +230,7 @@ class Driver:
                     break
                 self._log_writer.hurry()
                 await asyncio.sleep(0.001)
-            self._answer_all("the node stops; the outcome is unknown")
+            self._answer_all("the node is stopping; the outcome is unknown")
             waiting, self._proposals = self._proposals, []
             self._answer(waiting, self._not_leading())
             self.stopped = True
@@ -428,7 +428,7 @@ class Driver:
             if self._led:
                 self._led = 0
                 self.clock.ends()
-                self._answer_all("this node does not lead any more; the outcome is unknown")
+                self._answer_all("this node is no longer the leader; the outcome is unknown")
                 self._on_leadership(False)
             if led:
                 self._led = led

@@ -146,8 +146,8 @@ class FeatureLevel:
             self._founding_until = 0.0
             if self._is_leader:
                 log.warning(
-                    "the new cluster stays at feature level 1, because not all members were heard"
-                    " from. `taskq cluster upgrade` raises it"
+                    "the new cluster stays at feature level 1, because not all members have"
+                    " responded. Run `taskq cluster upgrade` to raise it"
                 )
         elif highest and self._is_leader:
             self._raise(highest, lambda _: None)  # after a refusal, the next leader proposes it
@@ -173,8 +173,8 @@ class FeatureLevel:
             sink.deliver(tag, refuse(ErrorCode.WRONG_STATE, text))
         else:
             log.warning(
-                "the cluster's feature level is being raised, as an operator ordered. Older"
-                " versions cannot join any more",
+                "the cluster's feature level is being raised at an operator's request. Older"
+                " versions can no longer join",
                 level=target,
                 before=current,
             )

@@ -65,8 +65,8 @@ CHAPTERS = {
     "Schedules": ["Schedules", "Schedule", "ScheduleStatus", "ScheduledRun"],
     "Maps": ["Maps", "Map", "Pair", "MapView"],
     "Flow control": ["Limits", "LimitStatus", "Lanes", "LaneStatus", "Blocks", "BlockStatus"],
-    "Workers by hand": ["WorkerSession", "ClaimedTask", "HeartbeatReply"],
-    "What the cluster says": [
+    "Low-level worker API": ["WorkerSession", "ClaimedTask", "HeartbeatReply"],
+    "Status objects": [
         "TaskStatus",
         "TaskState",
         "TaskAttempt",

@@ -154,7 +154,7 @@ class TaskContext:
         )
         advice = (
             "Start more workers or give this one more --concurrency, or do not wait inside a task: "
-            "let the last part submit what comes next."
+            "let the last subtask submit the next step."
         )
         if alone:
             return NoRetry(f"{problem}. {advice}")
@@ -166,7 +166,7 @@ class TaskContext:
         return NoRetry(
             f"{self.name or 'This task'} waits for the result of task {uuid.UUID(bytes=task_id)},"
             f" which can never end. {why} Give that task another lane, limit or unique key, or do"
-            " not wait inside a task: let the last part submit what comes next."
+            " not wait inside a task: let the last subtask submit the next step."
         )
 
     def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:

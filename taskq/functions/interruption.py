@@ -17,7 +17,7 @@ import threading
 
 # Why a run is stopped without a fault of its own, in the words of the exception that it gets.
 CANCELLED_REASON = "cancelled while it was running"
-STOPPING_REASON = "its worker stops"
+STOPPING_REASON = "its worker is shutting down"
 # Read before the app is imported: gevent would replace it by the identifier of a greenlet.
 _MAIN_THREAD = threading.main_thread().ident
 

@@ -134,7 +134,7 @@ class Account:
         """Counts it, and asks for the records that belong to it."""
         left, task_id, state = self._left, task.id, task.state
         if task_id in self._leased:
-            assert state == READY, "a task that runs and does not"
+            assert state == READY, "a leased task whose record is not READY"
             self._leased.remove(task_id)
             state = LEASED
         self.states[state] += 1

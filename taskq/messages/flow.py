@@ -57,7 +57,7 @@ from taskq.results import (
 
 LimitName = Annotated[str, NAME, "name of the limit"]
 LaneName = Annotated[str, Text(limits.LANE_SIZE_MAX), "name of the lane"]
-Note = Annotated[str, Text(limits.NOTE_SIZE_MAX), "the reason, for people"]
+Note = Annotated[str, Text(limits.NOTE_SIZE_MAX), "the reason, as free text"]
 Holding = Annotated[Word, "the `code` of a Cause if its tasks cannot start now; else empty"]
 Pause = Annotated[DurationMs, "how long the limit stays closed"]
 BlockedName = Annotated[TaskName, "name of the tasks; empty: any"]

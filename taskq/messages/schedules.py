@@ -100,13 +100,13 @@ Cron = Annotated[Short, "minute, hour, day, month, weekday, perhaps with seconds
 Start = Annotated[MaybeWall, "no due time before this; nil: from now on"]
 End = Annotated[MaybeWall, "no due time after this; nil: no end"]
 Jitter = Annotated[DurationMs, "each run is submitted up to this long after its due time"]
-Overlap = Annotated[Short, "if the last run goes on: all (submit), skip, queue or cancel (it)"]
+Overlap = Annotated[Short, "if the previous run has not ended: all, skip, queue or cancel"]
 CatchUp = Annotated[Short, "which due times run if over `grace_ms` late: last, all or none"]
 AppName = Annotated[str, Text(200, 1), "name of the app"]
 AppVersion = Annotated[Short, "version of the app; empty: it has none"]
 AppQueues = Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX), "its tasks' queues"]
 Written = Annotated[WallMs, "when the app's source files were last changed"]
-Force = Annotated[Flag, "true: the declaration counts, whatever the cluster has"]
+Force = Annotated[Flag, "true: apply the declaration even if the cluster has a newer one"]
 
 
 class ScheduleRun(NamedTuple):
@@ -134,15 +134,15 @@ class ScheduleView(NamedTuple):
     grace_ms: Annotated[DurationMs, "a due time at most this late always runs"]
     app: Annotated[Short, "the app that declares it; empty: it was created at run time"]
     paused: Annotated[Flag, "true: claims skip the queue"]
-    note: Annotated[Words, "the reason for the pause, for people"]
+    note: Annotated[Words, "the reason for the pause"]
     next_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX), "the next due times"]
     late_ms: Annotated[Total, "how long the next run was overdue at the last log entry"]
-    waits: Annotated[Words, "why the last due time has no task, for people; empty: it has one"]
+    waits: Annotated[Words, "why the last due time has no task, as text; empty: it has one"]
     runs: Annotated[Count, "tasks that it has made"]
     skipped: Annotated[Count, "due times that `overlap`, a unique key or a refusal left out"]
     missed: Annotated[Count, "due times that `catch_up` left out"]
     recent: Annotated[list[ScheduleRun], ListOf(Record(ScheduleRun), RECENT_COUNT), "newest first"]
-    warnings: Annotated[Warnings, "for people: timings that are easily misread"] = []
+    warnings: Annotated[Warnings, "warnings about timings that are easily misread"] = []
 
 
 class SchedulePage(NamedTuple):
@@ -168,8 +168,8 @@ class Declared(NamedTuple):
     dropped: Annotated[ScheduleNames, "schedules that were deleted"]
     taken: Annotated[ScheduleNames, "schedules that were left out, because the name is in use"]
     kept: Annotated[ScheduleNames, "undeclared schedules of the app that were kept"] = []
-    warnings: Annotated[Warnings, "for people: kept schedules, and unclear timings"] = []
-    repeat: Annotated[Flag, "true: send it again; it may count after newer workers end"] = False
+    warnings: Annotated[Warnings, "warnings about kept schedules and unclear timings"] = []
+    repeat: Annotated[Flag, "true: resend it; it may apply once newer workers stop"] = False
 
 
 @route("PUT /v1/schedules/{name}", "Create or change a schedule")
@@ -232,7 +232,7 @@ class PauseSchedule(NamedTuple):
     """A schedule has no due times until it is resumed."""
 
     name: ScheduleName
-    note: Annotated[str, Text(500), "the reason for the pause, for people"] = ""
+    note: Annotated[str, Text(500), "the reason for the pause"] = ""
 
 
 @route("POST /v1/schedules/{name}/resume", "Resume a schedule")

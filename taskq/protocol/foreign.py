@@ -11,7 +11,7 @@ from enum import Enum
 
 from taskq.errors import ErrorCode
 
-_NODE = "this is a taskq node, which speaks a protocol of its own: use a taskq client"
+_NODE = "this is a taskq node, which has its own protocol: use a taskq client"
 # Bytes of the beginning that are looked at: a request line of HTTP up to its version mostly fits.
 BEGINNING_SIZE = 256
 

@@ -68,7 +68,7 @@ WORK = (
     Shape(
         "WorkBegin",
         "The worker and its queues; the first message of the stream.\n"
-        "`concurrency` is shown to people. A task keeps its lease while the stream is open.",
+        "`concurrency` is only displayed. A task keeps its lease while the stream is open.",
         (
             Field("queues", 1, "string", "repeated"),
             Field("name", 2, "string"),

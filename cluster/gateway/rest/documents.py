@@ -249,7 +249,7 @@ def _content_schemas(shape: type, name: str) -> dict[str, Schema]:
         "type": "string",
         "contentEncoding": "base64",
         "maxLength": -(-FRAME_SIZE_MAX // 3) * 4,
-        "description": "The same as bytes",
+        "description": f"`{name}` as Base64-encoded bytes",
     }
     return {name: described({}, shape, name), f"{name}_base64": encoded}
 
@@ -272,7 +272,7 @@ def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
         elif isinstance(kind, TermTexts):
             properties[name] = {"type": "object", "properties": terms.TERM_SCHEMAS}
     if shape is Cause:
-        properties["text"] = {"type": "string", "description": "The same in one sentence"}
+        properties["text"] = {"type": "string", "description": "The cause as one sentence"}
     schemas[shape.__name__] = {
         "type": "object",
         "description": about_of(shape),

@@ -123,7 +123,7 @@ def _problem() -> Schema:
             "type": {"type": "string", "description": codes},
             "title": {"type": "string"},
             "status": {"type": "integer"},
-            "detail": {"type": "string", "description": "A sentence for people"},
+            "detail": {"type": "string", "description": "A human-readable explanation"},
             "unknown": {
                 "type": "boolean",
                 "description": "true: the request may have been carried out anyway",
@@ -154,7 +154,7 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         schema: Schema = {"type": "string", "enum": ["base64"]}
         parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
     if id_field_of(route.command):
-        about = "The same key again is not carried out a second time"
+        about = "A repeated request with the same key is carried out only once"
         schema = {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}
         header = {"name": "Idempotency-Key", "in": "header", "schema": schema}
         parameters.append({**header, "description": about})
@@ -253,14 +253,14 @@ def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     assert row.reply is not None, f"{row.name} in {file_of(row.shape)} needs `reply`"
     if row.reply is BatchReply:
         assert row.member is not None, "a batch has members"
-        return {"200": _answer("One answer for each", schema_of_answers(row.member, schemas))}
+        return {"200": _answer("One reply per item", schema_of_answers(row.member, schemas))}
     schema = schema_of_reply(Pair if route.way is Way.ONE_KEY else row.reply, schemas)
     if route.way is Way.SUBMIT:
         about = "With `unique`: true if this is an earlier task that has the key"
         schemas["Submitted"]["properties"]["joined"] = {"type": "boolean", "description": about}
-        where = {"Location": {"schema": {"type": "string"}, "description": "Of the task"}}
+        where = {"Location": {"schema": {"type": "string"}, "description": "The task's URL"}}
         many = schema_of_answers(row.reply, schemas)
-        known = _answer("The task already existed, or one answer for each of `tasks`", schema)
+        known = _answer("The task already existed, or one reply per item of `tasks`", schema)
         known["content"][JSON_TYPE]["schema"] = {"anyOf": [schema, many]}
         return {"200": known, "201": {**_answer("The task was created", schema), "headers": where}}
     answer = _answer(about_of(row.reply), schema)

@@ -1,6 +1,6 @@
 """Answers probes: whether this node is live, has started, and is ready for requests.
 
-Looks at the node twice a second, because one look does not show what stands still.
+Looks at the node twice a second, because one look does not show a stall.
 `stall_detector.py` and `readiness.py` judge what it sees.
 """
 
@@ -68,7 +68,7 @@ class Health:
         return "" if vitals.obstacle else vitals.recovery  # a cluster that is founded has no log
 
     def live(self) -> str:
-        """Whether nothing that could move stands still. A node that starts, stops, recovers or has
+        """Whether all waiting work makes progress. A node that starts, stops, recovers or has
         no quorum is live. If the event loop hangs, the probe gets no answer."""
         return "" if self.stopping else self._stall_detector.wedged()
 

@@ -182,7 +182,7 @@ def _queues(look: Look, width: int, room: int) -> list[Text]:
     queues = look.queues
     if not queues:
         return [Text("  queue", style="bold"), Text("  none yet", style="dim")]
-    names = ("high", "normal", "low", "later", "running", "dead")
+    names = ("high", "normal", "low", "sched.", "running", "dead")
     columns = [Column("queue", 0, left=True), Column("waiting", BAR_SIZE, left=True)]
     columns += [Column(name, max(6, len(name))) for name in names]
     ordered = nsmallest(room, queues, key=lambda queue: (-depth(queue), -queue.leased, queue.name))

@@ -211,4 +211,4 @@ def _no_limit(name: str) -> Refusal:
 
 
 def _too_many(what: str) -> Refusal:
-    return refuse(ErrorCode.WRONG_STATE, f"there are {RULE_COUNT_MAX} {what}; remove some first")
+    return refuse(ErrorCode.WRONG_STATE, f"at most {RULE_COUNT_MAX} {what} can exist; remove some")

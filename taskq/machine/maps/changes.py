@@ -69,7 +69,7 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
     """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
     size_max = min(state.settings.result_size_max, FRAME_SIZE_MAX - FRAME_MARGIN)
     if len(command.value) > size_max:
-        text = f"value: {len(command.value)} bytes; at most {size_max} (result_size_max)"
+        text = f"value: {len(command.value)} bytes exceed result_size_max ({size_max})"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
     if command.evictable and command.ttl_ms is None:
         return refuse(ErrorCode.INVALID_REQUEST, "evictable: requires a TTL")
@@ -88,7 +88,7 @@ def add_to_key(state: State, command: AddToKey) -> Added | Refusal:
     place = place_of(command.map, command.key)
     old = _living(state, place) or Stored(0, _deadline(state, command.ttl_ms), False, b"0")
     if _NUMBER.fullmatch(old.value) is None:
-        return refuse(ErrorCode.WRONG_STATE, "the value of the key is not a whole number")
+        return refuse(ErrorCode.WRONG_STATE, "the value of the key is not an integer")
     total = int(old.value) + command.amount
     if abs(total) > U63:
         return refuse(ErrorCode.WRONG_STATE, f"the sum would not be within -{U63}..{U63}")
@@ -133,7 +133,7 @@ def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | Non
     maps, size_max = state.memory(Maps), state.settings.retention_size_max
     make_room = _make_room if state.runs(ALL_OR_NOTHING_LEVEL) else _evict_one_by_one
     if not make_room(state, place, size_of(place, pair.value)):
-        text = f"maps hold {maps.size} bytes, and may hold {size_max} (retention_max_bytes)"
+        text = f"maps use {maps.size} bytes; the limit is {size_max} (retention_max_bytes)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     state.token += 1
     maps.store(place, pair._replace(version=state.token))

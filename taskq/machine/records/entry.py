@@ -42,7 +42,7 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
     level = entry[0] if entry else 0
     if not LEVEL_FIRST <= level <= level_max:
         raise UnreadableEntry(
-            f"it is of feature level {level}, and this version runs levels up to {level_max}: "
+            f"it has feature level {level}, but this version supports levels up to {level_max}: "
             f"start a version that runs level {level}"
         )
     try:

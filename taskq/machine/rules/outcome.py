@@ -96,7 +96,7 @@ def _complete(
     task = state.leases.task_of(lease)
     size = -1 if result is None else len(result)
     if size > state.settings.result_size_max:
-        text = f"result: {size} bytes; at most {state.settings.result_size_max} (result_size_max)"
+        text = f"result: {size} bytes exceed result_size_max ({state.settings.result_size_max})"
         return refuse(ErrorCode.RESULT_TOO_LARGE, text)
     if size + task.head_size + task.history_size > CONTENT_SIZE_MAX and result is not None:
         text = f"result: {size} bytes do not fit in a frame with headers and attempts"

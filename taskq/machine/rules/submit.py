@@ -79,15 +79,15 @@ def count_submitted(state: State, task: Task) -> None:
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:
-    """Why a task is refused however much room there is, or None."""
+    """Why a task is always refused, or None. Schedules store the texts about size: keep them."""
     task = draft.task
     if not task.id:
-        return refuse(ErrorCode.INVALID_REQUEST, "id: the node that proposes a task names it")
+        return refuse(ErrorCode.INVALID_REQUEST, "id: must be set by the proposing node")
     if draft.delay_ms and draft.run_at_wall_ms is not None:
-        text = "delay_ms and run_at_wall_ms: give one of them at most"
+        text = "delay_ms and run_at_wall_ms: cannot be combined"
         return refuse(ErrorCode.INVALID_REQUEST, text)
     if task.queue == WEBHOOK_QUEUE and state.runs(2):  # its tasks are signed when delivered
-        return refuse(ErrorCode.INVALID_REQUEST, f"queue: only the cluster fills {WEBHOOK_QUEUE}")
+        return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
     settings, size, head_size = state.settings, task.payload_size, task.head_size
     if size > settings.payload_size_max:
         text = f"payload: {size} bytes; at most {settings.payload_size_max} (payload_size_max)"
@@ -99,7 +99,7 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
 
 
 def why_full(state: State, count: int, size: int) -> Refusal | None:
-    """Why there is no room for `count` more tasks of `size` bytes together, or None."""
+    """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts."""
     settings = state.settings
     if state.counters.by_state.waiting + count > settings.queue_depth_threshold:
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"

@@ -49,7 +49,7 @@ def why_not(state: State, commands: Sequence[PutSchedule]) -> Refusal | None:
         except ValueError as error:
             return invalid(command, error)
         if len(command.payload) > size_max:
-            text = f"payload: {len(command.payload)} bytes; at most {size_max} (payload_size_max)"
+            text = f"payload: {len(command.payload)} bytes exceed payload_size_max ({size_max})"
             return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
         known = schedules.by_name.get(command.name)
         count += known is None

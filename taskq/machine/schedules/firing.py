@@ -145,7 +145,7 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
     answers = [
         _submit(state, schedule, run_id(schedule.name, due), due)
         if due <= state.wall
-        else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} has not come")
+        else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} is in the future")
         for due in command.due_wall_ms
     ]
     state.memory(Schedules).save(schedule)

@@ -50,9 +50,9 @@ class Standing(Enum):
     """What a declaration is, compared with the release that counts."""
 
     NEW = "deployed later"
-    UNCERTAIN = "probably deployed later: it counts, but deletes nothing"
+    UNCERTAIN = "probably deployed later: it applies, but deletes nothing"
     CURRENT = "the same release"
-    EARLIER = "deployed earlier: it counts if the workers of the current release end"
+    EARLIER = "deployed earlier: it applies if the workers of the current release stop"
     OLD = "a lower version, or a worker from before the current release"
 
 

@@ -139,7 +139,7 @@ class Lease:
 
     @property
     def worker_id(self) -> bytes:
-        """Who holds it."""
+        """The worker that holds it."""
         return self.claim.worker.id
 
     @property

@@ -1,7 +1,7 @@
 """A task, and its head: the record that has all of it but large content and attempts.
 
 A head is written when a task is submitted, waits again, or ends; never when it is claimed. While a
-task is leased its head is the one of before, READY, and what has changed is in its lease
+task is leased its head stays as it was, READY, and what has changed is in its lease
 (`leases.py`). `tasks.py` gives the task as it is.
 """
 

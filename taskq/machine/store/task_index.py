@@ -9,7 +9,7 @@ under which they have it, NEW for none.
 
 A running task counts as ready, as in its head: its lease tells the difference.
 
-The index came with feature level 2. Tasks of before are added step by step (`build`), in the order
+The index came with feature level 2. Older tasks are added step by step (`build`), in the order
 of their ids; those behind `built_to` are in no set, and nothing is noted of them.
 """
 

@@ -100,7 +100,7 @@ class YoungTasks:
 
 def _first_head(task: Task) -> bytes:
     """The head that a young task had at its submit. A claim writes no head, so that of a running
-    task must be the one of before the claim. The run is taken off the task for a moment: a copy
+    task must be as it was before the claim. The run is taken off the task for a moment: a copy
     made at each claim would cost what holding back saves."""
     if task.state != LEASED:
         return task.encode()

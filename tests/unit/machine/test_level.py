@@ -69,8 +69,8 @@ def entries_of_other_versions() -> Iterator[tuple[str, bytes, str]]:
         encode_entry(5, 5, [commands.RaiseLevel(9)], 9),
         "start a version that runs level 9",
     )
-    yield "zero", b"\0" + good[1:], "of feature level 0"
-    yield "empty", b"", "of feature level 0"
+    yield "zero", b"\0" + good[1:], "has feature level 0"
+    yield "empty", b"", "has feature level 0"
     yield "kind", b"\1" + msgpack.packb((5, 5, [(0x7D, [1])])), "not a valid entry.*125"
     yield "field", b"\1" + msgpack.packb((5, 5, [(code, [*fields, 1])])), "not a valid entry"
     yield "cut", good[:-2], "not a valid entry of feature level 1"

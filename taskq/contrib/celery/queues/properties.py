@@ -84,9 +84,9 @@ def read_queue(queue: str, given: Mapping[str, Any]) -> Properties:
     warn_arguments(what, rest)
     if is_mailbox(queue):
         if given.get("durable"):
-            warn_ignored(what, "durable=True", "remote control reaches only workers that run")
+            warn_ignored(what, "durable=True", "remote control reaches only running workers")
     elif not given.get("durable", True) and not properties.is_temporary:
-        warn_ignored(what, "durable=False", "the queue and its messages outlast a restart")
+        warn_ignored(what, "durable=False", "the queue and its messages survive a restart")
     return properties
 
 
@@ -96,7 +96,7 @@ def read_exchange(exchange: str, given: Mapping[str, Any]) -> str | None:
     alternate = _text(what, rest, "alternate-exchange")
     warn_arguments(what, rest)
     if not given.get("durable", True) and not is_mailbox(exchange):
-        warn_ignored(what, "durable=False", "its bindings outlast a restart")
+        warn_ignored(what, "durable=False", "its bindings survive a restart")
     if given.get("auto_delete"):
         warn_ignored(what, "auto_delete=True", "it stays when its last binding is gone")
     return alternate

@@ -118,7 +118,7 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
     if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
-        return refuse(ErrorCode.INVALID_REQUEST, "debounce: cannot go with a delay or a date")
+        return refuse(ErrorCode.INVALID_REQUEST, "debounce: not allowed with a delay or a date")
     for name in limit_names(terms.limits):
         if state.memory(Flow).find_limit(name) is None:
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
@@ -181,7 +181,7 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
     if len(known) + sum(name not in known for name in queues) > QUEUE_COUNT_MAX:
         lasting = {name for name, queue in known.items() if not queue.is_spare}
         if len(lasting | queues) > QUEUE_COUNT_MAX:
-            return refuse(ErrorCode.TOO_MANY_QUEUES, f"there may be {QUEUE_COUNT_MAX} queues")
+            return refuse(ErrorCode.TOO_MANY_QUEUES, f"the limit is {QUEUE_COUNT_MAX} queues")
     full = why_full(state, count, size) if count else None
     return full or _why_no_lines(state, sorted(set(lines)))
 
