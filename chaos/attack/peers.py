@@ -139,8 +139,8 @@ async def mad_peer(scene: Scene, tries: Tries) -> None:
     or end the node: it reads each message, and what is said behind it on the same connection."""
     key = await _key(SECRET)
     said = list(_mad(scene))
-    doors = list(scene.cluster.raft_ports.items())
-    for to, port in doors if scene.amount.tries >= 100 else doors[:1]:
+    ports = list(scene.cluster.raft_ports.items())
+    for to, port in ports if scene.amount.tries >= 100 else ports[:1]:
         before = await facts(scene, to)
         for message in said:
             async with await Stranger.connect(port) as guest:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from chaos.attack import crowds, doors, guests, keys, noise, peers, queues
+from chaos.attack import crowds, guests, keys, listeners, noise, peers, queues
 from chaos.attack.scene import Scene
 from chaos.attack.tries import Tries
 
@@ -53,11 +53,11 @@ ROWS = (
     Row("random bytes", "on every port, behind good beginnings", noise.random_bytes),
     Row("slow frames", "a byte now and then, on every port", noise.slow_frames, waits=True),
     Row("a crowd", "connections that say nothing", crowds.crowd, waits=True, memory_mib=128),
-    Row("plaintext", "with a good key, on ports that speak TLS", doors.plaintext, tls=True),
+    Row("plaintext", "with a good key, on ports that speak TLS", listeners.plaintext, tls=True),
     Row(
         "foreign certificate",
         "none, another authority's, expired, a node's; the right one without a key",
-        doors.client_certificates,
+        listeners.client_certificates,
         tls=True,
     ),
     Row(

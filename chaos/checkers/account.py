@@ -33,7 +33,7 @@ def refused_submits(evidence: Evidence) -> Iterator[str]:
 
 
 def one_task_per_id(evidence: Evidence) -> Iterator[str]:
-    """P4: as many tasks were ever made as there are ids; both doors tell the same states."""
+    """P4: as many tasks were ever made as there are ids; both interfaces agree on states."""
     final = evidence.final
     submitted = final.totals["submitted"]
     listed = len(final.tasks) + final.totals["removed"]

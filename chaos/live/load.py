@@ -21,7 +21,7 @@ from taskq.commands import QueryStatus
 from taskq.results import TaskState
 
 QUEUES = ["chaos-a", "chaos-b", "chaos-c"]
-PATIENT_SECS = 60.0  # repeats through several restarts
+TIMEOUT_SECS = 60.0  # repeats through several restarts
 HASTY_SECS = 0.25  # gives up during one, so that some outcomes stay unknown
 LEASE_SECS = (1.0, 1.5, 3.0)
 # Dead after two of them without contact.
@@ -65,7 +65,7 @@ class Load:
         actors += [self._canceller, self._watcher]
         for place, actor in enumerate(actors):
             url = self._urls[place % len(self._urls)]
-            client = AsyncClient(url, timeout=PATIENT_SECS)
+            client = AsyncClient(url, timeout=TIMEOUT_SECS)
             self._clients.append(client)
             self._actors.append(asyncio.create_task(actor(client)))
 
@@ -256,7 +256,7 @@ class Load:
         return task_id
 
     def _timeout(self) -> float:
-        return HASTY_SECS if self._random.random() < self._hasty else PATIENT_SECS
+        return HASTY_SECS if self._random.random() < self._hasty else TIMEOUT_SECS
 
     async def _go_on(self, slower: float = 1.0) -> bool:
         await asyncio.sleep(self._random.uniform(0, 2 * self._pace_secs * slower))

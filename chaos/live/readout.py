@@ -1,4 +1,4 @@
-"""What a node says of every task, through the doors that everybody has: listing, status, counts."""
+"""What a node says of every task, through the public interfaces: listing, status, counts."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ WORKERS_COUNT = 48
 CLAIM_COUNT = 10
 WAIT_SECS = 1.0
 LEASE_SECS = 10.0
-PATIENT_SECS = 60.0
+TIMEOUT_SECS = 60.0
 # Tasks in one of these will end.
 MOVING = ("ready", "scheduled", "retrying", "leased")
 
@@ -105,7 +105,7 @@ class SoakLoad:
 
     def __init__(self, urls: list[str]) -> None:
         self.rate: float | None = None
-        clients = [AsyncClient(url, timeout=PATIENT_SECS, name="soak") for url in urls]
+        clients = [AsyncClient(url, timeout=TIMEOUT_SECS, name="soak") for url in urls]
         self._producer, *self._others = clients
         self._open = 0
         self._submitting = True

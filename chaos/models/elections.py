@@ -146,11 +146,11 @@ class Model:
                 yield Step("ask", f"by {i}", _with(state, i, node._replace(role="P", yes=(i,))))
         elif node.role != "F":
             yield from self._send(state, i)
-            patient = self.wording is not Wording.DENIED_FOR_EVER
-            if node.role == "P" and patient:
+            may_wait = self.wording is not Wording.DENIED_FOR_EVER
+            if node.role == "P" and may_wait:
                 yield Step("wait", f"of {i}", _with(state, i, node._replace(role="W")))
             # Whoever heard too little gives up, and asks anew where the bound lets it.
-            if node.term < TERM_MAX and (node.role != "P" or patient):
+            if node.term < TERM_MAX and (node.role != "P" or may_wait):
                 given_up = node._replace(role="F", yes=())
                 yield Step("time out", f"of {i}", _with(state, i, given_up))
 

@@ -18,7 +18,7 @@ from taskq.errors import ErrorCode, Refusal
 RATE_MIN, RATE_MAX = 0.9, 1.1
 # Some give up before a new leader is found, others wait for it.
 ATTEMPT_SECS = (0.6, 1.2, 6.0)
-PATIENT_SECS, HASTY_SECS, HASTY_CHANCE = 20.0, 0.4, 0.15
+TIMEOUT_SECS, HASTY_SECS, HASTY_CHANCE = 20.0, 0.4, 0.15
 PAUSE_SECS = (0.02, 0.2)
 # Try again, somewhere else: nothing was carried out.
 ELSEWHERE = frozenset(
@@ -76,7 +76,7 @@ class Caller:
 
     async def attempt(self, request: Any) -> Any:
         """The reply; None if it was refused, or if the client gave up."""
-        timeout = HASTY_SECS if self._chance.random() < HASTY_CHANCE else PATIENT_SECS
+        timeout = HASTY_SECS if self._chance.random() < HASTY_CHANCE else TIMEOUT_SECS
         kind, args = type(request).__name__, request._asdict()
         call, reply = await self.call(kind, request, args, lambda one: one._asdict(), timeout)
         return reply if call.ok else None

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from chaos.checkers import repeated_claim
-from chaos.sim.caller import HASTY_CHANCE, HASTY_SECS, PATIENT_SECS, RATE_MAX, Caller
+from chaos.sim.caller import HASTY_CHANCE, HASTY_SECS, RATE_MAX, TIMEOUT_SECS, Caller
 from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.tasks import BACKOFF_MS, QUEUES, ageing_queues, new_task, submitted
 from chaos.sim.world import World
@@ -89,7 +89,7 @@ class Actors(Crowd):
         return [*[self._producer] * 2, *[self._worker] * 4, self._asker]
 
     def _timeout(self, chance: random.Random) -> float:
-        return HASTY_SECS if chance.random() < HASTY_CHANCE else PATIENT_SECS
+        return HASTY_SECS if chance.random() < HASTY_CHANCE else TIMEOUT_SECS
 
     # --- producers --------------------------------------------------------------------------------
 
@@ -98,7 +98,7 @@ class Actors(Crowd):
             made = False
             while not made and not self._stopping:
                 args = {"queue": queue.queue, "ageing_ms": queue.ageing_ms}
-                call, _ = await caller.call("queue", queue, args, _nothing, PATIENT_SECS)
+                call, _ = await caller.call("queue", queue, args, _nothing, TIMEOUT_SECS)
                 made = call.ok
         while await self._go_on(chance, 1.2):
             for _ in range(BURST if chance.random() < BURST_CHANCE else 1):
@@ -179,7 +179,7 @@ class _Worker:
     async def register(self) -> bool:
         request = commands.RegisterWorker(self.id, "w", 1, HEARTBEAT_MS)
         args = {"worker": self.id.hex()}
-        call, _ = await self._caller.call("register", request, args, _nothing, PATIENT_SECS)
+        call, _ = await self._caller.call("register", request, args, _nothing, TIMEOUT_SECS)
         return call.ok
 
     async def claim(self, timeout_secs: float) -> list[Held]:

@@ -286,7 +286,7 @@ class SimNetwork:
         cut = fabric.wire(self.machine, machine).cut or fabric.wire(machine, self.machine).cut
         return cut or machine in fabric.off
 
-    # --- at the door ------------------------------------------------------------------------------
+    # --- listeners --------------------------------------------------------------------------------
 
     def admits(self, peer: Introduction) -> bool:
         """Whether that peer may come in."""

@@ -37,7 +37,7 @@ HOUR, DAY = 3_600.0, 86_400.0
 # A person does something about so often.
 PERSON_SECS = 12.0
 # A caller that waits so long has no deadline to speak of.
-PATIENT_SECS = 60 * DAY
+TIMEOUT_SECS = 60 * DAY
 RESTART_SECS = 5.0
 CONCURRENCY = 2
 
@@ -107,7 +107,7 @@ class Hands:
 
 
 class Programs:
-    """All programs of a run. `answered`: when the patient caller heard something last."""
+    """All programs of a run. `answered`: when the waiting caller last got an answer."""
 
     def __init__(self, world: World, url: str, workers: int) -> None:
         self._world = world
@@ -173,7 +173,7 @@ class Programs:
     async def _waiter(self) -> None:
         """Asks, and waits for the answer as long as it takes."""
         chance = self._world.generator("waiter")
-        client = AsyncClient(self._url, name="waiter", timeout=PATIENT_SECS)
+        client = AsyncClient(self._url, name="waiter", timeout=TIMEOUT_SECS)
         while True:
             await asyncio.sleep(chance.uniform(0, 10))
             known = [one for one in self.errands.values() if one.acknowledged]

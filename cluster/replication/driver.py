@@ -136,7 +136,7 @@ class Driver:
         self._unapplied_bytes = 0  # of own entries that are not applied yet
         self.unlooked_bytes = 0  # of entries since the free disk space was last read
 
-    # --- the door ---------------------------------------------------------------------------------
+    # --- interface --------------------------------------------------------------------------------
 
     def start(self) -> None:
         """A group of one leads as soon as its no-op is on disk; a larger one elects."""

@@ -30,7 +30,7 @@ from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole, M
 
 # Time-out in seconds for the beginning and for each chunk. The node answers when its disk has all
 # that was acknowledged before, which takes about a second, and longer under load.
-PATIENCE_SECS = 15.0
+TIMEOUT_SECS = 15.0
 
 
 class BackupInterrupted(TaskqError):
@@ -77,7 +77,7 @@ class BackupSource:
             try:
                 chunk = await self._chunk()
                 if not chunk:
-                    await self._channel.send(EndBackup(self._number), PATIENCE_SECS)
+                    await self._channel.send(EndBackup(self._number), TIMEOUT_SECS)
                     self._done = True
                     return
             except TaskqError as error:
@@ -89,7 +89,7 @@ class BackupSource:
     async def _chunk(self) -> bytes:
         pieces: list[bytes] = []
         while True:
-            reply: BackupChunk = await self._channel.send(ReadBackup(self._number), PATIENCE_SECS)
+            reply: BackupChunk = await self._channel.send(ReadBackup(self._number), TIMEOUT_SECS)
             pieces.append(reply.data)
             if not reply.more:
                 break
@@ -104,7 +104,7 @@ async def open_backup(
     *,
     node: str = "",
     stale: bool = False,
-    timeout: float = PATIENCE_SECS,
+    timeout: float = TIMEOUT_SECS,
 ) -> BackupSource:
     """Opens the state of a node for a backup.
 
@@ -124,7 +124,7 @@ async def open_backup(
             channel = Channel(url, timeout, "taskq backup", None, only=place)
             try:
                 await channel.send(Ping(), timeout / len(places))
-                begun = await channel.send(BeginBackup(least_index), PATIENCE_SECS)
+                begun = await channel.send(BeginBackup(least_index), TIMEOUT_SECS)
                 return BackupSource(channel, begun, stale=stale)
             except BaseException as error:
                 await channel.close()

@@ -1,1 +1,1 @@
-"""The pure state machine of the queue. Its one door is `Machine`; it knows no wire and no clock."""
+"""The pure state machine of the queue. Its interface is `Machine`; it has no I/O and no clock."""

@@ -236,10 +236,10 @@ class Machine:
         if workers.find(worker_id) is not None:
             workers.serving.note(worker_id, queues)
 
-    def dig_up(self, worker_id: bytes) -> commands.RegisterWorker | None:
+    def recall_worker(self, worker_id: bytes) -> commands.RegisterWorker | None:
         """What a worker had registered that was taken for dead since, once; None if nothing is
         remembered. For the node that leads: it registers the worker anew."""
-        return self._state.workers.buried.pop(worker_id, None)
+        return self._state.workers.lapsed.pop(worker_id, None)
 
     def is_valid(self, token: int) -> bool:
         """Whether a token is valid: an outcome under any other changes nothing."""

@@ -91,17 +91,17 @@ class Engine:
     # --- requests ---------------------------------------------------------------------------------
 
     def take(
-        self, command: Any, patience_ms: int, answer: Callable[[Any], None]
+        self, command: Any, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
         """Carries out a request and calls `answer` with its reply or a `Refusal`. If the request
-        has to wait, it is returned, and `answer` is called later. It waits at most `patience_ms`;
+        has to wait, it is returned, and `answer` is called later. It waits at most `timeout_ms`;
         0: as long as the request says.
         """
         shape = type(command)
         if shape is commands.ClaimTask:
-            return self._claim(command, patience_ms, answer)
+            return self._claim(command, timeout_ms, answer)
         if shape in (commands.QueryStatus, GetKeys, ListKeys):
-            return self._query(command, patience_ms, answer)
+            return self._query(command, timeout_ms, answer)
         if shape is commands.GetCluster:
             answer(self._status())
         elif shape is commands.GetHistory:
@@ -144,7 +144,7 @@ class Engine:
         assert self.take(command, 0, waiting.answer) is None
 
     def _claim(
-        self, command: commands.ClaimTask, patience_ms: int, answer: Callable[[Any], None]
+        self, command: commands.ClaimTask, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
         refusal = why_no_claim(command)
         if refusal is not None:
@@ -160,7 +160,7 @@ class Engine:
                 self._settle(applied)
                 return None
             self._settle(applied)  # the TTL of the ready tasks had ended
-        return self._wait(self._claims, command, patience_ms, answer)
+        return self._wait(self._claims, command, timeout_ms, answer)
 
     def _withdraw(self, worker_id: bytes) -> None:
         """Ends the waiting claims of a worker that deregisters. A later one would register it
@@ -172,12 +172,12 @@ class Engine:
             waiting.answer(Claimed([], min(waiting.command.max_tasks, count_max)))
 
     def _query(
-        self, command: Any, patience_ms: int, answer: Callable[[Any], None]
+        self, command: Any, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
         if not command.wait_ms or self._has_answer(command):
             answer(self._read(command))
             return None
-        return self._wait(self._queries, command, patience_ms, answer)
+        return self._wait(self._queries, command, timeout_ms, answer)
 
     def _has_answer(self, question: Any) -> bool:
         if type(question) is commands.QueryStatus:
@@ -188,10 +188,10 @@ class Engine:
         self,
         line: dict[WaitingRequest, None],
         command: Any,
-        patience_ms: int,
+        timeout_ms: int,
         answer: Callable[[Any], None],
     ) -> WaitingRequest:
-        wait_ms = min(command.wait_ms, patience_ms or command.wait_ms)
+        wait_ms = min(command.wait_ms, timeout_ms or command.wait_ms)
         waiting = WaitingRequest(command, answer, self.elapsed_ms + wait_ms)
         line[waiting] = None
         return waiting

@@ -118,10 +118,10 @@ class Applier:
     @property
     def is_full(self) -> bool:
         """Whether the overlay has reached its limit, without the layer that is being written."""
-        return self._overlay.size >= OVERLAY_SIZE_MAX * self.patience
+        return self._overlay.size >= OVERLAY_SIZE_MAX * self.write_delay_factor
 
     @property
-    def patience(self) -> int:
+    def write_delay_factor(self) -> int:
         """The factor for size and age at which the overlay is written: from 1 to 3."""
         state = self.machine.state
         passing = min(state.tasks.held_back_count, state.counters.claimed - self._claimed)

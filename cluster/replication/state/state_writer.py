@@ -61,7 +61,7 @@ class StateWriter:
             if not applier.unwritten:
                 self._written_at = now  # a burst after a pause is not written at its first entry
                 return
-            is_old = now - self._written_at >= WRITE_BEHIND_SECS * applier.patience
+            is_old = now - self._written_at >= WRITE_BEHIND_SECS * applier.write_delay_factor
             if not (is_old or applier.wants_write):
                 return
             self._written_at = now

@@ -17,7 +17,7 @@ from taskq.errors import Refusal
 LOOK_SECS = 0.5
 
 
-class Patient(Protocol):
+class Monitored(Protocol):
     """The part of `cluster/replication`'s Replica that is looked at."""
 
     def vitals(self) -> Vitals:
@@ -34,8 +34,8 @@ class Health:
     The node sets `started` when its ports are open, and `stopping`. `stall_limit_secs`: see
     `StallDetector`."""
 
-    def __init__(self, patient: Patient, stall_limit_secs: float) -> None:
-        self._patient = patient
+    def __init__(self, replica: Monitored, stall_limit_secs: float) -> None:
+        self._replica = replica
         self._stall_detector = StallDetector(stall_limit_secs)
         self._readiness = Readiness()
         self._loop = asyncio.get_running_loop()
@@ -55,10 +55,10 @@ class Health:
             self._timer.cancel()
 
     def _look(self) -> None:
-        vitals, now = self._patient.vitals(), self._loop.time()
+        vitals, now = self._replica.vitals(), self._loop.time()
         self._missing = self._missing and self._start_lacks(vitals)
         if not self._missing:
-            refusal = self._patient.growth_refused()
+            refusal = self._replica.growth_refused()
             self._stall_detector.look(vitals, now)
             self._readiness.look(vitals, "" if refusal is None else refusal.message, now)
 

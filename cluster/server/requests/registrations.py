@@ -20,7 +20,7 @@ class Registrations:
 
     def renew(self, worker_id: bytes) -> None:
         """Called on the leader, before a claim or heartbeat of the worker is proposed."""
-        registration = self._replica.machine.dig_up(worker_id)
+        registration = self._replica.machine.recall_worker(worker_id)
         if registration is not None:
             self._replica.propose(registration, self, None)
 

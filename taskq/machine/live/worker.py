@@ -5,7 +5,7 @@
 
 Any claim, heartbeat or extension is a contact. Dead or deregistered workers are forgotten; what
 they held goes back. A claim or heartbeat of a dead worker makes it known again, without what it had
-registered: that is remembered beside the state (`buried`), for the leader to register it anew.
+registered: that is remembered beside the state (`lapsed`), for the leader to register it anew.
 """
 
 from __future__ import annotations
@@ -91,17 +91,17 @@ class Worker:
 
 
 # Registrations of dead workers that are remembered, some 300 bytes each. Most never come back.
-BURIED_COUNT_MAX = 10_000
+LAPSED_COUNT_MAX = 10_000
 
 
 class Workers:
     """All workers, in memory; a heap by deadline whose entries may be too early.
 
-    `buried`: what dead workers had registered; `serving`: which queues the others serve. Neither is
+    `lapsed`: what dead workers had registered; `serving`: which queues the others serve. Neither is
     part of the state: a restart forgets them, and `apply` never depends on them.
     """
 
-    __slots__ = ("_changed", "_deadlines", "_ids", "_view", "_workers", "buried", "serving")
+    __slots__ = ("_changed", "_deadlines", "_ids", "_view", "_workers", "lapsed", "serving")
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -109,7 +109,7 @@ class Workers:
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
             self._workers[key[1:]] = Worker(key[1:], 0, 0).decode(record)
         self._ids = list(self._workers)  # sorted
-        self.buried: dict[bytes, RegisterWorker] = {}
+        self.lapsed: dict[bytes, RegisterWorker] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
         self._deadlines = DeadlineHeap(self._workers)
@@ -179,12 +179,12 @@ class Workers:
         self._changed.pop(worker.id, None)
         self._view.delete(keys.WORKER + worker.id)
 
-    def bury(self, state: State, worker: Worker) -> None:
+    def expire(self, state: State, worker: Worker) -> None:
         """Forgets a worker that died, or has left, but for what a dead one had registered."""
         if worker.registered and not worker.leaving:
-            if len(self.buried) >= BURIED_COUNT_MAX:
-                del self.buried[next(iter(self.buried))]
-            self.buried[worker.id] = RegisterWorker(
+            if len(self.lapsed) >= LAPSED_COUNT_MAX:
+                del self.lapsed[next(iter(self.lapsed))]
+            self.lapsed[worker.id] = RegisterWorker(
                 worker.id, worker.name, worker.concurrency, worker.interval_ms
             )
         self.remove(state, worker)
@@ -206,7 +206,7 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
     worker.name = command.name
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
-    state.workers.buried.pop(worker.id, None)
+    state.workers.lapsed.pop(worker.id, None)
     state.workers.sooner(worker)
     state.workers.changed(worker)
     dead_after_ms = DEAD_WORKER_INTERVALS * worker.interval_ms

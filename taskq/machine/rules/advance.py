@@ -30,7 +30,7 @@ from taskq.results import Deregistered, Done
 def advance(state: State, command: Advance) -> Done:
     """Acts on at most `limit` deadlines; what is left is due at once again."""
     limit = command.limit
-    limit -= _bury_workers(state, limit)
+    limit -= _expire_workers(state, limit)
     limit -= _expire_leases(state, limit)
     for act in state.hooks["advance"]:
         if limit > 0:
@@ -55,7 +55,7 @@ def next_due(state: State) -> tuple[int, int]:
     return elapsed, wall
 
 
-def _bury_workers(state: State, limit: int) -> int:
+def _expire_workers(state: State, limit: int) -> int:
     done = 0
     while done < limit:
         worker = state.workers.first_dead(state.elapsed)
@@ -70,7 +70,7 @@ def _bury_workers(state: State, limit: int) -> int:
             done += 1
         if not worker.leased:
             done += 1 + len(worker.claims)
-            state.workers.bury(state, worker)
+            state.workers.expire(state, worker)
     return min(done, limit)
 
 
