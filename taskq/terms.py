@@ -76,6 +76,9 @@ assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
     f"taskq/terms.py: add a new term at the end, with a level that is not released: {LEVEL_MAX}"
 )
 assert max(_LEVELS) <= LEVEL_MAX, "taskq/levels.py: add the feature level of the new term"
+assert all(isinstance(rule.kind, (Text, Int, ListOf)) for rule in RULES.values()), (
+    "taskq/terms.py: a term is a Text, an Int or a ListOf names; use Int(1, 1) for a flag"
+)
 
 NO_TERMS = Terms()
 # The positions of the terms whose length counts towards the size of a task.

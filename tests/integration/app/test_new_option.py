@@ -122,6 +122,7 @@ def test_two_files_bring_an_option_to_every_place(copy: Path) -> None:
         ({"field": "", "rule": ""}, TERMS),
         ({"rule": RULE.replace(f"since={LEVEL_MAX}", "since=2")}, TERMS),
         ({"rule": RULE.replace(f"since={LEVEL_MAX}", "since=99")}, "taskq/levels.py"),
+        ({"rule": f'    "labels": TermRule(bool, since={LEVEL_MAX}),\n'}, TERMS),
         ({"option": ""}, OPTIONS),
         ({"option": OPTION.replace(', wire="labels"', "")}, OPTIONS),
         ({"option": OPTION.replace(", convert=as_names", "")}, OPTIONS),
