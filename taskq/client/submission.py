@@ -65,6 +65,12 @@ class TaskSpec(SubmitOptions, _Content):
         """The command, with an id. Raises what `make_command` raises."""
         return make_command(self.queue, self.payload, self.name, _options_set_in(self))
 
+    def __setstate__(self, state: tuple[dict[str, Any] | None, dict[str, Any]]) -> None:
+        """A spec that an older version has pickled lacks the options that came later."""
+        defaults = {name: one.default for name, one in OPTIONS.items()}
+        for name, value in (defaults | (state[0] or {}) | state[1]).items():
+            setattr(self, name, value)
+
 
 def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:
     """A function that returns the options of a spec that are not at their defaults. It has a line

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import dataclasses
+import pickle
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
@@ -29,6 +30,12 @@ def test_the_defaults_are_those_of_the_protocol():
 
 def test_a_backoff_of_true_is_the_default_as_in_celery():
     assert submit_command("q", backoff=True).backoff_ms == limits.BACKOFF_MS_DEFAULT
+
+
+def test_a_pickled_spec_of_an_older_version_gets_the_later_defaults():
+    spec = TaskSpec(queue="q", ttl=5)
+    del spec.at
+    assert pickle.loads(pickle.dumps(spec)) == TaskSpec(queue="q", ttl=5)
 
 
 def test_every_field():
