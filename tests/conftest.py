@@ -61,6 +61,8 @@ if sys.version_info < (3, 11, 8):
 
 # In the background of a shell SIGINT is ignored, which programs under test would inherit.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+if hasattr(signal, "SIGHUP"):  # the same under nohup
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
 @pytest.hookimpl(wrapper=True)

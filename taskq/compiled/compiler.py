@@ -26,6 +26,7 @@ _MYPY_OPTIONS = (
 # The stub of each package: it may have modules that mypy does not see.
 _ANY_NAME = "def __getattr__(name): ..."
 # The stub of `taskq/primitives/hints.py`.
+_HINTS_STUB = "taskq/primitives/hints.pyi"
 _HINTS = "from mypy_extensions import mypyc_attr as mypyc_attr"
 # Most time is spent in the interpreter's own functions, so level 3 only compiles longer.
 _OPTIMISATION = "2"
@@ -42,12 +43,13 @@ def compile_installation() -> None:
     # Before the sources are copied: an edit in between makes the extension stale.
     manifest = "".join(f"{module} {hash_of(module)}\n" for module in MODULES)
     with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:
-        for source in map(source_of, MODULES):
+        for source in (*map(source_of, MODULES), _HINTS_STUB):
             Path(work, source).parent.mkdir(parents=True, exist_ok=True)
             for package in Path(source).parents[:-1]:
                 Path(work, package, "__init__.pyi").write_text(_ANY_NAME)
+        for source in map(source_of, MODULES):
             shutil.copyfile(Path(ROOT, source), Path(work, source))
-        Path(work, "taskq", "primitives", "hints.pyi").write_text(_HINTS)
+        Path(work, _HINTS_STUB).write_text(_HINTS)
         with chdir(work):
             _compile("extension")
         # The manifest goes first and comes last, so that half an extension is never used.

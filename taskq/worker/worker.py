@@ -25,6 +25,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from taskq.client import AsyncClient
 from taskq.client.leases.heartbeats import WorkerLost
@@ -312,7 +313,9 @@ class Worker:
 
     def _stop_run(self, task: ClaimedTask, is_lost: bool) -> None:
         if is_lost:
-            _log.warning("The lease with token %d was lost; stopping its run.", task.token)
+            _log.warning(
+                "The lease of task %s was lost; stopping its run.", UUID(bytes=task.task_id)
+            )
         self._executor.stop(task.token)
 
     # --- what the executor says -------------------------------------------------------------------

@@ -119,9 +119,11 @@ def show_schedule(client: Client, name: str, count: int, as_json: bool) -> None:
 @click.argument("task", default="")
 @click.option("--cron", metavar="EXPRESSION", help="When it is due, e.g. '30 2 * * MON-FRI'.")
 @click.option("--every", type=DURATION, help="Time between two due times, e.g. 10m.")
-@click.option("--timezone", default="UTC", show_default=True, help="For --cron, --start and --end.")
-@click.option("--start", metavar="DATE", help="No due time before this.")
-@click.option("--end", metavar="DATE", help="No due time after this.")
+@click.option(
+    "--timezone", default="UTC", show_default=True, help="Time zone of --cron, --start and --end."
+)
+@click.option("--start", metavar="DATE", help="The schedule is not due before this date.")
+@click.option("--end", metavar="DATE", help="The schedule is not due after this date.")
 @click.option("--jitter", type=DURATION, help="Submit each run up to this much later.")
 @click.option(
     "--overlap",

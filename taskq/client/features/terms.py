@@ -32,7 +32,7 @@ def as_text(value: Any, name: str) -> str:
         raise TypeError(f"{name}: must be a string, not {type(value).__name__}")
     text: str = exact(value)
     if not text:
-        raise ValueError(f"{name}: must not be empty; use None for no {name}")
+        raise ValueError(f"{name}: must not be empty; pass None to leave it out")
     return text
 
 

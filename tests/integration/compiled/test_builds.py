@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[3]
 EXTENSION = "taskq/compiled/extension"
 WHICH = """
 from taskq.compiled import BUILD
-from taskq.machine import ttl
+from taskq.machine.live import ttl
 print(BUILD, type(ttl.start_ttl).__name__, sep="; ")
 """
 # The digest of every write of every entry, in simulated clusters with faults.

@@ -81,7 +81,7 @@ def test_every_mistake_of_every_source_in_one_message(tmp_path: Path) -> None:
             "192.0.2.1 is not an address of this machine: change broker.host",
         ),
         ("broker.host=nowhere.invalid", "cannot resolve nowhere.invalid"),
-        ("monitoring.host=192.0.2.1", "no address of this machine: change monitoring.host"),
+        ("monitoring.host=192.0.2.1", "an address of this machine: change monitoring.host"),
     ],
 )
 @pytest.mark.slow

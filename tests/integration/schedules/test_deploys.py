@@ -81,7 +81,7 @@ def test_older_dates_a_restart_and_a_rollback(site):
     site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")}, date=10**9)
     site.build("new", {"shop.py": APP + periodic("report", "*/90 * * * *")})
     site.start("old", "shop:app")
-    new = site.start("new", "shop:app", until="deleted: tidy")
+    new = site.start("new", "shop:app", until="in the code: tidy")
     assert "WARNING Schedule report: */90 means minute 0" in site.log
     site.start("old", "shop:app", until="from a later deploy")
     assert site.schedules == {"report": "*/90 * * * *"}
@@ -107,7 +107,7 @@ def test_other_modules_and_a_removed_file(site, package):
         assert "WARNING" not in site.log
     site.start("2", f"{package}mails:app", until="does not import their modules: videos")
     assert list(site.schedules) == ["mails", "videos"]
-    site.start("3", f"{package}mails:app", until="deleted: videos")
+    site.start("3", f"{package}mails:app", until="in the code: videos")
     assert list(site.schedules) == ["mails"]
 
 
