@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import dataclasses
-import pickle
+import pickle  # noqa: TID251  # users pickle their specs
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
