@@ -70,7 +70,7 @@ def test_the_variable_chooses(compiled: Path) -> None:
     assert python(compiled, "-c", WHICH) == "compiled; builtin_function_or_method"
     said = python(compiled, "-c", WHICH, TASKQ_BUILD="Pure")
     assert said == "pure Python (TASKQ_BUILD=pure); function"
-    assert "TASKQ_BUILD: pure, compiled" in python(compiled, "-c", WHICH, code=1, TASKQ_BUILD="c")
+    assert "must be pure, compiled" in python(compiled, "-c", WHICH, code=1, TASKQ_BUILD="c")
 
 
 def test_an_edit_is_never_hidden_even_if_it_cannot_be_compiled(copy: Path) -> None:

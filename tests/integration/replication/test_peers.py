@@ -427,7 +427,8 @@ async def test_what_an_older_connection_holds_is_never_delivered_after_a_newer_h
     new.network.set_peers({"b": f"{HOST}:{b.port}"})
     await until(lambda: b.events.count("hello a disk-a") == 2)
     old.network.set_peers({})
-    new.network.send("b", b"new")
+    await until(new.network.connected)  # its side of the handshake ends later
+    assert new.network.send("b", b"new")
     await asyncio.sleep(0.05)
     assert b.messages == []  # still paused, on the new connection, too
     b.network.resume_reading("a")
