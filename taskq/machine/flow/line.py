@@ -57,6 +57,11 @@ class Lane:
         self.is_withheld = False  # room for a task of that line is kept free
         self.waiting_runs: set[int] = set()  # tokens; see `waits.py`
 
+    def rerank(self) -> None:
+        """Updates the ranks of all its lines."""
+        for line in self.lines:
+            line.rerank()
+
 
 class Band:
     """The lines of one priority in one queue."""

@@ -193,8 +193,7 @@ class Flow:
             self._follow(limit)
         if line.concurrency and line.lane.is_withheld != goes_on:
             line.lane.is_withheld = goes_on
-            for one in line.lane.lines:
-                one.rerank()
+            line.lane.rerank()
             self.readied.add(line.name.queue)
 
     def follow_privilege(self, line: Line) -> None:

@@ -19,7 +19,7 @@ grow with the logarithm of the longest run. All this came with feature level 3.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import Final
+from typing import Final, TypeVar
 from zlib import crc32
 
 from taskq.limits import LIMITS_PER_TASK_MAX
@@ -31,6 +31,8 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
 from taskq.machine.store.task import Task
+
+Item = TypeVar("Item")
 
 # How long a first reservation lasts, and how often that time doubles: up to 34 hours.
 FIRST_MS: Final = 30_000
@@ -51,12 +53,12 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
     if len(line.lane.lines) > 1:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
-        for number in _sample(limit.contenders, task.token):
+        for number in sample(limit.contenders, _SEEN_COUNT, task.token):
             other = state.memory(Flow).lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
                 _mark(state, other, 1 << other.kind.limits.index(limit))
         if limit.room() == 1:
-            for number in _sample(limit.waiting, task.token):
+            for number in sample(limit.waiting, _SEEN_COUNT, task.token):
                 _note_missed(state, state.memory(Flow).lines[number], line, limit)
 
 
@@ -99,11 +101,12 @@ def _note_in_lane(state: State, line: Line, task: Task) -> None:
                 _mark(state, other, _IN_LANE)
 
 
-def _sample(numbers: list[int], token: int) -> list[int]:
-    if len(numbers) <= _SEEN_COUNT:
-        return numbers
+def sample(items: list[Item], count: int, token: int) -> list[Item]:
+    """At most `count` of the items. The token of a run selects them, alike on every node."""
+    if len(items) <= count:
+        return items
     first: int = crc32(keys.u64(token))
-    return [numbers[(first + step) % len(numbers)] for step in range(_SEEN_COUNT)]
+    return [items[(first + step) % len(items)] for step in range(count)]
 
 
 def _is_before(other: Line, line: Line, task: Task) -> bool:

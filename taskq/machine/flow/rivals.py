@@ -11,15 +11,14 @@ its tasks have these limits, and it is held back at each start. This came with f
 from __future__ import annotations
 
 from typing import Final
-from zlib import crc32
 
 from taskq.machine.flow.line import Band, Line
 from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.reservations import sample
 from taskq.machine.flow.shares import START_UNITS, Share
 from taskq.machine.live.state import State
-from taskq.machine.records import keys
 
-# Of the rivals, a start looks at so many. Which ones changes with each start.
+# The number of rivals that a start examines. The selection changes with each start.
 _SEEN_COUNT: Final = 16
 
 
@@ -44,7 +43,7 @@ def by_weight(state: State, first: Line) -> Line:
     if best is not first:
         band.clock.catch_up(own)  # it has had its turn, and must not hold up new lanes
         _save(state, own)
-        _rerank(first)
+        first.lane.rerank()
     return best
 
 
@@ -70,11 +69,7 @@ def _is_due(band: Band, share: Share) -> bool:
 
 
 def _sample(state: State, band: Band, limits: str) -> list[str]:
-    lanes = band.rivals.get(limits, [])
-    if len(lanes) <= _SEEN_COUNT:
-        return lanes
-    first: int = crc32(keys.u64(state.token))
-    return [lanes[(first + step) % len(lanes)] for step in range(_SEEN_COUNT)]
+    return sample(band.rivals.get(limits, []), _SEEN_COUNT, state.token)
 
 
 def _startable(state: State, band: Band, name: str) -> Line | None:
@@ -83,7 +78,7 @@ def _startable(state: State, band: Band, name: str) -> Line | None:
     if share.running and share.charged_ms < state.elapsed:
         share.charge(state.elapsed, lane.weight)
         _save(state, share)
-        _rerank(lane.lines[0])
+        lane.rerank()
     best: Line | None = None
     for line in lane.lines:
         is_open = line.free > 0 and line.kind.barrier.is_open
@@ -91,11 +86,6 @@ def _startable(state: State, band: Band, name: str) -> Line | None:
         if is_open and is_rival and (best is None or line.rank < best.rank):
             best = line
     return best
-
-
-def _rerank(line: Line) -> None:
-    for one in line.lane.lines:
-        one.rerank()
 
 
 def _save(state: State, share: Share) -> None:

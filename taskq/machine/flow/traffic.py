@@ -106,8 +106,7 @@ def count_run(state: State, task: Task, step: int) -> None:
     line.running += step
     line.lane.running += step
     changed[line.key] = line.encode
-    for one in line.lane.lines:
-        one.rerank()
+    line.lane.rerank()
     for limit in line.kind.limits:
         limit.running += step
         if step > 0 and limit.rate:
@@ -157,8 +156,7 @@ def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
     line = first_line(band.with_lane)
     while line is not None and line.share.running and line.share.charged_ms < state.elapsed:
         _charge(state, band, line.share, line.lane.weight, 0)
-        for one in line.lane.lines:
-            one.rerank()
+        line.lane.rerank()
         line = first_line(band.with_lane)
     if line is None or not bare_place:
         return line or bare
