@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from taskq import limits
 from taskq.fields import Duration, Int, ListOf, Text
 from taskq.levels import LEVEL_MAX
+from taskq.results import NAME
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 # From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
@@ -56,12 +57,11 @@ class TermRule(NamedTuple):
 
 
 _DURATION = Duration(1, limits.DURATION_MS_MAX)
-_NAME = Text(200, 1, limits.QUEUE_NAME_PATTERN)
 _CONFLICT = Text(10, 1, f"({JOIN}|{REFUSE}|{REPLACE})")
 RULES = {
     "lane": TermRule(Text(limits.LANE_SIZE_MAX, 1), since=2),
     "lane_concurrency": TermRule(Int(1, limits.CONCURRENCY_MAX), since=2, needs="lane"),
-    "limits": TermRule(ListOf(_NAME, limits.LIMITS_PER_TASK_MAX), since=2),
+    "limits": TermRule(ListOf(NAME, limits.LIMITS_PER_TASK_MAX), since=2),
     "unique": TermRule(Text(limits.UNIQUE_SIZE_MAX, 1), since=2),
     "unique_for_ms": TermRule(_DURATION, since=2, needs="unique"),
     "on_conflict": TermRule(_CONFLICT, since=2, needs="unique", choices=(JOIN, REFUSE, REPLACE)),

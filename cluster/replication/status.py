@@ -135,7 +135,7 @@ def builds(replica: Replica, membership: Membership | None) -> dict[str, Build |
 def last_builds(replica: Replica, membership: Membership | None) -> dict[str, Build | None]:
     """As `builds`, but a member that is gone counts with the version that it told last."""
     notes = {} if membership is None else membership.links.notes
-    last = {one: Build(note.version, note.level_min, note.level_max) for one, note in notes.items()}
+    last = {one: note.build for one, note in notes.items()}
     return {one: build or last.get(one) for one, build in builds(replica, membership).items()}
 
 

@@ -246,7 +246,7 @@ class Links:
             log.warning("an invalid status message was ignored", peer=peer_id, error=str(error))
             return
         self.notes[peer_id] = note
-        self.builds[peer_id] = build = Build(note.version, note.level_min, note.level_max)
+        self.builds[peer_id] = build = note.build
         if not self._believes(peer_id):
             return
         try:

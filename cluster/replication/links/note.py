@@ -13,6 +13,7 @@ from typing import NamedTuple, get_args, get_type_hints
 import msgpack
 
 from taskq.condition import Condition
+from taskq.levels import Build
 
 
 class Outside(StrEnum):
@@ -41,6 +42,11 @@ class Note(NamedTuple):
     level: int  # the cluster's feature level; 0 if the node does not know it
     condition: str = ""  # one of `Condition` or `Outside`; empty: nothing is wrong
     is_compiled: bool | None = None  # None: a version that does not say
+
+    @property
+    def build(self) -> Build:
+        """The node's version, and the feature levels that it supports."""
+        return Build(self.version, self.level_min, self.level_max)
 
 
 # The types that each field may have.
