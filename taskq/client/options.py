@@ -35,6 +35,11 @@ def _priority(value: object, name: str) -> Any:
     raise ValueError(f"{name}: must be {', '.join(PRIORITIES)} or 0 to 255, not {value!r}")
 
 
+def _backoff(value: Any, name: str) -> int:
+    """True selects the default, like Celery's `retry_backoff=True`."""
+    return BACKOFF_MS_DEFAULT if value is True else duration_ms(value, name)
+
+
 # fmt: off
 @keywords
 class TaskOptions:
@@ -56,7 +61,7 @@ class TaskOptions:
         default=MAX_RETRIES_DEFAULT, wire="max_retries")
     backoff: Duration = option(
         "The delay before the first retry. It doubles with each retry.",
-        default=BACKOFF_MS_DEFAULT / 1000, wire="backoff_ms", convert=duration_ms)
+        default=BACKOFF_MS_DEFAULT / 1000, wire="backoff_ms", convert=_backoff)
     backoff_max: Duration = option(
         "The longest delay before a retry.",
         default=BACKOFF_MAX_MS_DEFAULT / 1000, wire="backoff_max_ms", convert=duration_ms)

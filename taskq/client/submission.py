@@ -107,7 +107,7 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
         if option not in _WIRE:
             raise unexpected("submit", option)
         default, wire, convert, position = _WIRE[option]
-        if value is default or (value is True and default == 1.0):  # `backoff=True` is 1 s
+        if value is default:
             continue
         if position is not None:
             fields[position] = convert(value, option)
