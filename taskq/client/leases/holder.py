@@ -17,7 +17,7 @@ Answer = TaskState | TaskqError
 
 
 class Holder(NamedTuple):
-    """The functions of whoever runs the tasks. All are called on the keeper's event loop."""
+    """Callbacks of the component that runs the tasks. They run on the keeper's event loop."""
 
     # How many more tasks it can take. It sets `Keeper.changed` when that may have grown.
     room: Callable[[], int]

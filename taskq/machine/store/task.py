@@ -94,7 +94,7 @@ class Task:
     priority: int
     headers: dict[str, str]
     payload_size: int
-    result_size: int  # -1: there is none
+    result_size: int  # -1 if the task has no result
     content: bytes  # the payload until the task ends, then the result; large ones stand elsewhere
     keep_result: bool
     submitted_wall: int
