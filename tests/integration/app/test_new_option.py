@@ -16,7 +16,7 @@ from taskq.terms import Terms
 ROOT = Path(__file__).parents[3]
 TERMS, OPTIONS = "taskq/terms.py", "taskq/client/options.py"
 FIELD = '    labels: str = ""\n'
-RULE = f'    "labels": TermRule(ListOf(_NAME, 10), since={LEVEL_MAX}),\n'
+RULE = f'    "labels": TermRule(ListOf(NAME, 10), since={LEVEL_MAX}),\n'
 OPTION = """\
     labels: Sequence[str] | None = option(
         "Words to find the task by.", default=None, wire="labels", convert=as_names)
