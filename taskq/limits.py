@@ -103,6 +103,9 @@ TERM_COUNT_MAX: Final = 16
 TERM_SIZE_MAX: Final = 2_000
 UNIQUE_SIZE_MAX: Final = 500
 LANE_SIZE_MAX: Final = 200
+TAG_SIZE_MAX: Final = 200
+# Each is a key in the state.
+TAGS_PER_TASK_MAX: Final = 16
 # Each is looked at when a run starts and when it ends.
 LIMITS_PER_TASK_MAX: Final = 8
 CONCURRENCY_MAX: Final = 1_000_000

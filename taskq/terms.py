@@ -1,7 +1,8 @@
 """The terms of a task: the options that the machine stores beside the fields of `SubmitTask`.
 
 On the wire they are a map of strings, so that a later feature level can add some without a new
-command. Numbers are decimal digits; lists are names with commas between them.
+command. Numbers are decimal digits; a flag is 1; lists have commas between their items. In a
+tag, a comma or a backslash has a backslash before it.
 `taskq/client/options.py` says what each one means to a caller.
 """
 
@@ -13,7 +14,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from taskq import limits
-from taskq.fields import Duration, Int, ListOf, Text
+from taskq.fields import Bool, Duration, Int, ListOf, Text
 from taskq.levels import LEVEL_MAX
 from taskq.results import NAME
 
@@ -41,12 +42,14 @@ class Terms(NamedTuple):
     debounce_ms: int = 0
     debounce_max_ms: int = 0
     notify: str = ""
+    tags: str = ""
+    keep_args: bool = False
 
 
 class TermRule(NamedTuple):
     """When a term is valid."""
 
-    # Its values: a Text, an Int, a Duration, a Time, or a ListOf names.
+    # Its values: a Text, an Int, a Duration, a Time, a Bool, a ListOf names, or TAGS.
     kind: Any
     # The feature level that introduced it.
     since: int
@@ -56,6 +59,8 @@ class TermRule(NamedTuple):
     choices: tuple[str, ...] = ()
 
 
+TAG = Text(limits.TAG_SIZE_MAX, 1)
+TAGS = ListOf(TAG, limits.TAGS_PER_TASK_MAX)
 _DURATION = Duration(1, limits.DURATION_MS_MAX)
 _CONFLICT = Text(10, 1, f"({JOIN}|{REFUSE}|{REPLACE})")
 RULES = {
@@ -68,6 +73,8 @@ RULES = {
     "debounce_ms": TermRule(_DURATION, since=2, needs="unique"),
     "debounce_max_ms": TermRule(_DURATION, since=2, needs="debounce_ms"),
     "notify": TermRule(Text(limits.TERM_SIZE_MAX, 1), since=2),
+    "tags": TermRule(TAGS, since=3),
+    "keep_args": TermRule(Bool(), since=3),
 }
 assert tuple(RULES) == Terms._fields, "taskq/terms.py: Terms and RULES must list the same terms"
 _LEVELS = [rule.since for rule in RULES.values()]
@@ -76,19 +83,22 @@ assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
     f"taskq/terms.py: add a new term at the end, with a level that is not released: {LEVEL_MAX}"
 )
 assert max(_LEVELS) <= LEVEL_MAX, "taskq/levels.py: add the feature level of the new term"
-assert all(isinstance(rule.kind, (Text, Int, ListOf)) for rule in RULES.values()), (
-    "taskq/terms.py: a term is a Text, an Int or a ListOf names; use Int(1, 1) for a flag"
+assert all(isinstance(rule.kind, (Text, Int, Bool, ListOf)) for rule in RULES.values()), (
+    "taskq/terms.py: a term is a Text, an Int, a Bool or a ListOf names"
 )
 
 NO_TERMS = Terms()
 # The positions of the terms whose length counts towards the size of a task.
 _SIZED = [at for at, one in enumerate(RULES.values()) if NO_TERMS[at] == "" and not one.choices]
 _is_number = re.compile("[0-9]{1,18}").fullmatch
+_written_tags = re.compile(r"(?:[^,\\]|\\[,\\]?)+").findall
+_ESCAPED = re.compile(r"\\([,\\])")
 
 
 def write_terms(terms: Terms) -> dict[str, str]:
     """The map that goes on the wire."""
-    return {name: str(value) for name, value in zip(Terms._fields, terms, strict=True) if value}
+    pairs = zip(Terms._fields, terms, strict=True)
+    return {name: "1" if value is True else str(value) for name, value in pairs if value}
 
 
 def stored_terms(terms: Terms | None) -> tuple[Any, ...] | None:
@@ -151,12 +161,47 @@ def limit_names(names: str) -> list[str]:
     return names.split(",") if names else []
 
 
+def write_tags(tags: Iterable[str]) -> str:
+    """The text of `Terms.tags`. A tag that is given twice counts once."""
+    return ",".join([tag.replace("\\", "\\\\").replace(",", "\\,") for tag in dict.fromkeys(tags)])
+
+
+def read_tags(text: str) -> list[str]:
+    """The tags in `Terms.tags`."""
+    if "\\" not in text:
+        return [tag for tag in text.split(",") if tag]
+    return [_ESCAPED.sub(r"\1", tag) for tag in _written_tags(text)]
+
+
+def _checked_tags(text: str) -> str:
+    tags = read_tags(text)
+    if len(tags) > 1:
+        tags = list(dict.fromkeys(tags))
+    if len(tags) > limits.TAGS_PER_TASK_MAX:
+        raise ValueError(f"tags: must be at most {limits.TAGS_PER_TASK_MAX}, not {len(tags)}")
+    for tag in tags:
+        if len(tag) > limits.TAG_SIZE_MAX:
+            most = limits.TAG_SIZE_MAX
+            raise ValueError(f"tags: each must have at most {most} characters, not {len(tag)}")
+    text = write_tags(tags)
+    if len(text) > limits.TERM_SIZE_MAX:
+        most = limits.TERM_SIZE_MAX
+        raise ValueError(f"tags: must have at most {most} characters together, not {len(text)}")
+    return text
+
+
 def _read(name: str, text: str, level: int) -> Any:
     rule = RULES.get(name)
     if rule is None or rule.since > level:  # the same answer as from a version without the term
         known = ", ".join([other for other, one in RULES.items() if one.since <= level])
         raise ValueError(f"{name}: unknown term; this feature level has {known}")
     kind = rule.kind
+    if kind is TAGS:
+        return _checked_tags(text)
+    if isinstance(kind, Bool):
+        if text not in ("0", "1"):
+            raise ValueError(f"{name}: must be 0 or 1")
+        return text == "1"
     if isinstance(kind, Int):
         if not _is_number(text) or int(text) > kind.high:
             raise ValueError(f"{name}: must be an integer from 0 to {kind.high}")

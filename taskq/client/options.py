@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
-from taskq.client.features.terms import as_count, as_label, as_names, as_text
+from taskq.client.features.terms import as_count, as_flag, as_label, as_names, as_tags, as_text
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import Option, keywords, option, options_of, unconverted
 from taskq.commands import SubmitTask
@@ -95,6 +95,12 @@ class TaskOptions:
     notify: str | None = option(
         "The URL of a webhook that is called when the task ends.",
         default=None, wire="notify", convert=as_text, flag="--notify URL")
+    tags: Sequence[str] | None = option(
+        "Short texts to find the task by, such as order_id:4711.",
+        default=None, wire="tags", convert=as_tags, flag="--tag TAG")
+    keep_args: bool = option(
+        "Whether the cluster keeps the arguments after the task has ended.",
+        default=False, wire="keep_args", convert=as_flag)
 
 
 @keywords

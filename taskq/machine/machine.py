@@ -30,6 +30,7 @@ from taskq.machine.reads import queries
 from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
 from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
+from taskq.machine.reads.search.pages import count_tasks, search_tasks
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.view import View
@@ -43,6 +44,7 @@ from taskq.machine.rules.removal import next_retention, retain
 from taskq.machine.rules.submit import submit_task, submit_tasks
 from taskq.machine.settings import Settings, configure
 from taskq.machine.store.task import COMPLETED
+from taskq.messages import search
 
 Handler = Callable[[State, Any], Any]
 
@@ -85,6 +87,8 @@ QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
     commands.ListQueues: queries.list_queues,
     commands.ListDead: queries.list_dead,
     commands.ListFailures: list_failures,
+    search.SearchTasks: search_tasks,
+    search.CountTasks: count_tasks,
 }
 
 SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {}

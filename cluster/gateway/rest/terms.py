@@ -10,7 +10,7 @@ from typing import Annotated, Any, NamedTuple
 from cluster.gateway.rest.fields import fields_of
 from taskq.client.options import OPTION_OF_TERM, OPTIONS
 from taskq.fields import JsonName, ListOf, Maybe
-from taskq.terms import RULES, Terms, limit_names, read_terms, write_terms
+from taskq.terms import RULES, Terms, read_tags, read_terms, write_tags, write_terms
 
 # The field of messages that holds them.
 TERMS = "terms"
@@ -45,7 +45,7 @@ def take_terms(given: dict[str, Any]) -> dict[str, str]:
     if TERM_FIELDS.keys().isdisjoint(given):
         return {}
     values = {one.field: one.read(given.pop(name, None)) for name, one in TERM_FIELDS.items()}
-    values |= {term: ",".join(values[term] or ()) for term in _LISTS}
+    values |= {term: write_tags(values[term] or ()) for term in _LISTS}
     written = write_terms(Terms(**values))
     try:
         read_terms(written)
@@ -57,6 +57,6 @@ def take_terms(given: dict[str, Any]) -> dict[str, str]:
 def shown_terms(written: Mapping[str, str]) -> dict[str, Any]:
     """The terms of a reply, as a request would give them."""
     values = read_terms(written)._asdict()
-    values |= {term: limit_names(values[term]) for term in _LISTS}
+    values |= {term: read_tags(values[term]) for term in _LISTS}
     said = (one for one in TERM_FIELDS.values() if values[one.field])
     return {one.name: one.write(values[one.field]) for one in said}

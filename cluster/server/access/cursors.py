@@ -19,10 +19,13 @@ from taskq import commands
 from taskq.errors import ErrorCode, refuse
 from taskq.machine.live.feature import Limit
 from taskq.machine.machine import Machine
+from taskq.messages.search import CountTasks, SearchTasks
 
 # Listings whose cursors are ids of tasks. The cursors of other listings are names or ids that the
 # client has just been shown.
-SEALED = frozenset({commands.ListTasks, commands.ListDead, commands.ListFailures})
+SEALED = frozenset(
+    {commands.ListTasks, commands.ListDead, commands.ListFailures, SearchTasks, CountTasks}
+)
 _MARK_SIZE = 16
 
 

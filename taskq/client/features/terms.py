@@ -7,7 +7,7 @@ from typing import Any
 from taskq.commands import SubmitTask
 from taskq.messages.flow import NewTask
 from taskq.primitives.exact import exact
-from taskq.terms import read_terms
+from taskq.terms import read_terms, write_tags
 
 
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
@@ -27,7 +27,7 @@ def _may_debounce(command: SubmitTask, terms: dict[str, str]) -> bool:
 
 
 def as_text(value: Any, name: str) -> str:
-    """A string that is not empty. Like the next three, raises TypeError or ValueError."""
+    """A string that is not empty. Like the functions below, raises TypeError or ValueError."""
     if not isinstance(value, str):
         raise TypeError(f"{name}: must be a string, not {type(value).__name__}")
     text: str = exact(value)
@@ -46,6 +46,25 @@ def as_names(value: Any, name: str) -> str:
     if isinstance(value, (list, tuple, set, frozenset)):
         return ",".join([as_names(one, name) for one in value])
     return as_text(value, name)
+
+
+def as_tags(value: Any, name: str) -> str:
+    """One tag or several. Each is a string or an integer."""
+    several = isinstance(value, (list, tuple, set, frozenset))
+    tags = [as_label(one, name) for one in (value if several else [value])]
+    text = write_tags(sorted(tags) if isinstance(value, (set, frozenset)) else tags)
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"{name}: must not contain a lone surrogate") from None
+    return text
+
+
+def as_flag(value: Any, name: str) -> str:
+    """True, or False or None for a term that is not set."""
+    if value is not None and type(value) is not bool:
+        raise TypeError(f"{name}: must be True or False, not {type(value).__name__}")
+    return "1" if value else ""
 
 
 def as_count(value: Any, name: str) -> int:

@@ -1,0 +1,1 @@
+"""Searching and counting tasks with a filter."""
