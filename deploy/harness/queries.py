@@ -10,7 +10,10 @@ from dataclasses import dataclass, field
 from deploy.harness.rendering import Objects
 
 # What is no metric: words of the language. Functions are told by what follows them.
-_WORDS = {"and", "or", "unless", "on", "ignoring", "by", "without", "group_left", "group_right"}
+_WORDS = {
+    *("and", "or", "unless", "offset"),
+    *("on", "ignoring", "by", "without", "group_left", "group_right"),
+}
 _LABELS = re.compile(r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\([^)]*\)")
 _MATCHER = re.compile(r'(\w+)\s*(=~|!~|!=|=)\s*"([^"]*)"')
 # Not in the middle of a number with a unit.

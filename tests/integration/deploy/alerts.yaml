@@ -341,3 +341,142 @@ tests:
             exp_annotations:
               summary: Tasks in taskq have been blocked for an hour
               description: Check for a forgotten block. The web page lists blocks under Limits.
+
+  - name: tasks die between the last scrape of one leader and the first of the next
+    interval: 15s
+    input_series:
+      - series: tq_tasks_total{namespace="taskq",pod="taskq-0",outcome="dead"}
+        values: 7x20 stale
+      - series: tq_tasks_total{namespace="taskq",pod="taskq-1",outcome="dead"}
+        values: _x23 9x80
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: TaskqDeadLetters
+      - eval_time: 7m
+        alertname: TaskqDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Tasks of taskq in taskq have failed permanently
+              description: Inspect them with taskq dead list, and retry them with taskq dead redrive.
+      - eval_time: 22m
+        alertname: TaskqDeadLetters
+
+  - name: leadership returns to a pod long after the last death
+    interval: 15s
+    input_series:
+      - series: tq_tasks_total{namespace="taskq",pod="taskq-0",outcome="dead"}
+        values: 5x3 stale _x83 7x10
+      - series: tq_tasks_total{namespace="taskq",pod="taskq-1",outcome="dead"}
+        values: _x4 7x83 stale
+    alert_rule_test:
+      - eval_time: 23m
+        alertname: TaskqDeadLetters
+
+  - name: a restored cluster counts from a lower value
+    interval: 15s
+    input_series:
+      - series: tq_tasks_total{namespace="taskq",pod="taskq-0",outcome="dead"}
+        values: 90x8 stale _x8 40x20 41x8
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TaskqDeadLetters
+      - eval_time: 11m
+        alertname: TaskqDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Tasks of taskq in taskq have failed permanently
+              description: Inspect them with taskq dead list, and retry them with taskq dead redrive.
+
+  - name: runs are missed during an outage of half an hour
+    interval: 1m
+    input_series:
+      - series: tq_schedule_due_times_total{namespace="taskq",pod="taskq-0",outcome="missed"}
+        values: 3x2 stale
+      - series: tq_schedule_due_times_total{namespace="taskq",pod="taskq-1",outcome="missed"}
+        values: _x33 8x20
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: TaskqDueTimesMissed
+      - eval_time: 35m
+        alertname: TaskqDueTimesMissed
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Schedules of taskq in taskq have missed runs
+              description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
+      - eval_time: 50m
+        alertname: TaskqDueTimesMissed
+
+  - name: an election does not restart the clocks of alerts
+    interval: 15s
+    input_series:
+      - series: tq_tasks_by_state{namespace="taskq",pod="taskq-0",state="ready"}
+        values: 5x14 stale
+      - series: tq_tasks_by_state{namespace="taskq",pod="taskq-1",state="ready"}
+        values: _x18 5x30
+      - series: tq_workers_connected{namespace="taskq",pod="taskq-0"}
+        values: 0x14 stale
+      - series: tq_workers_connected{namespace="taskq",pod="taskq-1"}
+        values: _x18 0x30
+      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-0"}
+        values: 90x14 stale
+      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-1"}
+        values: _x18 90x30
+      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x14 stale
+      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-1"}
+        values: _x18 100x30
+      - series: tq_queues_lasting{namespace="taskq",pod="taskq-0"}
+        values: 90x14 stale
+      - series: tq_queues_lasting{namespace="taskq",pod="taskq-1"}
+        values: _x18 90x30
+      - series: tq_queues_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x14 stale
+      - series: tq_queues_limit{namespace="taskq",pod="taskq-1"}
+        values: _x18 100x30
+      - series: tq_schedules_late{namespace="taskq",pod="taskq-0"}
+        values: 1x14 stale
+      - series: tq_schedules_late{namespace="taskq",pod="taskq-1"}
+        values: _x18 1x30
+      - series: tq_blocked_tasks{namespace="taskq",pod="taskq-0"}
+        values: 4x14 stale
+      - series: tq_blocked_tasks{namespace="taskq",pod="taskq-1"}
+        values: _x18 4x240
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TaskqNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: The queues of taskq in taskq are nearly full
+              description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+      - eval_time: 6m
+        alertname: TaskqQueuesRunOut
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: Taskq in taskq is close to the maximum number of queues
+              description: At the maximum, submits to new queues are refused; see docs/operations/queues.md.
+      - eval_time: 6m
+        alertname: TaskqScheduleLate
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: A schedule of taskq in taskq is late
+              description: Run taskq schedules list to see which one, and what it is waiting for.
+      - eval_time: 11m
+        alertname: TaskqNobodyWorks
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: Tasks wait in taskq, and there is no worker
+              description: "Check that the workers have started: taskq workers, kubectl get pods."
+      - eval_time: 61m
+        alertname: TaskqTasksBlocked
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: taskq}
+            exp_annotations:
+              summary: Tasks in taskq have been blocked for an hour
+              description: Check for a forgotten block. The web page lists blocks under Limits.

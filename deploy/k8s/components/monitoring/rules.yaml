@@ -1,7 +1,12 @@
-# What a person should hear of. What nodes say of tasks comes from the leader alone; for the time of
-# one scrape after a change of leader two may say it, so `max` goes over the nodes, never `sum`. The
-# rules hold for every cluster that this Prometheus knows, but for one that names its namespace,
-# because of what is not there nothing else could: an overlay puts its own there.
+# Alerts for every cluster that this Prometheus knows. Only TaskqGone names a namespace, because it
+# is about series that are absent; an overlay puts its own namespace there.
+#
+# Only the leader exports the metrics of tasks, so a change of leader moves them to another pod:
+# - Two pods may export them for one scrape. Aggregate with `max`, never with `sum`.
+# - No pod exports them during the election, which would restart the clock of `for`.
+#   `last_over_time(...[2m:15s])` bridges the gap.
+# - `increase` looks at one pod's series, and misses what is counted between the last scrape of the
+#   old leader and the first of the new one. The counters are replicated, so compare their values.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -109,6 +114,7 @@ spec:
               show prints the expiry dates.
     - name: taskq-tasks
       rules:
+        # Gaps are not bridged: leases are rightly overdue while a leader is losing its majority.
         - alert: TaskqOverageLeases
           expr: max by (namespace) (tq_overage_leases) > 0
           for: 1m
@@ -119,8 +125,8 @@ spec:
             description: This is a bug. Please report it with the logs of all nodes.
         - alert: TaskqNobodyWorks
           expr: >-
-            max by (namespace) (tq_tasks_by_state{state="ready"}) > 0
-            and max by (namespace) (tq_workers_connected) == 0
+            last_over_time(max by (namespace) (tq_tasks_by_state{state="ready"})[2m:15s]) > 0
+            and last_over_time(max by (namespace) (tq_workers_connected)[2m:15s]) == 0
           for: 10m
           labels:
             severity: warning
@@ -129,7 +135,7 @@ spec:
             description: "Check that the workers have started: taskq workers, kubectl get pods."
         - alert: TaskqNearlyFull
           expr: >-
-            max by (namespace) (tq_waiting_bytes) / max by (namespace) (tq_waiting_bytes_limit) > 0.8
+            last_over_time(max by (namespace) (tq_waiting_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
           for: 5m
           labels:
             severity: warning
@@ -137,15 +143,20 @@ spec:
             summary: The queues of taskq in {{ $labels.namespace }} are nearly full
             description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
         - alert: TaskqQueuesRunOut
-          expr: max by (namespace) (tq_queues_lasting) / max by (namespace) (tq_queues_limit) > 0.8
+          expr: last_over_time(max by (namespace) (tq_queues_lasting / tq_queues_limit)[2m:15s]) > 0.8
           for: 5m
           labels:
             severity: warning
           annotations:
             summary: Taskq in {{ $labels.namespace }} is close to the maximum number of queues
             description: At the maximum, submits to new queues are refused; see docs/operations/queues.md.
+        # The second half compares with the last value before an outage of up to a day.
         - alert: TaskqDeadLetters
-          expr: max by (namespace) (increase(tq_tasks_total{outcome="dead"}[15m])) > 0
+          expr: >-
+            max by (namespace) (last_over_time(tq_tasks_total{outcome="dead"}[1m]))
+            - min by (namespace) (min_over_time(tq_tasks_total{outcome="dead"}[15m])) > 0
+            or max by (namespace) (last_over_time(tq_tasks_total{outcome="dead"}[1m]))
+            - max by (namespace) (last_over_time(tq_tasks_total{outcome="dead"}[1d] offset 15m)) > 0
           labels:
             severity: info
           annotations:
@@ -154,7 +165,7 @@ spec:
     - name: taskq-flow
       rules:
         - alert: TaskqScheduleLate
-          expr: max by (namespace) (tq_schedules_late) > 0
+          expr: last_over_time(max by (namespace) (tq_schedules_late)[2m:15s]) > 0
           for: 5m
           labels:
             severity: warning
@@ -162,7 +173,11 @@ spec:
             summary: A schedule of taskq in {{ $labels.namespace }} is late
             description: Run taskq schedules list to see which one, and what it is waiting for.
         - alert: TaskqDueTimesMissed
-          expr: max by (namespace) (increase(tq_schedule_due_times_total{outcome="missed"}[15m])) > 0
+          expr: >-
+            max by (namespace) (last_over_time(tq_schedule_due_times_total{outcome="missed"}[1m]))
+            - min by (namespace) (min_over_time(tq_schedule_due_times_total{outcome="missed"}[15m])) > 0
+            or max by (namespace) (last_over_time(tq_schedule_due_times_total{outcome="missed"}[1m]))
+            - max by (namespace) (last_over_time(tq_schedule_due_times_total{outcome="missed"}[1d] offset 15m)) > 0
           labels:
             severity: info
           annotations:
@@ -178,7 +193,7 @@ spec:
             summary: The limit {{ $labels.limit }} in {{ $labels.namespace }} has held tasks back for 30 minutes
             description: Tasks arrive faster than the limit allows, or it is closed. See taskq limits list.
         - alert: TaskqTasksBlocked
-          expr: max by (namespace) (tq_blocked_tasks) > 0
+          expr: last_over_time(max by (namespace) (tq_blocked_tasks)[2m:15s]) > 0
           for: 1h
           labels:
             severity: info
