@@ -49,6 +49,7 @@ class ErrorCode(StrEnum):
     TOO_MANY_CLAIMS = "TOO_MANY_CLAIMS"
     TOO_MANY_REQUESTS = "TOO_MANY_REQUESTS"
     TOO_MANY_CONNECTIONS = "TOO_MANY_CONNECTIONS"
+    WORKER_STOPPING = "WORKER_STOPPING"
     NO_LEADER = "NO_LEADER"
     UNAVAILABLE = "UNAVAILABLE"
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
@@ -84,6 +85,10 @@ MEANINGS = {
     ),
     ErrorCode.TOO_MANY_REQUESTS: "Too many requests are waiting on the node.",
     ErrorCode.TOO_MANY_CONNECTIONS: "The node has too many connections; try another node.",
+    ErrorCode.WORKER_STOPPING: (
+        "An operator has stopped the worker, so it gets no more tasks. Finish the running ones, "
+        "deregister, and exit."
+    ),
     ErrorCode.NO_LEADER: "No leader was known before the deadline.",
     ErrorCode.UNAVAILABLE: "The node is temporarily unavailable, for example while it stops.",
     ErrorCode.DEADLINE_EXCEEDED: "The deadline of the request passed before it was carried out.",

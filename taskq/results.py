@@ -148,7 +148,7 @@ class PingReply(NamedTuple):
 
     leader: Leader
     term: RaftTerm
-    role: Annotated[Word, "the key's role: producer, worker or admin; empty: no key"] = ""
+    role: Annotated[Word, "the key's role: viewer, producer, worker or admin; empty: no key"] = ""
     queues: Annotated[Short, "pattern of the queues that the key covers; empty: no key"] = ""
 
 
@@ -205,6 +205,7 @@ class HeartbeatReply(NamedTuple):
 
     invalid: Annotated[Tokens, "tokens that are no longer valid: stop working on these tasks"]
     cancel: Annotated[Tokens, "tokens of tasks that were asked to stop"]
+    stop: Annotated[Flag, "true: an operator asks the worker to finish its tasks and exit"] = False
 
 
 class Registered(NamedTuple):
@@ -422,6 +423,7 @@ class WorkerView(NamedTuple):
     queues: Annotated[list[str], ListOf(Text(200), WORKER_QUEUES_SHOWN), "the first 10"] = []
     queue_count: Annotated[Count, "how many queues the worker serves"] = 0
     tasks: Annotated[list[WorkerTask], ListOf(Record(WorkerTask), WORKER_TASKS_SHOWN)] = []
+    stopping: Annotated[Flag, "true: it was asked to stop, and gets no more tasks"] = False
 
 
 class WorkerPage(NamedTuple):

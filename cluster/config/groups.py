@@ -281,8 +281,8 @@ class ApiKey(Group):
     hash: Annotated[str, Word, Field(pattern=r"^sha256:[0-9a-f]{64}$", repr=False)] = text(
         ..., "Hash of the key.", "sha256: and 64 hex digits"
     )
-    role: Annotated[Literal["producer", "worker", "admin"], Word] = text(
-        ..., "Role of the key.", "producer, worker or admin"
+    role: Annotated[Literal["viewer", "producer", "worker", "admin"], Word] = text(
+        ..., "Role of the key.", "viewer, producer, worker or admin"
     )
     queues: Annotated[str, BeforeValidator(plain_text), Field(min_length=1, max_length=200)] = text(
         "*", "Queues that the key may access.", "a pattern of 1 to 200 characters"

@@ -16,7 +16,7 @@ _PACKAGES = {
         " traffic waits"
     ),
     "taskq.machine.flow.submits": "conflicts enqueue joined",
-    "taskq.machine.live": "age moves queue ready state ttl worker",
+    "taskq.machine.live": "age moves names queue ready state ttl worker",
     "taskq.machine.records": (
         "deadline_heap due entry id_records id_sets keys made_id record sorted_keys"
     ),

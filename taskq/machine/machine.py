@@ -25,15 +25,17 @@ from taskq.machine.live.queue import (
     resume_queue,
 )
 from taskq.machine.live.state import CancelWanted, LeaseLost, State
-from taskq.machine.live.worker import heartbeat, register_worker
+from taskq.machine.live.worker import by_own_worker, heartbeat, register_worker, stop_worker
 from taskq.machine.reads import queries
 from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
 from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
 from taskq.machine.reads.search.pages import count_tasks, search_tasks
+from taskq.machine.reads.task_names import list_task_names
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
 from taskq.machine.records.view import View
+from taskq.machine.rules.actions import act_on_ids
 from taskq.machine.rules.advance import advance, deregister_worker, next_due
 from taskq.machine.rules.cancel import cancel_task, purge_queue
 from taskq.machine.rules.claim import Granted, claim_task, skip_tokens, with_payloads
@@ -44,7 +46,7 @@ from taskq.machine.rules.removal import next_retention, retain
 from taskq.machine.rules.submit import submit_task, submit_tasks
 from taskq.machine.settings import Settings, configure
 from taskq.machine.store.task import COMPLETED
-from taskq.messages import search
+from taskq.messages import actions, search
 
 Handler = Callable[[State, Any], Any]
 
@@ -68,6 +70,8 @@ HANDLERS: dict[type, Handler] = {
     commands.DeleteQueue: delete_queue,
     commands.RedriveDead: redrive_dead,
     commands.DeleteDead: delete_dead,
+    actions.ActOnIds: act_on_ids,
+    actions.StopWorker: stop_worker,
     commands.Advance: advance,
     commands.Configure: configure,
     commands.Retain: retain,
@@ -87,11 +91,14 @@ QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
     commands.ListQueues: queries.list_queues,
     commands.ListDead: queries.list_dead,
     commands.ListFailures: list_failures,
+    actions.ListTaskNames: list_task_names,
     search.SearchTasks: search_tasks,
     search.CountTasks: count_tasks,
 }
 
-SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {}
+SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {
+    actions.StopWorker: by_own_worker
+}
 
 
 def _watching(handler: Handler) -> Handler:
@@ -237,13 +244,19 @@ class Machine:
         """A known worker claims from these queues, and may wait for a task of them. For the node
         that leads: questions about workers are answered with it."""
         workers = self._state.workers
-        if workers.find(worker_id) is not None:
-            workers.serving.note(worker_id, queues)
+        worker = workers.find(worker_id)
+        if worker is not None:
+            workers.serving.note(worker_id, [] if worker.stopping else queues)
 
-    def recall_worker(self, worker_id: bytes) -> commands.RegisterWorker | None:
-        """What a worker had registered that was taken for dead since, once; None if nothing is
-        remembered. For the node that leads: it registers the worker anew."""
-        return self._state.workers.lapsed.pop(worker_id, None)
+    def refuses_claims_of(self, worker_id: bytes) -> bool:
+        """Whether an operator has stopped the worker."""
+        worker = self._state.workers.find(worker_id)
+        return worker is not None and worker.stopping
+
+    def recall_worker(self, worker_id: bytes) -> Iterable[Any]:
+        """The commands that restore a worker that was taken for dead, once; none if nothing is
+        remembered. For the node that leads, which proposes them."""
+        return self._state.workers.lapsed.pop(worker_id, None) or ()
 
     def is_valid(self, token: int) -> bool:
         """Whether a token is valid: an outcome under any other changes nothing."""

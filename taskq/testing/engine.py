@@ -25,7 +25,9 @@ from taskq.machine.rules.claim import why_no_claim
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
+from taskq.machine.selection import Selection
 from taskq.machine.settings import Settings
+from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
 from taskq.messages.maps import GetKeys, ListKeys
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
@@ -117,6 +119,8 @@ class Engine:
             answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker has no other member"))
         elif shape in (commands.AddMember, commands.RemoveMember):
             answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker cannot change its members"))
+        elif shape is ActOnTasks:
+            self._act(command, answer)
         elif MESSAGE_OF[shape].sort is Sort.READ:
             answer(self._read(command))
         elif shape in WITH_TIMINGS and isinstance(
@@ -124,11 +128,16 @@ class Engine:
         ):
             answer(command)
         else:
-            if shape is commands.DeregisterWorker:
-                self._withdraw(command.worker_id)
-            self._carry_out(_with_ids(command), answer)
-            self._fire()
+            self._command(command, answer)
         return None
+
+    def _command(self, command: Any, answer: Callable[[Any], None]) -> None:
+        if type(command) is commands.DeregisterWorker:
+            self._withdraw(command.worker_id)
+        self._carry_out(_with_ids(command), answer)
+        if type(command) is StopWorker:
+            self._refuse_claims_of(command.worker_id)
+        self._fire()
 
     def drop(self, waiting: WaitingRequest) -> None:
         """Drops a waiting request whose client has gone."""
@@ -152,6 +161,7 @@ class Engine:
             return None
         self.machine.note_claim(command.worker_id, command.queues)
         known = self.machine.has_claim(command.worker_id, command.claim_number)
+        known = known or self.machine.refuses_claims_of(command.worker_id)
         if known or not command.wait_ms or self.machine.has_ready(command.queues):
             value, applied = self._apply(command)
             self.machine.note_claim(command.worker_id, command.queues)  # known by now
@@ -170,6 +180,19 @@ class Engine:
         for waiting in [w for w in self._claims if w.command.worker_id == worker_id]:
             self.drop(waiting)
             waiting.answer(Claimed([], min(waiting.command.max_tasks, count_max)))
+
+    def _refuse_claims_of(self, worker_id: bytes) -> None:
+        """Ends the waiting claims of a worker that was stopped."""
+        if self.machine.refuses_claims_of(worker_id):
+            for waiting in [w for w in self._claims if w.command.worker_id == worker_id]:
+                self.expire(waiting)
+
+    def _act(self, command: ActOnTasks, answer: Callable[[Any], None]) -> None:
+        selection = Selection(command, self.machine.ask, None)
+        while isinstance(step := selection.step(self.machine), ActOnIds):
+            self._carry_out(step, selection.add)
+        answer(step)
+        self._fire()
 
     def _query(
         self, command: Any, timeout_ms: int, answer: Callable[[Any], None]

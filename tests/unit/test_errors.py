@@ -37,6 +37,7 @@ EXPECTED = {
     ErrorCode.TOO_MANY_QUEUES: errors.RequestRefused,
     ErrorCode.TOO_MANY_WORKERS: errors.RequestRefused,
     ErrorCode.TOO_MANY_CLAIMS: errors.RequestRefused,
+    ErrorCode.WORKER_STOPPING: errors.RequestRefused,
 }
 
 

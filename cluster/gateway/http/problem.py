@@ -37,6 +37,7 @@ STATUSES = {
     ErrorCode.TOO_MANY_QUEUES: 409,
     ErrorCode.TOO_MANY_WORKERS: 409,
     ErrorCode.TOO_MANY_CLAIMS: 409,
+    ErrorCode.WORKER_STOPPING: 409,
     ErrorCode.TOO_MANY_REQUESTS: 429,
     ErrorCode.TOO_MANY_CONNECTIONS: 503,
     ErrorCode.NO_LEADER: 503,

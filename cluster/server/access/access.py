@@ -14,24 +14,15 @@ from cluster.config.groups import ApiKey, Auth
 from cluster.server.access.cursors import Cursors
 from cluster.server.access.scope import LIMITED_CODES, Scope
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.registry import MESSAGES, Role, Sort
+from taskq.registry import MESSAGES
+from taskq.roles import ROLES, may_send
 
-# Role of a key -> the roles whose messages it may send.
-_CARRIES = {
-    "producer": {Role.ANYONE, Role.PRODUCER},
-    "worker": {Role.ANYONE, Role.WORKER},
-    "admin": {Role.ANYONE, Role.PRODUCER, Role.WORKER, Role.ADMIN},
-}
 EVERY_QUEUE = "*"
 
 
 def codes_of(role: str) -> frozenset[int]:
     """Codes of the messages that a role may send."""
-    return frozenset(
-        code
-        for code, row in MESSAGES.items()
-        if row.role in _CARRIES[role] and row.sort not in (Sort.INTERNAL, Sort.PUSH)
-    )
+    return frozenset(code for code, row in MESSAGES.items() if may_send(role, row))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -65,7 +56,7 @@ class Access:
         self._enabled = enabled
         self._keys = tuple(keys)
         self.cursors = Cursors(key.hash for key in keys)
-        self._codes = {role: codes_of(role) for role in _CARRIES}
+        self._codes = {role: codes_of(role) for role in ROLES}
 
     @classmethod
     def of(cls, auth: Auth) -> Access:

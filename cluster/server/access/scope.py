@@ -23,6 +23,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, record_in
 from taskq.machine.machine import Machine
 from taskq.machine.store.task import shown
+from taskq.messages.actions import StopWorker
 from taskq.registry import MESSAGE_OF, By, Message
 
 # The first bytes of a worker's id, of 16, that tell its scope.
@@ -84,7 +85,8 @@ _RULES = {row.shape: row.scope for row in MESSAGE_OF.values() if row.scope and r
 # Batches are not refused as a whole: each member is judged by itself.
 BY_MEMBER = frozenset(one for one in _RULES if MESSAGE_OF[one].member and _RULES[one] in _JUDGES)
 
-_OF_WORKERS = frozenset(shape for shape in _RULES if hasattr(shape, By.WORKER.value))
+# Messages that a worker sends about itself. An operator names a worker by its id in the cluster.
+_OF_WORKERS = frozenset(one for one in _RULES if hasattr(one, By.WORKER.value)) - {StopWorker}
 
 # The messages that a limited key may send, if its role allows them.
 LIMITED_CODES = frozenset(MESSAGE_OF[shape].code for shape in _RULES)

@@ -15,6 +15,7 @@ import structlog
 from cluster.history.series import Series
 from cluster.server.access.cursors import Cursors
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
+from cluster.server.dispatch.actions import Acting
 from cluster.server.dispatch.backups import Backups
 from cluster.server.dispatch.cluster_questions import ClusterQuestions
 from cluster.server.dispatch.node_answers import with_node
@@ -35,6 +36,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
 from taskq.machine.machine import HANDLERS, QUESTIONS, Applied
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
+from taskq.messages.actions import LEVEL, ActOnTasks, StopWorker
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
 from taskq.protocol.codec import Request
@@ -51,7 +53,7 @@ _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, En
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
-_LISTINGS.update(*(feature.listings for feature in FEATURES))
+_LISTINGS.update({ActOnTasks}, *(feature.listings for feature in FEATURES))
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # It may count the tasks that are before another.
 _DESCRIBE_COST = ROUND_COST // 10
@@ -60,7 +62,7 @@ _ID = commands.SubmitTask._fields.index("id")
 
 # Otherwise the command would stop the node, after it has entered the log.
 for _row in MESSAGES.values():
-    assert _row.sort is not Sort.COMMAND or _row.shape in HANDLERS, (
+    assert _row.sort is not Sort.COMMAND or _row.shape in (*HANDLERS, ActOnTasks), (
         f"{_row.name} has no handler: add it to HANDLERS in taskq/machine/machine.py"
     )
     assert _row.sort is not Sort.READ or _row.shape in QUESTIONS, (
@@ -108,6 +110,7 @@ class Dispatcher:
             commands.EndBackup: self.backups.end,
         }
         self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
+        self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
@@ -270,6 +273,22 @@ class Dispatcher:
         why = self.why_not_notify(url) if url else None
         return refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}") if why else None
 
+    def _act(self, session: Requester, tag: Tag) -> None:
+        """Selecting the tasks is a read: it waits for a barrier, and then for its turn."""
+        replica = self.replica
+        if not replica.is_leader():
+            self._elsewhere(session, tag)
+        elif replica.machine.runs(LEVEL):
+            replica.read_barrier(self._after_barrier, (session, tag))
+        else:
+            replica.propose(tag.request.command, session, tag)  # refused: it needs that level
+
+    def _stop_worker(self, session: Requester, tag: Tag) -> None:
+        if not self.replica.is_leader():
+            self._elsewhere(session, tag)
+        elif not self._is_out_of_scope(session, tag):
+            self._waiting.stop_worker(session, tag)
+
     def _register(self, session: Requester, tag: Tag) -> None:
         self._links.note(tag.request.command.worker_id, session)
         self._command(session, tag)
@@ -356,7 +375,9 @@ class Dispatcher:
         command = tag.request.command
         if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
-        if type(command) in pieces.PAGED and command.limit > pieces.PIECE_COUNT:
+        if type(command) is ActOnTasks:
+            Acting(self.replica, session, tag, self._ask, self._cannot_read).go_on()
+        elif type(command) in pieces.PAGED and command.limit > pieces.PIECE_COUNT:
             self._read_piece(pieces.Page(command), session, tag)
         else:
             session.deliver(tag, self._ask(command, tag.request.scope))

@@ -2,7 +2,8 @@
 
 Without this, the worker would be known without its name and with the default interval. If it died
 again, its tasks would wait for longer than it had asked for. Every node keeps the registrations of
-dead workers (`taskq/machine/live/worker.py`), so the next leader has them, too.
+dead workers (`taskq/machine/live/worker.py`), so the next leader has them, too. A worker that an
+operator had stopped is stopped again.
 """
 
 from __future__ import annotations
@@ -20,9 +21,8 @@ class Registrations:
 
     def renew(self, worker_id: bytes) -> None:
         """Called on the leader, before a claim or heartbeat of the worker is proposed."""
-        registration = self._replica.machine.recall_worker(worker_id)
-        if registration is not None:
-            self._replica.propose(registration, self, None)
+        for command in self._replica.machine.recall_worker(worker_id):
+            self._replica.propose(command, self, None)
 
     def deliver(self, tag: None, value: Any) -> None:
         """Does nothing. If there is no place for the worker, its claim is refused as well."""

@@ -5,7 +5,7 @@
        +--none is there--> parked    +--lost the race--> parked again, at the front
                              |
                              +--wait ends, connection closes, leader changes,
-                                worker deregisters--> answered
+                                worker deregisters or is stopped--> answered
 
 Each queue serves claims in the order of their arrival. Claims are proposed only if there are ready
 tasks for them, or submits just ahead of them. `_expected` counts the tasks that proposed claims
@@ -26,6 +26,7 @@ from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
+from taskq.machine.live.worker import STOPPING
 from taskq.machine.machine import Applied
 from taskq.machine.rules.claim import why_no_claim
 from taskq.results import Claimed
@@ -80,7 +81,7 @@ class ParkedClaims:
             text = "the node's client buffers are full: retry the claim later"
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
-        if known or wait_ms == 0:
+        if known or wait_ms == 0 or machine.refuses_claims_of(command.worker_id):
             self._propose(waiter, "")
             return
         for queue in command.queues:
@@ -145,12 +146,15 @@ class ParkedClaims:
         command = waiter.tag.request.command
         if command.wait_ms == 0 or not waiter.session.wants(waiter.tag):
             return False
-        if command.worker_id in self._leaving:
+        if command.worker_id in self._leaving or self._is_refused(waiter):
             return False
         if waiter.deadline <= self._clock.loop.time():
             return False
         # If the worker has used a higher number since, the claim is answered empty in any case.
         return not self._replica.machine.has_claim(command.worker_id, command.claim_number)
+
+    def _is_refused(self, waiter: Waiter) -> bool:
+        return self._replica.machine.refuses_claims_of(_worker(waiter))
 
     def _propose_repeat(self, granted: Waiter) -> None:
         """If the same claim is parked a second time, it gets the same tasks: the first answer may
@@ -252,7 +256,7 @@ class ParkedClaims:
             del self._workers[_worker(waiter)]
         waiter.session.parked.discard(waiter)
 
-    # --- deregistrations --------------------------------------------------------------------------
+    # --- deregistrations and stops ----------------------------------------------------------------
 
     def withdraw(self, worker_id: bytes) -> None:
         """The worker deregisters: its claims wait no longer, including those in the log now."""
@@ -266,6 +270,12 @@ class ParkedClaims:
         self._leaving[worker_id] -= 1
         if not self._leaving[worker_id]:
             del self._leaving[worker_id]
+
+    def stopped(self, worker_id: bytes) -> None:
+        """An operator has stopped the worker: its parked claims are refused."""
+        for waiter in list(self._workers.get(worker_id, ())):
+            self._unpark(waiter)
+            self._answer(waiter, STOPPING)
 
     # --- answers ----------------------------------------------------------------------------------
 

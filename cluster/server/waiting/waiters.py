@@ -15,6 +15,7 @@ from cluster.server.requests.replica import ReplicaPort
 from cluster.server.waiting.deregistrations import Deregistrations
 from cluster.server.waiting.parked_claims import ParkedClaims
 from cluster.server.waiting.parked_queries import ParkedQueries
+from cluster.server.waiting.stops import Stops
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import ClaimTask
 from taskq.errors import Refusal
@@ -38,6 +39,7 @@ class Waiting:
         self.queries = ParkedQueries(replica, self._clock)
         self.claim = self.claims.claim
         self.deregister = Deregistrations(replica, self.claims).deregister
+        self.stop_worker = Stops(replica, self.claims).stop
         self.query = self.queries.query
 
     def bind(

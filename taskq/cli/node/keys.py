@@ -16,10 +16,10 @@ from taskq.cli.private_file import write_private
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.client.network.credential import FILE_SIZE_MAX
 from taskq.limits import NAME_PATTERN
+from taskq.roles import ROLES
 from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 
-ROLES = ("producer", "worker", "admin")
 # By this prefix people, and scanners for leaked secrets, recognise a key.
 PREFIX = "tq_"
 # Random bytes in a key: 192 bits. They cannot be guessed, so a plain hash is safe to store.
@@ -51,8 +51,8 @@ def _rights(function: Function) -> Function:
         "--role",
         type=click.Choice(ROLES),
         required=True,
-        help="producer: submit, cancel and read. worker: claim and finish tasks. admin:"
-        " everything.",
+        help="viewer: only read. producer: submit, cancel and read. worker: claim and finish"
+        " tasks. admin: everything.",
     )
     queues = click.option(
         "--queues",

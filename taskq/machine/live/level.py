@@ -28,7 +28,9 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
             state.age_offset = state.wall - state.elapsed
         state.level = command.level
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
-        state.tasks.follow_level(state.level)
+        state.follow_level()
+        if state.names is not None and not any(state.counters.states):
+            state.names.begin_empty()
     return Done()
 
 

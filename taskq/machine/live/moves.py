@@ -81,6 +81,11 @@ def move(state: State, task: Task, to: int) -> Queue:
             index.submitted(task, to)
         else:
             index.moved(task, origin, to)
+    names = state.names
+    if names is not None:  # feature level 3
+        names.moved(task, origin, to, state.wall)
+        if origin != NEW and to != LEASED:
+            task.moved_wall = state.wall if _WAITING_BITS >> to & 1 else 0
     task.state = to
     queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)

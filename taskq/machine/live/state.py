@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 from taskq.machine.live import age
 from taskq.machine.live.feature import Asked, Feature, Lines, Move
 from taskq.machine.live.level import load_level
+from taskq.machine.live.names import SINCE_LEVEL, TaskNames
 from taskq.machine.live.queue import Queues
 from taskq.machine.live.worker import Workers
 from taskq.machine.records import keys
@@ -61,7 +62,7 @@ class State:
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters"),
-        *("queues", "leases", "workers", "indices", "finished", "tasks"),
+        *("queues", "leases", "workers", "indices", "finished", "tasks", "names"),
         *("_memories", "hooks", "lines", "watches_all"),
         *("readied", "ended", "cancels", "lost", "written", "opened"),
     )
@@ -94,8 +95,15 @@ class State:
         }
         self.lines: Lines = self.hooks["lines"][0]
         self.watches_all = self._is_watched()  # whether moves of tasks without terms are told
-        self.tasks.follow_level(self.level)
+        self.names: TaskNames | None = None
+        self.follow_level()
         self.begin(self.elapsed, self.wall)
+
+    def follow_level(self) -> None:
+        """Begins what the feature level brings."""
+        self.tasks.follow_level(self.level)
+        if self.names is None and self.runs(SINCE_LEVEL):
+            self.names = TaskNames(self.view)
 
     def runs(self, level: int) -> bool:
         """The gate of every change of what an entry does (A14): whether the cluster is at this
@@ -163,6 +171,8 @@ class State:
         self.counters.save(self.view)
         self.queues.save()
         self.workers.save()
+        if self.names is not None:
+            self.names.save()
         self.tasks.end_entry()
 
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:

@@ -3,6 +3,8 @@
     (unknown) --register, claim, heartbeat--> known --deregister--> leaving --released--> gone
                                                     --two intervals without contact--> dead
 
+A known worker may be *stopping*: an operator has asked it to finish, and its claims are refused.
+
 Any claim, heartbeat or extension is a contact. Dead or deregistered workers are forgotten; what
 they held goes back. A claim or heartbeat of a dead worker makes it known again, without what it had
 registered: that is remembered beside the state (`lapsed`), for the leader to register it anew.
@@ -22,10 +24,20 @@ from taskq.machine.records.deadline_heap import DeadlineHeap
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.leases import Claim
+from taskq.machine.store.task import shown
+from taskq.messages.actions import Stopping, StopWorker
 from taskq.results import HeartbeatReply, Registered
 
 if TYPE_CHECKING:
+    from taskq.machine.live.feature import Limit
     from taskq.machine.live.state import State
+
+# Workers of version 0.2.0 give up their running tasks after a refusal without a time to retry.
+STOPPING = refuse(
+    ErrorCode.WORKER_STOPPING,
+    "an operator has stopped this worker: it gets no more tasks, and should exit",
+    10_000,
+)
 
 
 class Worker:
@@ -34,7 +46,7 @@ class Worker:
 
     __slots__ = (
         *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
-        *("cpu_permille", "memory_size", "registered_wall", "leaving"),
+        *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
         *("claims", "holding", "leased"),
     )
 
@@ -50,6 +62,7 @@ class Worker:
         self.registered_wall = wall
         # It deregistered while it held more than one entry may release; `Advance` does the rest.
         self.leaving = False
+        self.stopping = False
         self.claims: dict[int, Claim] = {}
         self.holding: dict[int, Claim] = {}
         self.leased = 0
@@ -79,14 +92,16 @@ class Worker:
         """The worker's record."""
         fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
         usage = self.cpu_permille, self.memory_size
-        return pack(*fields, *usage, self.registered_wall, self.leaving)
+        newer = [True] if self.stopping else []  # from feature level 3 on
+        return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
 
     def decode(self, record: bytes) -> Worker:
         """Fills in the fields of a record."""
         fields = unpack(record)
         self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
         self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
-        self.registered_wall, self.leaving = fields[7:]
+        self.registered_wall, self.leaving = fields[7:9]
+        self.stopping = any(fields[9:])
         return self
 
 
@@ -97,8 +112,8 @@ LAPSED_COUNT_MAX = 10_000
 class Workers:
     """All workers, in memory; a heap by deadline whose entries may be too early.
 
-    `lapsed`: what dead workers had registered; `serving`: which queues the others serve. Neither is
-    part of the state: a restart forgets them, and `apply` never depends on them.
+    `lapsed`: the commands that make a dead worker what it was; `serving`: which queues the others
+    serve. Neither is part of the state: a restart forgets them, and `apply` never depends on them.
     """
 
     __slots__ = ("_changed", "_deadlines", "_ids", "_view", "_workers", "lapsed", "serving")
@@ -109,7 +124,7 @@ class Workers:
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
             self._workers[key[1:]] = Worker(key[1:], 0, 0).decode(record)
         self._ids = list(self._workers)  # sorted
-        self.lapsed: dict[bytes, RegisterWorker] = {}
+        self.lapsed: dict[bytes, list[RegisterWorker | StopWorker]] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
         self._deadlines = DeadlineHeap(self._workers)
@@ -181,12 +196,14 @@ class Workers:
 
     def expire(self, state: State, worker: Worker) -> None:
         """Forgets a worker that died, or has left, but for what a dead one had registered."""
-        if worker.registered and not worker.leaving:
+        if (worker.registered or worker.stopping) and not worker.leaving:
             if len(self.lapsed) >= LAPSED_COUNT_MAX:
                 del self.lapsed[next(iter(self.lapsed))]
-            self.lapsed[worker.id] = RegisterWorker(
-                worker.id, worker.name, worker.concurrency, worker.interval_ms
-            )
+            self.lapsed[worker.id] = [
+                RegisterWorker(worker.id, worker.name, worker.concurrency, worker.interval_ms)
+            ]
+            if worker.stopping:
+                self.lapsed[worker.id].append(StopWorker(worker.id))
         self.remove(state, worker)
 
     def next_deadline(self) -> int:
@@ -231,4 +248,24 @@ def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:
         leases.extend(lease, state.elapsed + lease.lease_ms)
         if lease.cancel_requested:
             cancel.append(token)
-    return HeartbeatReply(invalid, cancel)
+    return HeartbeatReply(invalid, cancel, worker.stopping)
+
+
+def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
+    """The worker gets no more tasks, and is told so. Refused: NOT_FOUND."""
+    worker = state.workers.find(command.worker_id)
+    if worker is None:
+        return _no_worker(command.worker_id)
+    worker.stopping = True
+    state.workers.changed(worker)
+    state.workers.serving.note(worker.id, [])
+    return Stopping(worker.leased)
+
+
+def by_own_worker(_state: State, command: StopWorker, scope: Limit) -> Refusal | None:
+    """The scope rule of `StopWorker`: a worker of others is answered as one that does not exist."""
+    return None if scope.holds(command.worker_id) else _no_worker(command.worker_id)
+
+
+def _no_worker(worker_id: bytes) -> Refusal:
+    return refuse(ErrorCode.NOT_FOUND, f"there is no worker {shown(worker_id)}")

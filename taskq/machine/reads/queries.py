@@ -318,6 +318,7 @@ def list_workers(state: State, command: ListWorkers, limit: Limit | None = None)
             queues=list(queues[:WORKER_QUEUES_SHOWN]),
             queue_count=len(queues),
             tasks=_tasks_of(state, worker),
+            stopping=worker.stopping,
         )
         views.append(view)
     more = len(ids) > command.limit

@@ -21,6 +21,8 @@ l                                  up to which id older tasks are in those sets
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
                                    or of a submit that joined a task -> that task's id
 Z <millisecond 6>                  ids of removed tasks that were in a bundle
+A <queue> 00 <name>                counts and run times of a task name (`live/names.py`)
+B                                  up to which id older tasks are in those counts
 e                                  who votes: written and read by the replication alone
 
 Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
@@ -58,6 +60,8 @@ MEMBERS: Final = b"e"
 LISTED: Final = b"i"
 NOTED: Final = b"j"
 INDEXED_TO: Final = b"l"
+NAME: Final = b"A"
+NAMED_TO: Final = b"B"
 
 FORMAT: Final = 3  # first element of every record
 

@@ -21,11 +21,16 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)
+    cancel(state, task, force=command.force)
+    return CancelReply(task.state, task.state == LEASED)
+
+
+def cancel(state: State, task: Task, *, force: bool) -> None:
+    """As `cancel_task`, for a task that was loaded."""
     if task.state in WAITING_STATES:
         cancel_waiting(state, task, "cancelled")
     elif task.state == LEASED:
-        _cancel_running(state, task, force=command.force)
-    return CancelReply(task.state, task.state == LEASED)
+        _cancel_running(state, task, force=force)
 
 
 def _cancel_running(state: State, task: Task, *, force: bool) -> None:

@@ -23,6 +23,7 @@ from taskq.machine.live.queue import Queue
 from taskq.machine.live.ready import leave_ready
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import stop_ttl
+from taskq.machine.live.worker import STOPPING
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
 from taskq.machine.store.task import LEASED, READY, Task
@@ -81,6 +82,8 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
         for lease in remembered.leases.values():
             state.leases.task_of(lease)
         return Granted(list(remembered.leases.values()), count_max)
+    if worker.stopping:
+        return STOPPING
     if len(worker.claims) >= CLAIMS_REMEMBERED_MAX:
         text = f"{CLAIMS_REMEMBERED_MAX} claims of this worker are unanswered"
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)

@@ -32,6 +32,11 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
     task = _dead(state, task_id)
     if isinstance(task, Refusal):
         return task
+    return redrive(state, task) or Done()
+
+
+def redrive(state: State, task: Task) -> Refusal | None:
+    """Makes a dead task ready. Refused: ALREADY_EXISTS, if another task has its unique key."""
     refusal: Refusal | None = state.ask("redrive", task)
     if refusal is not None:
         return refusal
@@ -44,17 +49,22 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
     start_ttl(state, task)
     state.tasks.save(task)
     state.counters.redriven += 1
-    return Done()
+    return None
 
 
 def _delete(state: State, task_id: bytes) -> Done | Refusal:
     task = _dead(state, task_id)
     if isinstance(task, Refusal):
         return task
+    remove_dead(state, task)
+    return Done()
+
+
+def remove_dead(state: State, task: Task) -> None:
+    """Deletes a dead task."""
     state.indices[keys.DEAD].remove(died_at(state, task), task.id)
     remove_task(state, task)
     state.tasks.forgotten_ids.save()
-    return Done()
 
 
 def _dead(state: State, task_id: bytes) -> Task | Refusal:

@@ -105,7 +105,10 @@ def _complete(
     if task.keep_result:
         task.result_size = size
     state.counters.completed += 1
-    state.counters.observe(state.elapsed - task.started_ms)
+    duration_ms = state.elapsed - task.started_ms
+    bucket = state.counters.observe(duration_ms)
+    if state.names is not None:
+        state.names.completed(task, duration_ms, bucket)
     finish(state, task, COMPLETED, "")
     if result is not None and task.keep_result:
         state.tasks.add_result(task, result)

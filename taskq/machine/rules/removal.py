@@ -25,12 +25,14 @@ def remove_task(state: State, task: Task) -> None:
         assert task.state >= COMPLETED
         counters.finished_size -= task.size_ended
     counters.removed += 1
+    if state.names is not None:
+        state.names.removed(task)
     state.tell("removed", task)
 
 
 def retain(state: State, command: Retain) -> Done:
     """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
-    the index is being built, takes as many older tasks into it."""
+    the index or the counts by name are being built, takes more older tasks into them."""
     limit, tasks = command.limit, state.tasks
     tasks.begin_retention()
     _drop_finished(state, limit)
@@ -39,6 +41,8 @@ def retain(state: State, command: Retain) -> Done:
     tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(state.ask, "keeps_id"))
     if tasks.index is not None:
         tasks.index.build(limit)
+    if state.names is not None:
+        state.names.count_older(tasks, limit, state.wall)
     return Done()
 
 
@@ -81,7 +85,7 @@ def _remove(state: State, ids: list[bytes]) -> None:
 
 def next_retention(state: State) -> tuple[int, bool]:
     """When retention is due next by age (`age_time`), and whether it is due now: by bytes, or
-    because the window of a removed id has ended or the index is being built."""
+    because the window of a removed id has ended or older tasks are being indexed or counted."""
     settings = state.settings
     finished = state.finished.next() + settings.retention_ms
     dead = state.indices[keys.DEAD].next() + settings.dead_retention_ms
@@ -90,5 +94,6 @@ def next_retention(state: State) -> tuple[int, bool]:
         or state.counters.dead_size > settings.dead_size_max
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
         or (state.tasks.index is not None and not state.tasks.index.complete)
+        or (state.names is not None and state.names.counted_to is not None)
     )
     return min(finished, dead), due_now

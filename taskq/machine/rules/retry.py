@@ -40,6 +40,8 @@ def fail_run(
     `delay_ms`: the delay before a retry, in place of the backoff."""
     state.counters.failed += 1
     state.queues.by_name[task.queue].failed += 1
+    if state.names is not None:
+        state.names.failed(task)
     error = cut(error, ERROR_SIZE_MAX)
     record_attempt(state, task, outcome, error)
     if task.cancel_requested:

@@ -2,7 +2,7 @@
 
     s <due> <seq>  cluster time (delays, retries)      w <due> <seq>  wall time (run-at)
 
-`Advance` promotes what is due; a schedule never starts early, because nothing else does.
+`Advance` promotes what is due. A task starts early only if an operator orders it (`end_wait`).
 """
 
 from __future__ import annotations
@@ -58,8 +58,18 @@ def promote(state: State, limit: int) -> int:
         ids = [one.value for one in due[first : first + HEADS_AT_ONCE]]
         for task in state.tasks.load_many(ids):
             assert task is not None, "a schedule without a task"
-            _forget_due(state, task)
-            make_ready(state, task)
-            start_ttl(state, task)
-            state.tasks.save(task)
+            _become_ready(state, task)
     return len(due)
+
+
+def end_wait(state: State, task: Task) -> None:
+    """Makes a task ready before its time, as if that had come. Saves it."""
+    _remove_due(state, task)
+    _become_ready(state, task)
+
+
+def _become_ready(state: State, task: Task) -> None:
+    _forget_due(state, task)
+    make_ready(state, task)
+    start_ttl(state, task)
+    state.tasks.save(task)

@@ -86,12 +86,13 @@ class Counters:
         self.waiting_size += growth
         self.waiting_size_max = min(max(self.waiting_size_max, size), self.waiting_size)
 
-    def observe(self, duration_ms: int) -> None:
-        """Counts the run time of a completed task."""
+    def observe(self, duration_ms: int) -> int:
+        """Counts the run time of a completed task. Returns the number of its bucket."""
         if duration_ms != self._last_ms:  # tasks of one claim mostly end together
             self._last_ms, self._bucket = duration_ms, bisect_left(DURATION_BUCKETS_MS, duration_ms)
         self.durations[self._bucket] += 1
         self.duration_sum_ms += duration_ms
+        return self._bucket
 
     def totals(self) -> dict[str, int]:
         """Name -> cumulative count."""

@@ -61,7 +61,7 @@ NO_TTL: Final = -1
 # Headers are never changed, so tasks may share them.
 _NO_HEADERS: Final[dict[str, str]] = {}
 
-# The head of a task with terms or a line has one field more; others are as at feature level 1.
+# A head with terms, a line or `moved_wall` has one field more; others are as at feature level 1.
 _FIELD_COUNT: Final = 37
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
@@ -77,6 +77,7 @@ class Task:
             "place",
             "terms",
             "line",
+            "moved_wall",
             "ttl_left",
             "ttl_deadline",
             "timeout_ms",
@@ -126,6 +127,7 @@ class Task:
     unknown_releases: int  # by workers that do not know the name, see `release.py`
     terms: Terms | None
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
+    moved_wall: int  # when it entered its waiting state; 0: at its submit, or before level 3
 
     def __init__(self, task_id: bytes) -> None:
         """In no state, with default options. Compiled code need not test attributes set here."""
@@ -141,7 +143,7 @@ class Task:
         self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
         self.submitted_wall = self.started_wall = self.started_ms = 0
-        self.ended_wall = self.ended_ms = 0
+        self.ended_wall = self.ended_ms = self.moved_wall = 0
 
     @property
     def size(self) -> int:
@@ -174,9 +176,10 @@ class Task:
             self.unknown_releases,
         ))
         # fmt: on
-        if self.terms is not None or self.line:
-            more = pack_array((self.line, stored_terms(self.terms)))
-            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + more
+        if self.terms is not None or self.line or self.moved_wall:
+            more = (self.line, stored_terms(self.terms), self.moved_wall)
+            packed = pack_array(more if self.moved_wall else more[:2])
+            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + packed
         return record
 
     @staticmethod
@@ -184,8 +187,10 @@ class Task:
         """The task of a head record."""
         task = Task(task_id)
         fields: list[Any] = unpack_array(record)
-        task.line, terms = fields.pop() if len(fields) > _FIELD_COUNT else (0, None)
-        task.terms = None if terms is None else Terms(*terms)
+        if len(fields) > _FIELD_COUNT:
+            task.line, terms, *moved = fields.pop()
+            task.terms = None if terms is None else Terms(*terms)
+            task.moved_wall = moved[0] if moved else 0
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,

@@ -33,7 +33,7 @@ from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
-FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijl" + b"".join(one for of in FEATURES for one in of.families)
+FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijlAB" + b"".join(one for of in FEATURES for one in of.families)
 CLOCK_FAMILIES = (None, keys.DUE_ELAPSED, keys.DUE_WALL)
 SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED, keys.INDEXED_TO)
 
@@ -53,6 +53,7 @@ def check_whole(view: MemoryView) -> None:
     _check_forgotten(families, tasks)
     _check_index(families, tasks)
     _check_queues(families, tasks)
+    _check_names(families, tasks)
     if families[keys.CLOCKS]:
         _check_counts(families, tasks)
         _check_clocks(families, tasks)
@@ -289,6 +290,22 @@ def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
         for ready in families[keys.READY]:
             if ready.startswith(prefix):
                 assert ready[len(prefix) :] >= low, "a ready task below `low`"
+
+
+def _check_names(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
+    """A counted task is in the row of its name, else in the rest of its queue or of the cluster."""
+    rows = {(row[0], row[1]): row[2] for row in map(unpack, families[keys.NAME].values())}
+    record = families[keys.NAMED_TO].get(keys.NAMED_TO)
+    counted_to = b"" if record is None else unpack(record)[0]
+    recount = {place: [0] * 9 for place in rows}
+    for task in tasks:
+        if counted_to is None or task.id <= counted_to:
+            places = ((task.queue, task.name), (task.queue, None), ("", None))
+            counts = recount[next(place for place in places if place in rows)]
+            counts[task.state] += 1
+            counts[0] -= 1
+    assert rows == recount
+    assert all(any(counts) for (_, name), counts in rows.items() if name is None), "an empty rest"
 
 
 def _check_counts(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:

@@ -1,0 +1,126 @@
+"""Actions on selected tasks: cancel, redrive, delete, run now. Each task is done or skipped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.live.state import State
+from taskq.machine.rules.cancel import cancel
+from taskq.machine.rules.dead_letter import redrive, remove_dead
+from taskq.machine.rules.schedule import end_wait
+from taskq.machine.store.task import (
+    COMPLETED,
+    DEAD,
+    LEASED,
+    NO_DUE,
+    RETRYING,
+    SCHEDULED,
+    Task,
+    no_task,
+    shown,
+)
+from taskq.messages.actions import Acted, Action, ActOnIds, SkippedTask, SkipReason
+from taskq.results import TaskState
+
+
+def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
+    """Carries out an action on each task that has not changed since it was selected."""
+    act = _ACTIONS.get(command.action)
+    if act is None or len(command.versions) not in (0, len(command.task_ids)):
+        return refuse(ErrorCode.INVALID_REQUEST, "the action or the versions are invalid")
+    skipped: list[SkippedTask] = []
+    stopping = 0
+    for position, task_id in enumerate(command.task_ids):
+        task = state.tasks.load(task_id)
+        if task is None:
+            skipped.append(not_found(task_id))
+        elif _has_changed(state, task, command, position):
+            skipped.append(_skip(task, SkipReason.CHANGED, "has changed since it was selected"))
+        elif (skip := act(state, task)) is not None:
+            skipped.append(skip)
+        elif task.state == LEASED:
+            stopping += 1
+    count = len(command.task_ids)
+    return Acted(count - len(skipped), skipped, count, None, command.as_of_wall_ms, stopping)
+
+
+def version_of(task_state: int, attempt: int) -> int:
+    """A number that changes with a task's state, and with each run that counts."""
+    return attempt * (len(TaskState) + 1) + task_state
+
+
+def is_later(wall_ms: int, as_of_wall_ms: int, now_wall_ms: int) -> bool:
+    """Whether something happened after `as_of_wall_ms`, unless that is 0. A time in the future is
+    from before the clocks were set back."""
+    return 0 < as_of_wall_ms < wall_ms <= now_wall_ms
+
+
+def not_found(task_id: bytes) -> SkippedTask:
+    """What is said of an id without a task."""
+    return SkippedTask(task_id, SkipReason.NOT_FOUND.value, no_task(task_id).message)
+
+
+def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
+    if command.versions and command.versions[position] != version_of(task.state, task.attempt):
+        return True
+    since_wall = _entered_wall(task) if command.by_state else task.submitted_wall
+    return is_later(since_wall, command.as_of_wall_ms, state.wall)
+
+
+def _entered_wall(task: Task) -> int:
+    """When a task entered its present state."""
+    if task.state >= COMPLETED:
+        return task.ended_wall
+    return task.started_wall if task.state == LEASED else task.moved_wall or task.submitted_wall
+
+
+def _skip(task: Task, reason: SkipReason, text: str) -> SkippedTask:
+    return SkippedTask(task.id, reason.value, f"task {shown(task.id)} {text}")
+
+
+def _wrong_state(task: Task) -> SkippedTask:
+    name = "running" if task.state == LEASED else TaskState(task.state).name.lower()
+    return _skip(task, SkipReason.WRONG_STATE, f"is {name}")
+
+
+def _cancel(state: State, task: Task) -> SkippedTask | None:
+    if task.state >= COMPLETED:
+        return _wrong_state(task)
+    cancel(state, task, force=False)
+    return None
+
+
+def _redrive(state: State, task: Task) -> SkippedTask | None:
+    if task.state != DEAD:
+        return _wrong_state(task)
+    refusal = redrive(state, task)
+    if refusal is not None:
+        return _skip(task, SkipReason.KEY_HELD, f"cannot run again: {refusal.message}")
+    return None
+
+
+def _delete(state: State, task: Task) -> SkippedTask | None:
+    if task.state == LEASED:
+        return _skip(task, SkipReason.RUNNING, "is running: cancel it first")
+    if task.state != DEAD:
+        return _wrong_state(task)
+    remove_dead(state, task)
+    return None
+
+
+def _run_now(state: State, task: Task) -> SkippedTask | None:
+    if task.state not in (SCHEDULED, RETRYING):
+        return _wrong_state(task)
+    if task.due_clock == NO_DUE:
+        return _skip(task, SkipReason.KEY_HELD, "waits for an earlier task with its unique key")
+    end_wait(state, task)
+    return None
+
+
+_ACTIONS: dict[str, Callable[[State, Task], SkippedTask | None]] = {
+    Action.CANCEL: _cancel,
+    Action.REDRIVE: _redrive,
+    Action.DELETE: _delete,
+    Action.RUN_NOW: _run_now,
+}

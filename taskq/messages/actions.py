@@ -1,0 +1,213 @@
+"""Messages of operators: actions on many tasks, stopping a worker, and counts by task name."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, NamedTuple
+
+from taskq import limits
+from taskq.commands import ListLimit, MaybeQueue, Stale
+from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text
+from taskq.messages.search import (
+    Now,
+    OfError,
+    OfMessage,
+    OfName,
+    OfQueue,
+    OfState,
+    OfTag,
+    OfText,
+    Seen,
+    Since,
+    Until,
+)
+from taskq.registry import By, Role, Sort, message, route
+from taskq.results import (
+    NEXT_PAGE,
+    U63,
+    Count,
+    Cursor,
+    Flag,
+    TaskId,
+    TaskName,
+    Total,
+    WallMs,
+    Word,
+    Words,
+    WorkerId,
+)
+
+# The feature level of everything in this module.
+LEVEL = 3
+# Tasks that one log entry acts on, and that one page of a filter selects.
+ACT_COUNT_MAX = 200
+
+
+class Action(StrEnum):
+    """What `ActOnTasks` does with each task."""
+
+    CANCEL = "cancel"
+    REDRIVE = "redrive"
+    DELETE = "delete"
+    RUN_NOW = "run_now"
+
+
+class SkipReason(StrEnum):
+    """Why an action left a task as it is. A later version may add reasons."""
+
+    NOT_FOUND = "not_found"  # there is no such task, or the key does not cover its queue
+    WRONG_STATE = "wrong_state"  # the action does not apply to a task in its state
+    RUNNING = "running"  # a running task cannot be deleted
+    CHANGED = "changed"  # it was submitted, or changed its state, after it was selected
+    KEY_HELD = "key_held"  # another task holds its unique key
+    NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
+
+
+ActionName = Annotated[Word, "`cancel`, `redrive`, `delete` or `run_now`"]
+AsOf = Annotated[
+    WallMs,
+    JsonName("as_of"),
+    "leave tasks alone that were submitted, or came to match, after this time; 0: now",
+]
+
+
+class SkippedTask(NamedTuple):
+    """A task that an action left as it is."""
+
+    task_id: TaskId
+    reason: Annotated[
+        Word, "not_found, wrong_state, running, changed, key_held or no_arguments; more may come"
+    ]
+    message: Annotated[Words, "the reason as human-readable text"]
+
+
+class Acted(NamedTuple):
+    """What an action did with one page of tasks."""
+
+    done: Annotated[Count, "number of tasks that the action was carried out on"]
+    skipped: Annotated[
+        list[SkippedTask],
+        ListOf(Record(SkippedTask), limits.BATCH_COUNT_MAX),
+        "the selected tasks that were left as they are",
+    ]
+    seen: Seen
+    after: Cursor
+    as_of_wall_ms: Annotated[AsOf, "the time to give with the next page"]
+    stopping: Annotated[Count, "tasks among `done` that still run, and were asked to stop"] = 0
+
+
+@route("POST /v1/actions/run-now", "Run scheduled and retrying tasks now", action="run_now")
+@route("POST /v1/actions/delete", "Delete tasks", action="delete")
+@route("POST /v1/actions/redrive", "Run tasks again", action="redrive")
+@route("POST /v1/actions/cancel", "Cancel tasks", action="cancel")
+@message(0x0A, Sort.COMMAND, role=Role.ADMIN, reply=Acted, scope=By.QUEUE, since=LEVEL)
+class ActOnTasks(NamedTuple):
+    """Acts on the tasks `task_ids`, or on one page of the tasks that match a filter. With a filter,
+    repeat the request with `after` and `as_of_wall_ms` of the answer until `after` is nil.
+
+    `cancel` ends waiting tasks, and asks running ones to stop. `redrive` makes dead tasks ready
+    again, and cancelled or expired ones that kept their arguments. `delete` removes tasks that do
+    not run; waiting ones are cancelled first. `run_now` makes scheduled and retrying tasks ready.
+
+    Give the `time` of a count as `as_of_wall_ms` to act only on the tasks that were counted. The
+    same request can then be repeated: no task is redriven or run early twice.
+    """
+
+    action: ActionName
+    task_ids: Annotated[
+        list[bytes], ListOf(Id(), limits.BATCH_COUNT_MAX), "ids of the tasks, instead of a filter"
+    ] = []
+    queue: OfQueue = None
+    state: OfState = None
+    name: OfName = None
+    tag: OfTag = None
+    since_wall_ms: Since = 0
+    until_wall_ms: Until = 0
+    error: OfError = None
+    message: OfMessage = None
+    text: OfText = None
+    all_tasks: Annotated[Flag, "true: an empty filter selects all tasks; false: it is refused"] = (
+        False
+    )
+    as_of_wall_ms: AsOf = 0
+    after: Cursor = None
+
+
+@message(0x65, Sort.INTERNAL, since=LEVEL)
+class ActOnIds(NamedTuple):
+    """What the leader puts into the log for `ActOnTasks`, which depends on the asker's key.
+
+    `versions`: for each task, what `rules/actions.version_of` returned when it was selected; empty
+    if any will do. `by_state`: skip tasks that entered their state after `as_of_wall_ms`.
+    """
+
+    action: ActionName
+    task_ids: Annotated[list[bytes], ListOf(Id(), ACT_COUNT_MAX, 1)]
+    versions: Annotated[list[int], ListOf(Int(0, U63), ACT_COUNT_MAX)] = []
+    as_of_wall_ms: AsOf = 0
+    by_state: Flag = False
+
+
+class Stopping(NamedTuple):
+    """The worker gets no more tasks."""
+
+    leased: Annotated[Count, "tasks that the worker still holds"]
+
+
+@route("POST /v1/workers/{worker_id}/stop", "Make a worker finish its tasks and stop")
+@message(0x0B, Sort.COMMAND, role=Role.ADMIN, reply=Stopping, scope=By.FEATURE, since=LEVEL)
+class StopWorker(NamedTuple):
+    """Asks a worker to finish the tasks that it runs, and to exit. From now on its claims are
+    refused with `WORKER_STOPPING`, and the answers to its heartbeats have `stop`. This lasts until
+    it deregisters. A repeat succeeds."""
+
+    worker_id: Annotated[WorkerId, "id of the worker, as the list of workers shows it"]
+
+
+class TaskNameView(NamedTuple):
+    """The tasks of one name. Counts by state are of the tasks that the cluster keeps now. Runs are
+    counted from `since_wall_ms`. Percentiles are estimated from the buckets in `durations`."""
+
+    name: TaskName
+    scheduled: Annotated[Count, "tasks that wait for their time"]
+    ready: Annotated[Count, "tasks that wait for a worker"]
+    leased: Annotated[Count, "tasks that are running"]
+    retrying: Annotated[Count, "tasks that wait for the delay before a retry"]
+    completed: Annotated[Count, "completed tasks that are still kept"]
+    dead: Annotated[Count, "dead tasks that are still kept"]
+    cancelled: Annotated[Count, "cancelled tasks that are still kept"]
+    expired: Annotated[Count, "expired tasks that are still kept"]
+    since_wall_ms: Annotated[WallMs, "when the counting of runs began"]
+    completed_runs: Annotated[Count, "runs that completed; the run times are of these"]
+    failed_runs: Annotated[Count, "runs that failed or timed out"]
+    mean_ms: Annotated[Total, "mean run time; 0 if no run has completed"]
+    p50_ms: Annotated[Total, "median run time"]
+    p95_ms: Annotated[Total, "95th percentile of the run times"]
+    p99_ms: Annotated[Total, "99th percentile of the run times"]
+    max_ms: Annotated[Total, "longest run time"]
+    durations: Annotated[list[int], ListOf(Int(0, U63), 100), "counts of run times by bucket"]
+
+
+NameCursor = Annotated[str | None, Maybe(Text(limits.TASK_NAME_SIZE_MAX)), NEXT_PAGE]
+
+
+class TaskNamePage(NamedTuple):
+    """Task names in alphabetical order. The list is complete if `unlisted` is 0 and `counting` is
+    false."""
+
+    names: Annotated[list[TaskNameView], ListOf(Record(TaskNameView), limits.LIST_LIMIT_MAX)]
+    after: NameCursor
+    unlisted: Annotated[Count, "tasks that are in no entry, because there are too many names"]
+    counting: Annotated[Flag, "true: tasks from before the upgrade are still being counted"]
+    wall_ms: Now
+
+
+@route("GET /v1/names", "List task names with their counts and run times")
+@message(0x0C, Sort.READ, role=Role.PRODUCER, reply=TaskNamePage, scope=By.QUEUE, listing=True)
+class ListTaskNames(NamedTuple):
+    """Counts by state, failures and run times for each task name. It needs feature level 3."""
+
+    queue: MaybeQueue = None
+    after: NameCursor = None
+    limit: ListLimit = 100
+    stale: Stale = False
