@@ -83,29 +83,6 @@ def listen(places: Iterable[Place], port: int, backlog: int) -> list[socket.sock
     return _listen(places, port, backlog)
 
 
-def reserve(places: Iterable[Place], port: int) -> list[socket.socket]:
-    """Keeps a port for a process that opens it by itself, with SO_REUSEPORT: other programs do not
-    get it while these sockets are open. They take no connections. Raises OSError."""
-    listeners = listen(places, port, 1)
-    addresses = [(one.family, one.getsockname()) for one in listeners]
-    for one in listeners:
-        one.close()
-    kept: list[socket.socket] = []
-    try:
-        for family, address in addresses:
-            keeper = socket.socket(family, socket.SOCK_STREAM)
-            kept.append(keeper)
-            keeper.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            if family == socket.AF_INET6:
-                keeper.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            keeper.bind(address)
-    except OSError:
-        for keeper in kept:
-            keeper.close()
-        raise
-    return kept
-
-
 def _listen(places: list[Place], port: int, backlog: int) -> list[socket.socket]:
     listeners: list[socket.socket] = []
     missing: OSError | None = None

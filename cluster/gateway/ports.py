@@ -1,20 +1,21 @@
 """The ports of the gateway, taken by the node when it starts.
 
-So a port that is in use is found at once, and stays the node's while the gateway is started again.
+Their sockets listen already, and the gateway inherits them. So a port that is in use is found at
+once, and stays the node's while the gateway is started again.
 """
 
 from __future__ import annotations
 
 import importlib.util
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import structlog
 
 from cluster.config import Config
 from cluster.config.model import DEFAULT
-from cluster.listening import listen, places_of, reserve
+from cluster.listening import listen, places_of
 from cluster.place import Place, place_of_grpc, place_of_rest
 from taskq.cli.install import install_command
 
@@ -37,15 +38,6 @@ class GatewayPort(NamedTuple):
     sockets: Sequence[socket.socket] = ()
     address: str = ""
 
-    @property
-    def names(self) -> tuple[str, ...]:
-        """Each socket's own address, "host:port"."""
-        names = []
-        for one in self.sockets:
-            host, port, *_ = one.getsockname()
-            names.append(f"[{host}]:{port}" if one.family == socket.AF_INET6 else f"{host}:{port}")
-        return tuple(names)
-
     def close(self) -> None:
         """Gives the port back."""
         for one in self.sockets:
@@ -53,30 +45,20 @@ class GatewayPort(NamedTuple):
 
 
 async def take_rest(config: Config) -> GatewayPort:
-    """The port for REST: its sockets listen already, and the gateway inherits them."""
+    """The port for REST."""
     if not config.api.enable_rest:
         return GatewayPort()
-    return await _take("REST", REST_MODULES, config, place_of_rest(config), _listen)
+    return await _take("REST", REST_MODULES, config, place_of_rest(config))
 
 
 async def take_grpc(config: Config) -> GatewayPort:
-    """The port for gRPC, which opens sockets of its own: these keep others away."""
+    """The port for gRPC."""
     if not config.api.enable_grpc:
         return GatewayPort()
-    return await _take("gRPC", GRPC_MODULES, config, place_of_grpc(config), reserve)
+    return await _take("gRPC", GRPC_MODULES, config, place_of_grpc(config))
 
 
-def _listen(places: Sequence[tuple[int, tuple[object, ...]]], port: int) -> list[socket.socket]:
-    return listen(places, port, BACKLOG)
-
-
-async def _take(
-    name: str,
-    modules: Sequence[str],
-    config: Config,
-    place: Place,
-    open_: Callable[..., list[socket.socket]],
-) -> GatewayPort:
+async def _take(name: str, modules: Sequence[str], config: Config, place: Place) -> GatewayPort:
     """A port that is in use is left out with a warning if nobody has set it. Raises PortTaken."""
     missing = [one for one in modules if importlib.util.find_spec(one) is None]
     if missing:
@@ -84,7 +66,7 @@ async def _take(
         log.warning(f"{name} is not served", missing=missing, command=command)
         return GatewayPort()
     try:
-        sockets = open_(await places_of(place.host, place.port), place.port)
+        sockets = listen(await places_of(place.host, place.port), place.port, BACKLOG)
     except OSError as error:
         why = place.obstacle(error)
         if config.source(place.port_key) != DEFAULT:

@@ -132,7 +132,7 @@ class Gateway:
         return status
 
     def _start(self, channel: socket.socket) -> subprocess.Popen[bytes]:
-        descriptors = [channel.fileno(), *(one.fileno() for one in self._rest.sockets)]
+        descriptors = [one.fileno() for one in (channel, *self._rest.sockets, *self._grpc.sockets)]
         numbers = map(str, (channel.fileno(), os.getpid()))
         return subprocess.Popen(
             [sys.executable, "-P", "-m", "cluster.gateway.server", *numbers],
@@ -154,7 +154,7 @@ class Gateway:
             auth_enabled=config.auth.enabled,
             page_secrets=page_secrets(config),
             rest=tuple(one.fileno() for one in self._rest.sockets),
-            grpc=self._grpc.names,
+            grpc=tuple(one.fileno() for one in self._grpc.sockets),
             webhooks=config.webhooks,
         )
 

@@ -13,9 +13,8 @@ from cluster.config.webhooks import Webhooks
 class GatewaySettings(BaseModel):
     """See the module. Of keys the gateway knows only what clients send.
 
-    `rest`: descriptors of the sockets that listen for REST, which the process has inherited.
+    `rest`, `grpc`: descriptors of the sockets that listen, which the process has inherited.
     `page_secrets` seal the cookies of the page, and open nothing else.
-    `grpc`: addresses where gRPC is to listen; the node keeps others away from them.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -27,7 +26,7 @@ class GatewaySettings(BaseModel):
     auth_enabled: bool
     rest: tuple[int, ...]
     page_secrets: tuple[str, ...] = Field(repr=False)
-    grpc: tuple[str, ...]
+    grpc: tuple[int, ...]
     webhooks: Webhooks = Webhooks()
 
     @field_serializer("webhooks")

@@ -2,29 +2,38 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
-from urllib.parse import unquote
-
-import grpc
-
 from cluster.gateway.broker import Caller
-
-# What gRPC tells of a call.
-Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
+from cluster.gateway.grpc.relay import Connection, Relay
+from cluster.gateway.grpc.statuses import Context
+from cluster.gateway.keys import KeyCheck
+from taskq.errors import ErrorCode, PermissionDenied
 
 SCHEME = "bearer "
 
 
-def caller_of(context: Context) -> Caller:
-    """The client of a call."""
-    key = None
-    for name, value in context.invocation_metadata() or ():
-        if name == "authorization" and str(value).lower().startswith(SCHEME):
-            key = str(value)[len(SCHEME) :].strip()
-    return Caller(key, address_of(context.peer()))
+class Callers:
+    """Identifies the client of a call. It reads no message."""
 
+    def __init__(self, relay: Relay, keys: KeyCheck) -> None:
+        self._relay = relay
+        self._keys = keys
 
-def address_of(peer: str) -> str:
-    """ "host:port" of a peer as gRPC names it, such as "ipv6:%5B::1%5D:50111"."""
-    family, _, address = unquote(peer).partition(":")
-    return address if family in ("ipv4", "ipv6") else peer
+    def connection_of(self, context: Context) -> Connection:
+        """The connection of a call. Raises PermissionDenied if it bypassed the port."""
+        connection = self._relay.connection_of(context.peer())
+        if connection is None:
+            text = "calls must be sent to the gRPC port (api.grpc_port)"
+            raise PermissionDenied(ErrorCode.PERMISSION_DENIED, text)
+        return connection
+
+    async def admit(self, context: Context) -> Caller:
+        """The client of a call, if its key is valid. Raises what `KeyCheck.check` raises."""
+        connection = self.connection_of(context)
+        key = None
+        for name, value in context.invocation_metadata() or ():
+            if name == "authorization" and str(value).lower().startswith(SCHEME):
+                key = str(value)[len(SCHEME) :].strip()
+        caller = Caller(key, connection.address)
+        await self._keys.check(caller)
+        connection.is_trusted = True
+        return caller

@@ -2,68 +2,155 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from functools import partial
 from typing import Any
 
 import grpc
 
 from cluster.gateway.broker import TIMEOUT_SECS, Broker, Caller
-from cluster.gateway.grpc.caller import Context, caller_of
-from cluster.gateway.grpc.messages import (
-    BadField,
-    batch_message_of,
-    class_of,
-    command_of,
-    message_of,
-)
+from cluster.gateway.grpc.caller import Callers
+from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of, message_of
+from cluster.gateway.grpc.replies import MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
+from cluster.gateway.grpc.requests import first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
-from cluster.gateway.grpc.statuses import abort
+from cluster.gateway.grpc.statuses import Context, abort, node_stops
 from cluster.gateway.ids import with_ids
-from taskq.commands import ClaimTask
-from taskq.errors import InvalidRequest, TaskqError
-from taskq.registry import Message
-from taskq.results import BatchReply
+from taskq.commands import ClaimTask, Nack
+from taskq.errors import OutcomeUnknown, TaskqError
+from taskq.messages.maps import GetKeys
+from taskq.registry import Message, Sort
+from taskq.results import BatchReply, Claimed
 from taskq.telemetry.trace_context import carrying, context_of
 
 # At least this long a request may take, however short the client's deadline is. Seconds.
 TIMEOUT_SECS_MIN = 0.01
+# The gateway gives up a little before the client does, by this share of the time and at most so
+# many seconds. The client then learns whether its call was carried out.
+EARLY_SHARE, EARLY_SECS_MAX = 0.1, 0.25
+# Workers whose claims are known to overflow a message.
+CLAIM_SIZES_KEPT = 1000
 
 
 class Calls:
-    """See the module. `handlers` has them by name, for the server."""
+    """See the module. `handlers` has them by name, for the server. A request must arrive within
+    `request_secs`."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, callers: Callers, request_secs: float) -> None:
         self._broker = broker
+        self._callers = callers
+        self._request_secs = request_secs
+        self._under_way: dict[asyncio.Timeout, Any] = {}  # with their commands
+        self._is_stopping = False
+        self._claim_sizes: dict[bytes, int] = {}
+        # The library reads the message of a unary call before the handler runs, but not that of a
+        # stream. Clients see no difference.
         self.handlers = {
-            row.name: grpc.unary_unary_rpc_method_handler(
-                self._handler_of(row),
-                request_deserializer=class_of(name_of(row.shape)).FromString,
-                response_serializer=class_of(reply_name(row)).SerializeToString,
-            )
+            row.name: grpc.stream_unary_rpc_method_handler(partial(self._handle, row))
             for row in rows()
         }
 
-    def _handler_of(self, row: Message) -> Callable[[Any, Any], Awaitable[Any]]:
-        async def handle(request: Any, context: Context) -> Any:
-            caller = caller_of(context)
-            try:
-                reply = await self._carry_out(caller, row, request, context)
-            except BadField as error:
-                await abort(context, InvalidRequest("INVALID_REQUEST", str(error)))
-            except TaskqError as error:
-                await abort(context, error)
-            if isinstance(reply, BatchReply):
-                return batch_message_of(row, reply_name(row), reply.answers)
-            return message_of(reply)
+    def stop(self, secs: float) -> None:
+        """Refuses new calls, ends those that wait, and gives the others `secs` to finish."""
+        self._is_stopping = True
+        now = asyncio.get_running_loop().time()
+        for limit, command in self._under_way.items():
+            limit.reschedule(now if getattr(command, "wait_ms", 0) else now + secs)
 
-        return handle
+    async def _handle(self, row: Message, _requests: Any, context: Context) -> bytes:
+        try:
+            caller = await self._callers.admit(context)
+            command = await self._read(row, context)
+            return await self._until_stop(caller, row, command, context)
+        except TaskqError as error:
+            await abort(context, error)
 
-    async def _carry_out(self, caller: Caller, row: Message, request: Any, context: Context) -> Any:
+    async def _read(self, row: Message, context: Context) -> Any:
+        request = await first_message(context, class_of(name_of(row.shape)), self._request_secs)
         traced = context_of(context.invocation_metadata() or ())
-        command = carrying(with_ids(command_of(row.shape, request)), traced)
-        secs = TIMEOUT_SECS
-        if (remaining := context.time_remaining()) is not None:
-            # The broker adds the time that the command itself may wait.
-            secs = remaining - getattr(command, "wait_ms", 0) / 1000
-        late = self._broker.releaser(caller) if row.shape is ClaimTask else None
-        return await self._broker.call(caller, command, max(secs, TIMEOUT_SECS_MIN), late)
+        return carrying(with_ids(command_of(row.shape, request)), traced)
+
+    async def _until_stop(
+        self, caller: Caller, row: Message, command: Any, context: Context
+    ) -> bytes:
+        if self._is_stopping:
+            raise node_stops()
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._under_way[limit] = command
+                try:
+                    return await self._answer(caller, row, command, context)
+                finally:
+                    del self._under_way[limit]
+        except TimeoutError:
+            if row.sort is Sort.READ or row.shape is ClaimTask:  # its tasks are given back
+                raise node_stops() from None
+            text = f"{row.name}: the node is stopping; the call may have been carried out"
+            raise OutcomeUnknown(text) from None
+
+    async def _answer(self, caller: Caller, row: Message, command: Any, context: Context) -> bytes:
+        if row.shape is ClaimTask:
+            return await self._claim(caller, command, context)
+        while True:
+            reply = await self._broker.call(caller, command, _secs_for(command, context))
+            if isinstance(reply, BatchReply):
+                message = batch_message_of(row, reply_name(row), reply.answers)
+            else:
+                message = message_of(reply)
+            data: bytes = message.SerializeToString()
+            if len(data) <= MESSAGE_SIZE_MAX:
+                return data
+            shorter = _asking_for_less(row, command, reply, fitting_count(message))
+            if shorter is None:
+                return with_cut_texts(message)
+            command = shorter
+
+    async def _claim(self, caller: Caller, command: ClaimTask, context: Context) -> bytes:
+        """Gives back the tasks that do not fit, and asks for fewer while they stay so large."""
+        sizes, worker_id = self._claim_sizes, command.worker_id
+        if worker_id in sizes:
+            command = command._replace(max_tasks=min(command.max_tasks, sizes[worker_id]))
+        release = self._broker.releaser(caller)
+        reply: Claimed = await self._broker.call(
+            caller, command, _secs_for(command, context), release
+        )
+        message = message_of(reply)
+        data: bytes = message.SerializeToString()
+        if len(data) <= MESSAGE_SIZE_MAX:
+            if reply.tasks and len(data) < MESSAGE_SIZE_MAX // 2:
+                sizes.pop(worker_id, None)
+            return data
+        count = sizes[worker_id] = fitting_count(message)
+        if len(sizes) > CLAIM_SIZES_KEPT:
+            del sizes[next(iter(sizes))]
+        # Before the reply, so that the worker's next claim finds them in their places.
+        nacks = [Nack(task.task_id, task.token) for task in reply.tasks[count:]]
+        try:
+            sent = (self._broker.call(caller, nack) for nack in nacks)
+            await asyncio.gather(*sent, return_exceptions=True)  # otherwise the leases expire
+        except asyncio.CancelledError:
+            release(reply)
+            raise
+        return bytes(message_of(Claimed(reply.tasks[:count], count)).SerializeToString())
+
+
+def _secs_for(command: Any, context: Context) -> float:
+    """The time-out for the broker, which adds the time that the command itself may wait."""
+    remaining = context.time_remaining()
+    if remaining is None:
+        return TIMEOUT_SECS
+    secs = remaining - getattr(command, "wait_ms", 0) / 1000
+    return float(max(secs - min(secs * EARLY_SHARE, EARLY_SECS_MAX), TIMEOUT_SECS_MIN))
+
+
+def _asking_for_less(row: Message, command: Any, reply: Any, count: int) -> Any:
+    """The question for the first `count` items of a reply; None if there is no shorter one."""
+    if row.shape is GetKeys and count < len(reply.pairs):
+        # A key may be named more than once, so find the place of each pair in turn.
+        place = 0
+        for pair in reply.pairs[:count]:
+            place = command.keys.index(pair.key, place) + 1
+        return command._replace(keys=command.keys[:place])
+    if row.sort is Sort.READ and getattr(command, "limit", 1) > 1:
+        return command._replace(limit=min(count, command.limit - 1))
+    return None

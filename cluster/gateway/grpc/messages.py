@@ -7,7 +7,7 @@ that reflection can describe the service.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import Any
 from uuid import UUID
 
@@ -28,7 +28,7 @@ from cluster.gateway.grpc.schema import (
     shapes,
     states,
 )
-from taskq.errors import Refusal
+from taskq.errors import ErrorCode, InvalidRequest, Refusal
 from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, kinds_of
 from taskq.protocol.revive import revive
 from taskq.registry import Message
@@ -43,8 +43,11 @@ _SCALARS = {
 }
 
 
-class BadField(Exception):
+class BadField(InvalidRequest):
     """A field has an invalid value; the text names it."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(ErrorCode.INVALID_REQUEST, text)
 
 
 def describe() -> FileDescriptorProto:
@@ -156,8 +159,7 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
         case Maybe(inner):
             return _from_protobuf(name, inner)
         case ListOf(inner):
-            convert = _from_protobuf(name, inner)
-            return lambda values: [convert(one) for one in values]
+            return partial(_list_of, name, kind.count_max, _from_protobuf(name, inner))
         case Record():
             return lambda message: command_of(kind.shape, message)
         case MapOf():
@@ -165,6 +167,12 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
     if isinstance(kind, Id):
         return lambda text: _id_of(name, text)
     return lambda value: value
+
+
+def _list_of(name: str, count_max: int, convert: Callable[[Any], Any], values: Any) -> list[Any]:
+    if len(values) > count_max:
+        raise BadField(f"{name}: must have at most {count_max} items, got {len(values)}")
+    return [convert(one) for one in values]
 
 
 def _id_of(name: str, text: str) -> bytes:

@@ -1,20 +1,31 @@
-"""How a refusal looks in gRPC: a status, and the wire's code word in the trailing metadata."""
+"""How an error looks in gRPC: a status, and the protocol's error code in the trailing metadata.
+
+Every error of the gateway has a code. The client's library uses the same statuses for its own
+errors, such as a broken connection, and those say nothing about whether the call was carried out.
+"""
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Any, NoReturn, TypeAlias
 
+import grpc
 from grpc import StatusCode
 
-from cluster.gateway.grpc.caller import Context
-from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, RequestRefused, TaskqError
+from taskq.errors import ConnectionFailed, ErrorCode, RequestRefused, TaskqError, Unavailable
+
+# What gRPC tells a handler about its call.
+Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 CODE_KEY = "taskq-error"
 RETRY_KEY = "retry-after-ms"
 UNKNOWN_OUTCOME = "OUTCOME_UNKNOWN"
+# Clients accept 8 KiB of metadata. The text is part of it, and each byte may take three there.
+TEXT_SIZE_MAX = 2048
+# When a client whose call the gateway has ended should try again.
+RETRY_SECS = 0.5
 
 # Clients repeat UNAVAILABLE by themselves. It stands only for what was certainly not carried out.
-STATUSES = {
+STATUSES: dict[str, StatusCode] = {
     ErrorCode.INVALID_REQUEST: StatusCode.INVALID_ARGUMENT,
     ErrorCode.UNSUPPORTED_VERSION: StatusCode.INTERNAL,
     ErrorCode.UNKNOWN_MESSAGE: StatusCode.UNIMPLEMENTED,
@@ -40,20 +51,37 @@ STATUSES = {
 }
 
 
-async def abort(context: Context, error: TaskqError) -> NoReturn:
-    """Ends the call with what went wrong."""
-    metadata: list[tuple[str, str]] = []
+def node_stops() -> Unavailable:
+    """The error of a call that was not carried out because the node is stopping."""
+    return Unavailable(ErrorCode.UNAVAILABLE, "the node is stopping", RETRY_SECS)
+
+
+def status_of(error: TaskqError) -> tuple[StatusCode, str, tuple[tuple[str, str], ...]]:
+    """The status, text and trailing metadata of an error."""
     if isinstance(error, RequestRefused):
-        status, text = STATUSES.get(ErrorCode(error.code), StatusCode.UNKNOWN), error.message
-        metadata = [(CODE_KEY, str(error.code))]
+        # Whatever a newer node's code means, the request was not carried out.
+        status = STATUSES.get(str(error.code), StatusCode.FAILED_PRECONDITION)
+        text, metadata = error.message, [(CODE_KEY, str(error.code))]
         if error.retry_after:
             metadata.append((RETRY_KEY, str(round(error.retry_after * 1000))))
     elif isinstance(error, ConnectionFailed):
         status, text = StatusCode.UNAVAILABLE, str(error)
-    elif isinstance(error, OutcomeUnknown):
-        status, text = StatusCode.UNKNOWN, str(error)
-        metadata = [(CODE_KEY, UNKNOWN_OUTCOME)]
+        metadata = [(CODE_KEY, ErrorCode.UNAVAILABLE.value)]
     else:
-        status, text = StatusCode.INTERNAL, str(error)
-    await context.abort(status, text, tuple(metadata))
+        status, text, metadata = StatusCode.UNKNOWN, str(error), [(CODE_KEY, UNKNOWN_OUTCOME)]
+    return status, _shortened(text), tuple(metadata)
+
+
+async def abort(context: Context, error: TaskqError) -> NoReturn:
+    """Ends the call with an error."""
+    await context.abort(*status_of(error))
     raise AssertionError("abort raises")
+
+
+def _shortened(text: str) -> str:
+    """Keeps both ends: the first names the field, and the last often says what to do."""
+    data = text.encode("utf-8", "replace")
+    if len(data) > TEXT_SIZE_MAX:
+        half = TEXT_SIZE_MAX // 2
+        data = data[:half] + b" ... " + data[-half:]
+    return data.decode("utf-8", "ignore")

@@ -9,17 +9,19 @@ lease while the stream is open, and is released when it breaks.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from uuid import UUID
 
+import grpc
 import structlog
 
 from cluster.gateway.broker import Broker
-from cluster.gateway.grpc.caller import Context, caller_of
-from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
-from cluster.gateway.grpc.statuses import abort
+from cluster.gateway.grpc.caller import Callers
+from cluster.gateway.grpc.messages import class_of, command_of, message_of
+from cluster.gateway.grpc.requests import decode, first_message
+from cluster.gateway.grpc.statuses import RETRY_SECS, Context, abort, node_stops
 from cluster.gateway.node_client import NodeClient
 from taskq.client.calls.belief import doubted
 from taskq.client.leases.heartbeats import WorkerLost
@@ -33,10 +35,12 @@ from taskq.errors import (
     InvalidRequest,
     Refusal,
     RequestRefused,
+    StaleToken,
     TaskqError,
     Unavailable,
     refuse,
 )
+from taskq.limits import MIB
 from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask, TaskState
 
@@ -46,12 +50,19 @@ log = structlog.get_logger(__name__)
 HEARTBEAT_SECS = 5.0
 # If the node gets no answer from the cluster for so long, the stream ends: another node may work.
 SILENCE_SECS_MAX = 60.0
-# When a client whose stream was ended should try again.
-RETRY_SECS = 0.5
 # Tasks that one stream may hold.
 CREDIT_MAX = 1000
+# Events that a worker may leave unread before its own messages are left unread, too.
+EVENTS_MAX = 4 * CREDIT_MAX
 # For the last results, and then for deregistering. After that the leases expire.
 END_SECS = 2.0
+# For the last answers of a stream that ends with an error.
+LAST_ANSWERS_SECS = 0.2
+# Bytes that wait in the gateway, in each direction. Above it no task is claimed for a worker that
+# does not read, and no message is read while the cluster has not answered the ones before.
+WAITING_SIZE_MAX = 8 * MIB
+# What a waiting message costs beside its own bytes.
+_OVERHEAD_SIZE = 2048
 
 _STEPS = {
     "result": TaskResult,
@@ -65,26 +76,29 @@ _STEPS = {
 class Work:
     """Makes a `Stream` for each call."""
 
-    def __init__(self, broker: Broker, stopping: asyncio.Event) -> None:
+    def __init__(
+        self, broker: Broker, callers: Callers, request_secs: float, stopping: asyncio.Event
+    ) -> None:
         self._broker = broker
+        self._callers = callers
+        self._request_secs = request_secs
         self._stopping = stopping
 
-    async def serve(self, requests: AsyncIterator[Any], context: Context) -> None:
+    async def serve(self, _requests: Any, context: Context) -> None:
         """One stream, from its first message to its end."""
-        begin = None
-        async for first in requests:
-            begin = first.begin if first.WhichOneof("step") == "begin" else None
-            break
-        if begin is None or not begin.queues:
-            text = "begin: the first message must name the worker's queues"
-            await abort(context, InvalidRequest("INVALID_REQUEST", text))
-        client = NodeClient(self._broker, caller_of(context))
         try:
-            await Stream(client, begin, context).run(requests, self._stopping)
+            caller = await self._callers.admit(context)
+            first = await first_message(context, class_of("WorkRequest"), self._request_secs)
+            if not first.begin.queues:
+                text = "begin: the first message must name the worker's queues"
+                raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
+            client = NodeClient(self._broker, caller)
+            try:
+                await Stream(client, first.begin, context).run(self._stopping)
+            finally:
+                await client.close()
         except TaskqError as error:
             await abort(context, error)
-        finally:
-            await client.close()
 
 
 class Stream:
@@ -99,7 +113,7 @@ class Stream:
         link = SessionLink(client, begin.name, concurrency, HEARTBEAT_SECS, lease_secs)
         self._worker_id = link.session.worker_id
         holder = Holder(
-            room=lambda: self._credits,
+            room=self._room,
             take=self._take,
             stop=self._stop,
             answered=self._answered,
@@ -107,27 +121,45 @@ class Stream:
             warn=lambda text: log.debug("a gRPC worker is waiting for the cluster", why=text),
         )
         self._keeper = Keeper(link, holder, begin.name, HEARTBEAT_SECS, SILENCE_SECS_MAX)
-        self._events: asyncio.Queue[Any] = asyncio.Queue()
+        self._events: asyncio.Queue[bytes] = asyncio.Queue()
+        self._unwritten_size = 0
+        self._task_size = _OVERHEAD_SIZE  # of the largest task of the last claim
+        # The sizes of the steps that the cluster has not answered, by the identity of the step.
+        self._unanswered: dict[int, int] = {}
+        self._unanswered_size = 0
+        self._may_read = asyncio.Event()
         self._credits = 0
         self._forwarded: set[asyncio.Future[Any]] = set()
         self._failure: asyncio.Future[TaskqError] = asyncio.Future()
 
-    async def run(self, requests: AsyncIterator[Any], stopping: asyncio.Event) -> None:
+    async def run(self, stopping: asyncio.Event) -> None:
         """Until the client ends the stream. Then releases what it holds. Raises TaskqError."""
+        writing = asyncio.create_task(self._write())
+        try:
+            await self._work(writing, stopping)
+        except TaskqError:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LAST_ANSWERS_SECS):
+                    await self._events.join()
+            raise
+        finally:
+            writing.cancel()
+            await asyncio.gather(writing, return_exceptions=True)
+
+    async def _work(self, writing: asyncio.Task[None], stopping: asyncio.Event) -> None:
         tasks: list[asyncio.Future[Any]] = []
         try:
             await self._keeper.register()
             self._put(begun=str(UUID(bytes=self._worker_id)))
             self._keeper.claim_from(self._queues)
-            ways = (self._read(requests), self._write(), stopping.wait(), self._failure)
-            tasks += map(asyncio.ensure_future, ways)
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            tasks += map(asyncio.ensure_future, (self._read(), stopping.wait(), self._failure))
+            done, _ = await asyncio.wait([*tasks, writing], return_when=asyncio.FIRST_COMPLETED)
             if self._failure.done():
                 raise self._failure.result()
             for task in done:
                 task.result()
             if stopping.is_set():
-                raise Unavailable(ErrorCode.UNAVAILABLE, "the node is stopping", RETRY_SECS)
+                raise node_stops()
         finally:
             for task in (*tasks, *self._forwarded):
                 task.cancel()
@@ -144,17 +176,30 @@ class Stream:
     # --- down ---------------------------------------------------------------------------------
 
     def _put(self, **event: Any) -> None:
-        self._events.put_nowait(class_of("WorkEvent")(**event))
+        data = class_of("WorkEvent")(**event).SerializeToString()
+        self._unwritten_size += len(data) + _OVERHEAD_SIZE
+        self._events.put_nowait(data)
 
     async def _write(self) -> None:
         while True:
-            await self._context.write(await self._events.get())
+            data = await self._events.get()
+            await self._context.write(data)
             self._events.task_done()
+            self._unwritten_size -= len(data) + _OVERHEAD_SIZE
+            self._may_read.set()
+            if self._credits and self._events.empty():
+                self._keeper.changed.set()
+
+    def _room(self) -> int:
+        free_size = WAITING_SIZE_MAX - self._unwritten_size
+        return max(0, min(self._credits, -(-free_size // self._task_size)))
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
         self._credits -= len(tasks)
+        self._task_size = max((len(task.payload) for task in tasks), default=0) + _OVERHEAD_SIZE
         for task in tasks:
             self._put(task=message_of(task))
+            self._keeper.held[task.token].task = task._replace(payload=b"")
 
     def _stop(self, task: ClaimedTask, is_lost: bool) -> None:
         if is_lost:
@@ -164,8 +209,12 @@ class Stream:
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
         self._answer(report, answer, was_repeated=holding.was_repeated)
+        if isinstance(answer, TaskqError) and not isinstance(answer, StaleToken):
+            # Such as RESULT_TOO_LARGE: the task is still the worker's, which may report again.
+            self._keeper.resume(report.token)
 
     def _answer(self, step: Report | ExtendLease, answer: Answer, *, was_repeated: bool) -> None:
+        self._unanswered_size -= self._unanswered.pop(id(step))
         event = class_of("WorkAnswer")(task_id=str(UUID(bytes=step.task_id)), token=step.token)
         if isinstance(answer, RequestRefused):
             refusal = Refusal(str(answer.code), answer.message, round(answer.retry_after * 1000))
@@ -176,30 +225,42 @@ class Stream:
         else:
             event.state = answer
         self._put(answer=event)
+        self._may_read.set()
 
     # --- up -----------------------------------------------------------------------------------
 
-    async def _read(self, requests: AsyncIterator[Any]) -> None:
+    async def _read(self) -> None:
         """Until the client says no more, and has heard what became of its last steps."""
-        async for request in requests:
-            step = request.WhichOneof("step")
-            if step == "credits":
-                self._add_credits(request.credits)
-            elif step in _STEPS:
-                self._take_step(_command_of(_STEPS[step], getattr(request, step)))
-            else:
-                text = f"step: {step or 'an empty message'} is not allowed here"
-                raise InvalidRequest("INVALID_REQUEST", text)
+        while (data := await self._context.read()) is not grpc.aio.EOF:
+            self._take_request(decode(class_of("WorkRequest"), data), len(data))
+            del data
+            # Unread tasks must not stop the reading: a worker may send before it receives.
+            while self._unanswered_size > WAITING_SIZE_MAX or self._events.qsize() > EVENTS_MAX:
+                self._may_read.clear()
+                await self._may_read.wait()
         self._keeper.claim_from()
         await self._keeper.flush(None)
         if self._forwarded:
             await asyncio.wait(self._forwarded)
         await self._events.join()
 
+    def _take_request(self, request: Any, size: int) -> None:
+        name = request.WhichOneof("step")
+        if name == "credits":
+            self._add_credits(request.credits)
+        elif name in _STEPS:
+            step = command_of(_STEPS[name], getattr(request, name))
+            self._unanswered[id(step)] = size + _OVERHEAD_SIZE
+            self._unanswered_size += size + _OVERHEAD_SIZE
+            self._take_step(step)
+        else:
+            text = f"step: {name or 'an empty message'} is not allowed here"
+            raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
+
     def _add_credits(self, count: int) -> None:
         if count < 1 or self._credits + self._keeper.held.unfinished_count() + count > CREDIT_MAX:
             text = f"credits: must be at least 1, and at most {CREDIT_MAX} with the tasks held"
-            raise InvalidRequest("INVALID_REQUEST", text)
+            raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
         self._credits += count
         self._keeper.changed.set()
 
@@ -217,10 +278,3 @@ class Stream:
         if not sent.cancelled():
             answer: Any = sent.exception() or getattr(sent.result(), "state", TaskState.LEASED)
             self._answer(step, answer, was_repeated=False)
-
-
-def _command_of(shape: Any, message: Any) -> Any:
-    try:
-        return command_of(shape, message)
-    except BadField as error:
-        raise InvalidRequest("INVALID_REQUEST", str(error)) from None

@@ -28,7 +28,8 @@ COUNT_MAX = 2
 # A backup is closed if nothing of it was read for this time. Seconds.
 IDLE_SECS = 30.0
 # A chunk ends with a whole pair, which may fill a frame. So chunks are sent in pieces of this size.
-PIECE_SIZE = 4 * MIB
+# With its other fields a piece fits into the 4 MiB that gRPC clients accept by default.
+PIECE_SIZE = 3 * MIB
 RETRY_AFTER_MS = 5_000
 
 

@@ -1,6 +1,6 @@
 """The leases that a worker holds, and when its next heartbeat is due; without a clock or I/O.
 
-    claimed --> OPEN --> SENDING --> (answered: gone)
+    claimed --> OPEN <--> SENDING --> (answered: gone)
                   |
                   +--> LOST --> (its run has ended: gone)
 
@@ -85,6 +85,13 @@ class Held(dict[int, Holding]):
         holding.phase = Phase.SENDING
         self.sending_count += 1
         return True
+
+    def resume(self, token: int) -> Holding:
+        """A report was refused, and the run goes on."""
+        holding = self[token]
+        holding.phase, holding.was_repeated = Phase.OPEN, False
+        self.sending_count -= 1
+        return holding
 
     def forget(self, token: int) -> None:
         """The task is no longer the worker's. If its lease is still valid, it will expire."""

@@ -207,6 +207,13 @@ class Keeper:
         self._reports.put(report)
         return True
 
+    def resume(self, token: int) -> None:
+        """Keeps the lease of a task whose report was refused, so that the holder can report again.
+        Only the holder's `answered` may call it."""
+        holding = self.held.resume(token)
+        if holding.cancel_requested:
+            self._holder.stop(holding.task, False)
+
     def forget(self, token: int) -> None:
         """Drops an unreported task. If its lease is still valid, it will expire."""
         self.held.forget(token)

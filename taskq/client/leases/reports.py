@@ -15,7 +15,7 @@ from typing import Any
 
 from taskq.client.calls.batch import outcome_batches
 from taskq.client.leases.contact import FAILURES, Contact, is_temporary
-from taskq.client.leases.held import Held
+from taskq.client.leases.held import Held, Phase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.link import WorkerLink
 from taskq.commands import Nack, TaskResult
@@ -110,10 +110,10 @@ class Reports:
             if isinstance(answer, FAILURES) and is_temporary(answer):
                 holding.was_repeated = True
                 repeats.append((report, answer))
-            elif (instead := answered(holding, report, answer)) is None:
-                held.forget(report.token)
-            else:
+            elif (instead := answered(holding, report, answer)) is not None:
                 self.put(instead)
+            elif holding.phase is Phase.SENDING:  # otherwise the holder has resumed the run
+                held.forget(report.token)
         self._changed.set()
         if repeats:
             await self._contact.pause(repeats[0][1])

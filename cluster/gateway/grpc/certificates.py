@@ -1,8 +1,4 @@
-"""Where gRPC listens, and the certificates that it shows.
-
-The node holds the port with sockets that are bound and do not listen, because gRPC opens its own.
-Both allow the other (SO_REUSEPORT), and no other program gets in between.
-"""
+"""The certificates that the gRPC port presents."""
 
 from __future__ import annotations
 
@@ -11,14 +7,11 @@ from pathlib import Path
 from typing import cast
 
 import grpc
-import structlog
 
 from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.watched_files import WatchedFiles
 from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
-
-log = structlog.get_logger(__name__)
 
 
 class GrpcCertificates:
