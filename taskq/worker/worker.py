@@ -152,13 +152,15 @@ class Worker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ending = asyncio.Event()
         self._error: TaskqError | None = None  # why it ends, unless it was asked to
+        self._was_told_to_stop = False  # by `stop`
         self._is_hurried = False  # it does not wait for running tasks
         self._is_killing = False  # runs that end from now on were cut short
 
     # --- from outside -----------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Works until SIGTERM, SIGINT or SIGHUP; a second signal makes it quick. Blocks.
+        """Works until SIGTERM, SIGINT or SIGHUP, or until an operator stops it; a second signal
+        makes it quick. Blocks.
 
         If the program has not configured logging, log lines go to standard error. Raises
         WorkerLost, WorkerError (the function cannot be loaded), or the error with which the cluster
@@ -186,10 +188,17 @@ class Worker:
 
         To be called on the worker's loop.
         """
-        if self._ending.is_set():
+        if self._was_told_to_stop or self._error is not None:
             self._hurry()
         else:
+            self._was_told_to_stop = True
             _log.info("Stopping: waiting for running tasks. Signal again to release them now.")
+            self._ending.set()
+
+    def _dismissed(self) -> None:
+        """Drains as after a first signal. A supervisor's SIGTERM may follow, and does not hurry."""
+        if not self._ending.is_set():
+            _log.info("An operator has stopped this worker: waiting for running tasks.")
             self._ending.set()
 
     def _hurry(self) -> None:
@@ -245,6 +254,7 @@ class Worker:
             warn=_log.warning,
             hungry=self._is_hungry,
             usage=lambda: usage.sample(self._executor.child_pids()),
+            dismissed=self._dismissed,
         )
         self._keeper = keeper = Keeper(
             self._link, holder, self.name, self._interval_secs, self._inactivity_secs

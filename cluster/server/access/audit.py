@@ -7,6 +7,7 @@ never contains a key.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 from uuid import UUID
@@ -16,10 +17,13 @@ import structlog
 from cluster.config.groups import ApiKey
 from cluster.server.access.access import Grant
 from taskq.errors import Refusal
+from taskq.messages.actions import Acted, ActOnTasks
+from taskq.messages.search import Filter, filter_of
 from taskq.protocol.codec import Request
+from taskq.protocol.revive import revive
 from taskq.protocol.unpack import unpack
 from taskq.registry import MESSAGES, Role, Sort
-from taskq.results import BatchReply, MemberChange
+from taskq.results import BatchReply, MemberChange, Purged, TaskState
 
 log = structlog.get_logger("audit")
 
@@ -50,13 +54,27 @@ def note(
     name = request.message.name
     if name in _STEPS and not isinstance(value, Refusal):
         return last
-    fields = {key: _shown(field) for key, field in request.command._asdict().items()}
+    outcome = _outcome(request, value)
     # A field of the message may have the same name: then the value here wins.
-    told = {**fields, "who": grant.who, "client": address, **_outcome(request, value)}
+    told = {**_fields(request.command), "who": grant.who, "client": address, **outcome}
     line = {"request": name, **told}
-    if line != last:
+    # Two pages of one action, or of a purge, may look alike. Both have changed tasks.
+    if line != last or outcome.get("done") or outcome.get("cancelled"):
         log.info(name, **told)
     return line
+
+
+def _fields(command: Any) -> dict[str, Any]:
+    if type(command) is not ActOnTasks:
+        return {key: _shown(field) for key, field in command._asdict().items()}
+    fields: dict[str, Any] = {"action": command.action, "as_of_wall_ms": command.as_of_wall_ms}
+    if command.task_ids:
+        return {**fields, "task_ids": _shown(command.task_ids)}
+    wanted = filter_of(command)._asdict().items()
+    conditions = {key: one for key, one in wanted if one != Filter._field_defaults[key]}
+    if command.state is not None:
+        conditions["state"] = TaskState(command.state).name.lower()
+    return {**fields, "filter": conditions}
 
 
 def _outcome(request: Request, value: Any) -> dict[str, Any]:
@@ -64,14 +82,20 @@ def _outcome(request: Request, value: Any) -> dict[str, Any]:
         return {"outcome": "unknown", "why": "the client is gone"}
     if isinstance(value, Refusal):
         return {"outcome": "unknown" if value.unknown else value.code, "why": value.message}
-    if request.message.reply is MemberChange:
-        _, stage, *_ = unpack(value) if isinstance(value, bytes) else value
-        return {"outcome": stage}
-    if request.message.reply is not BatchReply:
+    shape = request.message.reply
+    if shape not in (MemberChange, Purged, Acted, BatchReply):
         return {"outcome": "done"}
-    (answers,) = unpack(value) if isinstance(value, bytes) else value
-    refused = sum(not accepted for accepted, _ in answers)
-    return {"outcome": "done", "done": len(answers) - refused, "refused": refused}
+    reply = revive(shape, unpack(value)) if isinstance(value, bytes) else value
+    if shape is MemberChange:
+        return {"outcome": reply.stage}
+    if shape is Purged:
+        return {"outcome": "done", "cancelled": reply.cancelled, "more": reply.more}
+    if shape is Acted:
+        skipped = dict(Counter(one.reason for one in reply.skipped))
+        more = reply.after is not None
+        return {"outcome": "done", "done": reply.done, "skipped": skipped, "more": more}
+    refused = sum(not accepted for accepted, _ in reply.answers)
+    return {"outcome": "done", "done": len(reply.answers) - refused, "refused": refused}
 
 
 def _shown(field: Any) -> Any:

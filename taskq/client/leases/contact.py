@@ -29,8 +29,15 @@ _OUTAGES = (ConnectionFailed, OutcomeUnknown, ProtocolError, Unavailable, OSErro
 _CROWDED = (ErrorCode.TOO_MANY_WORKERS, ErrorCode.TOO_MANY_CLAIMS)
 
 
+def is_dismissal(error: BaseException) -> bool:
+    """Whether a claim was refused because an operator has stopped the worker."""
+    return isinstance(error, RequestRefused) and error.code == ErrorCode.WORKER_STOPPING
+
+
 def is_temporary(error: BaseException) -> bool:
     """Whether the same request may succeed later."""
+    if is_dismissal(error):
+        return False
     if isinstance(error, RequestRefused) and (error.retry_after > 0 or error.code in _CROWDED):
         return True
     return isinstance(error, _OUTAGES)

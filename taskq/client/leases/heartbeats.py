@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from taskq.client.leases.contact import FAILURES, Contact
 from taskq.client.leases.held import Held
@@ -17,9 +18,18 @@ class WorkerLost(TaskqError):
 
 
 class Heartbeats:
-    """The heartbeats of one worker. `sooner` is set when the next has become due earlier."""
+    """The heartbeats of one worker. `sooner` is set when the next has become due earlier.
+    `dismiss` is called for each answer that asks the worker to stop."""
 
-    def __init__(self, link: WorkerLink, holder: Holder, held: Held, contact: Contact) -> None:
+    def __init__(
+        self,
+        link: WorkerLink,
+        holder: Holder,
+        held: Held,
+        contact: Contact,
+        dismiss: Callable[[], None],
+    ) -> None:
+        self._dismiss = dismiss
         self.sooner = asyncio.Event()
         self._link = link
         self._holder = holder
@@ -67,6 +77,8 @@ class Heartbeats:
                     self._holder.stop(task, True)
             for token in reply.cancel:
                 self.cancel(token)
+            if reply.stop:
+                self._dismiss()
 
     def cancel(self, token: int) -> None:
         """The cluster asks to cancel a run: in an answer, or by a message of its own."""

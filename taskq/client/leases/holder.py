@@ -35,3 +35,6 @@ class Holder(NamedTuple):
     hungry: Callable[[int], bool] | None = None
     # Processor use in thousandths of a core, and bytes of memory, for the list of workers.
     usage: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    # An operator has stopped the worker (`StopWorker`). The keeper claims no more, and keeps the
+    # leases. The holder should finish its tasks and end. Without this it only gets a warning.
+    dismissed: Callable[[], None] | None = None

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Any
 
 from taskq.client.leases.claims import WAIT_SECS, Claims
-from taskq.client.leases.contact import FAILURES, Contact
+from taskq.client.leases.contact import FAILURES, Contact, is_dismissal
 from taskq.client.leases.heartbeats import Heartbeats
 from taskq.client.leases.held import Held
 from taskq.client.leases.holder import Holder, Report
@@ -63,12 +63,13 @@ class Keeper:
         self._holder = holder
         self._wait_secs = min(WAIT_SECS, silence_secs_max / 2)
         self._registering = asyncio.Lock()
-        self._heartbeats = Heartbeats(link, holder, self.held, contact)
+        self._heartbeats = Heartbeats(link, holder, self.held, contact, self._dismiss)
         self._reports = Reports(link, holder, self.held, contact, self.changed, self.spawn, name)
         self._claims: dict[Queues, tuple[Claims, asyncio.Task[None]]] = {}
         self._withdrawal_count = 0  # of those that the cluster has not been told of
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._is_closed = False
+        self._is_dismissed = False
         link.on_cancel = self._heartbeats.cancel
         self.spawn(self._heartbeats.send_all(silence_secs_max))
         self.spawn(self._reports.send_outcomes())
@@ -140,7 +141,13 @@ class Keeper:
 
     async def _claim(self, queues: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
         began = self._contact.now()
-        tasks = await self._contact.repeat(self._link.claim, queues, count, wait_secs)
+        try:
+            tasks = await self._contact.repeat(self._link.claim, queues, count, wait_secs)
+        except TaskqError as error:
+            if not is_dismissal(error):
+                raise
+            self._dismiss()
+            return []
         if not tasks or began >= self._contact.resumed_at:
             return tasks
         # The answer may be old, and its tasks with other workers. A heartbeat tells.
@@ -161,8 +168,19 @@ class Keeper:
         tasks = self._hold(await self._link.claim([queue], 1, wait_secs, timeout_secs))
         return tasks[0] if tasks else None
 
+    def _dismiss(self) -> None:
+        """An operator has stopped the worker. The holder is told once."""
+        if self._is_dismissed:
+            return
+        self._is_dismissed = True
+        if self._holder.dismissed is None:
+            self._holder.warn("An operator has stopped this worker; it gets no more tasks.")
+        else:
+            self._holder.dismissed()
+
     def _room(self) -> int:
-        if self.held.sending_count >= REPORTS_AHEAD_MAX or self._reports.pause_count:
+        is_behind = self.held.sending_count >= REPORTS_AHEAD_MAX
+        if is_behind or self._reports.pause_count or self._is_dismissed:
             return 0
         return self._holder.room()
 

@@ -83,6 +83,13 @@ def is_stopping() -> bool:
     return any(code is not None and code is not False for code in codes)
 
 
+def begin_warm_shutdown() -> None:
+    """If this process is a worker, it finishes its tasks and exits with 0, as after SIGTERM."""
+    state: Any = sys.modules.get("celery.worker.state")
+    if state is not None and not is_stopping():
+        state.should_stop = 0
+
+
 def allow_mingle_and_gossip(driver_type: str) -> None:
     """Celery has a list of the transports with fan-out. Without mingle a new worker would not
     learn which tasks are revoked."""

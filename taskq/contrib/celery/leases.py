@@ -29,7 +29,7 @@ from taskq.client.leases.keeper import Keeper, Queues
 from taskq.client.leases.link import SessionLink
 from taskq.client.worker_session import completed
 from taskq.commands import Ack, Nack, TaskResult
-from taskq.contrib.celery.internals import is_stopping
+from taskq.contrib.celery.internals import begin_warm_shutdown, is_stopping
 from taskq.contrib.celery.location import Location
 from taskq.contrib.celery.members import Members
 from taskq.contrib.celery.options import Options
@@ -85,7 +85,13 @@ class Leases:
             # The cluster declares a worker dead after two intervals.
             link = SessionLink(self._client, self.name, self._prefetch or 1, lease / 2, lease)
             holder = Holder(
-                self._room, self._take, self._stop, self._answered, self._failed, _log.warning
+                room=self._room,
+                take=self._take,
+                stop=self._stop,
+                answered=self._answered,
+                failed=self._failed,
+                warn=_log.warning,
+                dismissed=self._dismissed,
             )
             self._keeper = Keeper(link, holder, self.name, lease / HEARTBEATS_PER_LEASE)
             self._keeper.spawn(self._release_when_halted())
@@ -254,6 +260,12 @@ class Leases:
         if isinstance(answer, TaskqError) and not isinstance(report, Nack):
             shown = _shown(holding.task)
             _log.warning("%s was not acknowledged, and may run again: %s", shown, answer)
+
+    def _dismissed(self) -> None:
+        _log.warning("An operator has stopped this worker; it gets no more messages.")
+        begin_warm_shutdown()
+        self._release_all()
+        self._wake()
 
     def _failed(self, error: TaskqError) -> None:
         self.error = error
