@@ -147,6 +147,13 @@ api:
   # Maximum number of connections to the REST port. Further connections are refused with
   # status 503. Allowed: an integer from 1 to 100000.
   #max_connections: 1000
+  # Maximum number of REST and gRPC calls that wait on this node, streams included. They do
+  # not count towards max_connections. Further ones are refused with status 429. Allowed: an
+  # integer from 1 to 40000.
+  #max_waiting_calls: 4000
+  # Maximum number of waiting calls of one API key, if auth.enabled is true. Allowed: an
+  # integer from 1 to 40000.
+  #max_waiting_calls_per_key: 1000
   # Maximum size of the headers of an HTTP request. Allowed: a size from 1KiB to 1MiB, such
   # as 1048576 or 1MiB.
   #header_size_max: 32KiB

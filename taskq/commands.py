@@ -126,6 +126,14 @@ class Ping(NamedTuple):
     """Keeps the connection open. Send it after a third of the idle time-out without a request."""
 
 
+@message(0x03, Sort.SESSION, reply=Done, scope=By.ANSWER)
+class Withdraw(NamedTuple):
+    """Ends the wait of a request on this connection. Unless its answer is on its way, that request
+    is refused with DEADLINE_EXCEEDED. Version 0.2.0 does not know this message."""
+
+    request_id: Annotated[Number, "id of a request with `wait_ms`"]
+
+
 # --- tasks ---------------------------------------------------------------------------------------
 
 

@@ -243,6 +243,16 @@ class Api(Group):
         1,
         100_000,
     )
+    max_waiting_calls: Whole = count(
+        4000,
+        "Maximum number of REST and gRPC calls that wait on this node, streams included. They do"
+        " not count towards max_connections. Further ones are refused with status 429.",
+        1,
+        40_000,
+    )
+    max_waiting_calls_per_key: Whole = count(
+        1000, "Maximum number of waiting calls of one API key, if auth.enabled is true.", 1, 40_000
+    )
     header_size_max: Size = size(
         32 * KIB, "Maximum size of the headers of an HTTP request.", KIB, MIB
     )

@@ -1,40 +1,32 @@
 """The gateway's way to its node: commands in, replies out, in the name of a client.
 
-One connection for each API key, which all clients with that key share. An act of an admin goes over
-a connection for its client alone, because the audit log names the address of the connection. The
-node checks the keys; nothing here knows which are valid.
+The node checks the keys; nothing here knows which are valid. A call is cancelled when its client
+hangs up. If it waits, it is then withdrawn from the node, and tasks that it claimed are released.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Collection
+from collections import Counter
+from collections.abc import Collection, Coroutine, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from cluster.gateway.channel import connect
-from taskq.client.network.address import Address, Target
-from taskq.client.network.credential import Credential
-from taskq.client.network.known_cluster import KnownCluster
+from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
+from cluster.gateway.settings import Bounds
+from cluster.gateway.waiting import Room
 from taskq.client.network.link import Link, Listener
-from taskq.commands import Nack
+from taskq.commands import ClaimTask, Nack, Ping
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.registry import MESSAGE_OF, Role
-from taskq.results import Claimed
+from taskq.results import FINAL_STATES, Claimed, TaskView
 
-# Connections to the node at once. The node counts them as it counts those of any client.
-LINK_COUNT_MAX = 200
-# Those among them whose key the node has not accepted yet. So a crowd of wrong keys, which the node
-# is slow to refuse, keeps nobody out who is in.
-NEW_COUNT_MAX = 50
-# One that was not used for so long is closed. Seconds.
-IDLE_SECS = 60.0
-LOOK_SECS = 15.0
 # As long as a client without a deadline of its own waits. Seconds.
 TIMEOUT_SECS = 30.0
-# What the address of a link would be. Links of the gateway go through the channel.
-_NODE = Target((Address("127.0.0.1", 1),))
+# Each event is written once for each stream.
+EVENT_STREAM_COUNT_MAX = 100
 
 
 class Caller(NamedTuple):
@@ -47,153 +39,221 @@ class Caller(NamedTuple):
 # The gateway itself. The node lets it do what producers and workers may, on every queue.
 GATEWAY = Caller(None, "")
 
+# What makes a claim the repeat of another: API key, worker and number.
+_ClaimName = tuple[str | None, bytes, int]
+
 
 def _address_of(caller: Caller) -> str:
     """What the node is told. No address means the gateway itself, which needs no key."""
     return "" if caller is GATEWAY else caller.address or "unknown"
 
 
-class _Shared:
-    """A link and how many calls use it. `accepted`: the node has answered on it."""
-
-    __slots__ = ("accepted", "calls", "link", "used_at")
-
-    def __init__(self, link: Link) -> None:
-        self.link = link
-        self.accepted = False
-        self.calls = 0
-        self.used_at = 0.0
-
-
 class Broker:
     """See the module. `channel`: to the node. `auth_enabled`: whether keys make a difference."""
 
-    def __init__(self, channel: socket.socket, *, auth_enabled: bool) -> None:
-        self._channel = channel
+    def __init__(
+        self, channel: socket.socket, *, auth_enabled: bool, bounds: Bounds | None = None
+    ) -> None:
+        bounds = bounds or Bounds()
         self._auth_enabled = auth_enabled
-        self._links: dict[Caller, _Shared] = {}  # those that were not used for longest first
-        self._sweeping: asyncio.TimerHandle | None = None
-        self._releasing: set[asyncio.Task[None]] = set()
+        self._links = Links(channel, bounds.request_count_max)
+        self._waiting, self._event_streams, self._workers = _rooms(bounds, keyed=auth_enabled)
+        self._claiming: Counter[_ClaimName] = Counter()  # claims whose clients are there
+        self._releasing: dict[_ClaimName, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.refused_count = 0  # waiting calls for which there was no place
+
+    @property
+    def waiting_count(self) -> int:
+        """Calls and streams that wait now."""
+        return self._waiting.count
 
     async def call(
         self,
         caller: Caller,
         command: Any,
         secs: float = TIMEOUT_SECS,
-        late: Callable[[Any], None] | None = None,
+        late: None = None,
     ) -> Any:
-        """The reply to a command of the registry. If the call is cancelled, a reply that comes all
-        the same goes to `late`.
+        """The reply to a command of the registry.
 
         Repeats by itself within `secs` seconds, to which the time is added that the command itself
         may wait. Raises what `taskq.Client` does: a subclass of RequestRefused, ConnectionFailed or
-        OutcomeUnknown."""
-        name = self._connection_of(caller, command)
-        shared = self._shared(name, _address_of(caller))
-        shared.calls += 1
+        OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place."""
+        if type(command) is not ClaimTask:
+            return await self._call(caller, command, secs)
+        name = self._claim_name(caller, command)
+        if name in self._releasing:  # a repeat must not get the tasks that are on their way back
+            await asyncio.wait({self._releasing[name]})
+        self._claiming[name] += 1
         try:
-            wait = getattr(command, "wait_ms", 0) / 1000
-            future = shared.link.send(command, secs + wait, late=late)
-            try:
-                reply = await future
-                shared.accepted = True
-                return reply
-            except PermissionDenied as error:
-                last = shared.calls == 1 and self._links.get(name) is shared
-                if last and error.code == ErrorCode.UNAUTHENTICATED:
-                    del self._links[name]
-                    shared.link.end()
-                raise
-            except asyncio.CancelledError:
-                # The reply may have come in the very round of the loop in which the caller went.
-                done = future.done() and not future.cancelled() and not future.exception()
-                if late is not None and done:
-                    late(future.result())
-                raise
+            return await self._call(caller, command, secs)
         finally:
-            shared.calls -= 1
-            shared.used_at = shared.link.loop.time()
+            self._claiming[name] -= 1
+            if not self._claiming[name]:
+                del self._claiming[name]
+
+    def releaser(self, _: Caller) -> None:
+        """Claims are released without it."""
+
+    async def _call(self, caller: Caller, command: Any, secs: float) -> Any:
+        if not getattr(command, "wait_ms", 0):
+            return await self._send(caller, command, secs)
+        if not self._links.is_accepted(self._name_of(caller, command)):
+            await self._send(caller, Ping(), secs)  # a wrong key gets no place
+        key = self.key_of(caller)
+        full = self._waiting.why_full(key)
+        if full is not None:
+            reply = await self._send(caller, command._replace(wait_ms=0), secs)
+            if _ends_the_wait(reply):
+                return reply
+            self.refused_count += 1
+            raise full
+        self._waiting.enter(key)
+        try:
+            return await self._send(caller, command, secs)
+        finally:
+            self._waiting.leave(key)
+
+    async def _send(self, caller: Caller, command: Any, secs: float) -> Any:
+        name = self._name_of(caller, command)
+        wait = getattr(command, "wait_ms", 0) / 1000
+        take = self._links.take_to_wait if wait else self._links.take
+        shared = take(name, _address_of(caller))
+        try:
+            try:
+                if wait or type(command) is ClaimTask:
+                    reply = await self._until_hung_up(caller, shared, command, secs + wait)
+                else:
+                    reply = await shared.link.send(command, secs)
+            finally:
+                shared.leave()
+        except PermissionDenied as error:
+            if error.code == ErrorCode.UNAUTHENTICATED:
+                self._links.refused(name)
+            raise
+        shared.accepted = True
+        return reply
+
+    async def _until_hung_up(
+        self, caller: Caller, shared: Shared, command: Any, secs: float
+    ) -> Any:
+        answer, withdraw = shared.link.send_withdrawable(command, secs)
+        try:
+            return await asyncio.shield(answer)
+        except asyncio.CancelledError:
+            withdraw()
+            shared.calls += 1  # until the node has answered
+            answer.add_done_callback(partial(self._answered_late, caller, shared, command))
+            raise
+
+    def _answered_late(
+        self, caller: Caller, shared: Shared, command: Any, answer: asyncio.Future[Any]
+    ) -> None:
+        shared.leave()
+        if answer.cancelled() or answer.exception() or type(command) is not ClaimTask:
+            return
+        name = self._claim_name(caller, command)
+        if name in self._claiming or name in self._releasing:
+            return  # the client has sent the claim again, and gets its tasks that way
+        self._releasing[name] = task = self.release(caller, answer.result())
+        task.add_done_callback(lambda _: self._releasing.pop(name))
+
+    def release(self, caller: Caller, claimed: Claimed) -> asyncio.Task[None]:
+        """Gives back tasks that their client will not get. That costs them no attempt."""
+        return self._spawn(self._release(caller, claimed))
+
+    async def _release(self, caller: Caller, claimed: Claimed) -> None:
+        async def release(nack: Nack) -> None:
+            with suppress(TaskqError):  # the lease ends by itself
+                await self._send(caller, nack, TIMEOUT_SECS)
+
+        await asyncio.gather(*(release(Nack(one.task_id, one.token)) for one in claimed.tasks))
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # --- streams ----------------------------------------------------------------------------------
+
+    def stream(self, caller: Caller) -> AbstractContextManager[None]:
+        """A place among the waiting calls, for a stream. Enter it after the key was checked.
+        Raises Unavailable with TOO_MANY_REQUESTS."""
+        return self._place(caller, self._waiting)
+
+    def event_stream(self, caller: Caller) -> AbstractContextManager[None]:
+        """As `stream`, for a stream of events."""
+        return self._place(caller, self._event_streams, self._waiting)
+
+    def worker_stream(self, caller: Caller) -> AbstractContextManager[None]:
+        """As `stream`, for one that has a connection of its own (`open`)."""
+        return self._place(caller, self._workers, self._waiting)
+
+    @contextmanager
+    def _place(self, caller: Caller, *rooms: Room) -> Iterator[None]:
+        key = self.key_of(caller)
+        full: Unavailable | None = next(filter(None, (one.why_full(key) for one in rooms)), None)
+        if full is not None:
+            self.refused_count += 1
+            raise full
+        for room in rooms:
+            room.enter(key)
+        try:
+            yield
+        finally:
+            for room in rooms:
+                room.leave(key)
 
     def open(self, caller: Caller, listeners: Collection[Listener]) -> Link:
         """A connection for one client alone, which ends it. `listeners` hear what the node sends by
         itself."""
-        key = caller.key if self._auth_enabled else None
-        return self._link(key, _address_of(caller), listeners)
+        return self._links.open(self.key_of(caller), _address_of(caller), listeners)
 
-    def releaser(self, caller: Caller) -> Callable[[Claimed], None]:
-        """The `late` of a claim: gives back what was claimed for a client that has gone."""
+    # --- names ------------------------------------------------------------------------------------
 
-        def release(reply: Claimed) -> None:
-            task = asyncio.get_running_loop().create_task(self._release(caller, reply))
-            self._releasing.add(task)
-            task.add_done_callback(self._releasing.discard)
+    def key_of(self, caller: Caller) -> str | None:
+        """The caller's key; None if keys make no difference."""
+        return caller.key if self._auth_enabled else None
 
-        return release
+    def _claim_name(self, caller: Caller, command: ClaimTask) -> _ClaimName:
+        return self.key_of(caller), command.worker_id, command.claim_number
 
-    async def _release(self, caller: Caller, reply: Claimed) -> None:
-        for task in reply.tasks:
-            try:
-                await self.call(caller, Nack(task.task_id, task.token))
-            except TaskqError:
-                return  # the lease ends by itself
-
-    def _connection_of(self, caller: Caller, command: Any) -> Caller:
-        """Which link takes it: callers that are equal share one."""
-        key = caller.key if self._auth_enabled else None
+    def _name_of(self, caller: Caller, command: Any) -> Name:
         if caller is GATEWAY:
             return caller
-        if MESSAGE_OF[type(command)].role is Role.ADMIN:
-            return Caller(key, _address_of(caller))
-        return Caller(key, "*")
-
-    def _shared(self, name: Caller, address: str) -> _Shared:
-        shared = self._links.pop(name, None)
-        if shared is None:
-            self._make_room()
-            shared = _Shared(self._link(name.key, address))
-        self._links[name] = shared
-        return shared
-
-    def _make_room(self) -> None:
-        new = {name: shared for name, shared in self._links.items() if not shared.accepted}
-        for crowd, most in ((new, NEW_COUNT_MAX), (self._links, LINK_COUNT_MAX)):
-            if len(crowd) < most:
-                continue
-            idle = next((name for name, shared in crowd.items() if not shared.calls), None)
-            if idle is None:
-                text = f"clients with {most} different keys are waiting for responses"
-                raise Unavailable(ErrorCode.TOO_MANY_CONNECTIONS, text, 1.0)
-            self._links.pop(idle).link.end()
-
-    def _link(self, key: str | None, address: str, listeners: Collection[Listener] = ()) -> Link:
-        if self._sweeping is None:
-            self._sweep()
-        return Link(
-            asyncio.get_running_loop(),
-            _NODE,
-            Credential(key, {}),
-            "gateway",
-            None,
-            listeners,
-            KnownCluster(),
-            stays=True,
-            reach=partial(connect, self._channel, address),
-        )
-
-    def _sweep(self) -> None:
-        """Closes what nobody uses."""
-        loop = asyncio.get_running_loop()
-        old = loop.time() - IDLE_SECS
-        for name, shared in list(self._links.items()):
-            if not shared.calls and shared.used_at < old:
-                del self._links[name]
-                shared.link.end()
-        self._sweeping = loop.call_later(LOOK_SECS, self._sweep)
+        is_audited = MESSAGE_OF[type(command)].role is Role.ADMIN
+        return self.key_of(caller), _address_of(caller) if is_audited else ANY_ADDRESS
 
     def stop(self) -> None:
         """Ends every connection. What is still under way fails."""
-        if self._sweeping is not None:
-            self._sweeping.cancel()
-        for shared in self._links.values():
-            shared.link.end()
-        self._links.clear()
+        self._links.stop()
+
+
+def _rooms(bounds: Bounds, *, keyed: bool) -> tuple[Room, Room, Room]:
+    """For all waiting calls, and for the event streams and the streams of workers among them."""
+
+    def room(what: str, in_all: tuple[int, str], per_key: tuple[int, str]) -> Room:
+        return Room(what, in_all, per_key if keyed else None)
+
+    in_all = bounds.waiting_count_max, "api.max_waiting_calls"
+    per_key = bounds.waiting_per_key_max, "api.max_waiting_calls_per_key"
+    events = EVENT_STREAM_COUNT_MAX, "a fixed limit"
+    connections = bounds.connection_count_max
+    return (
+        room("waiting calls", in_all, per_key),
+        room("event streams", in_all if keyed else events, events),
+        room(
+            "worker streams",
+            (max(1, connections * 3 // 4), "three quarters of broker.max_connections"),
+            (max(1, connections // 2), "half of broker.max_connections"),
+        ),
+    )
+
+
+def _ends_the_wait(reply: Any) -> bool:
+    """Whether the node would have given this reply at once to a call that waits."""
+    if type(reply) is TaskView:
+        return reply.state in FINAL_STATES
+    return bool(reply.tasks if type(reply) is Claimed else reply.pairs)

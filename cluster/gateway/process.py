@@ -25,7 +25,7 @@ import structlog
 from cluster.config import Config
 from cluster.gateway.channel import ChannelClosed, take_record
 from cluster.gateway.ports import GatewayPort, PortTaken, take_grpc, take_rest
-from cluster.gateway.settings import GatewaySettings
+from cluster.gateway.settings import Bounds, GatewaySettings
 
 log = structlog.get_logger(__name__)
 
@@ -156,6 +156,7 @@ class Gateway:
             rest=tuple(one.fileno() for one in self._rest.sockets),
             grpc=tuple(one.fileno() for one in self._grpc.sockets),
             webhooks=config.webhooks,
+            bounds=bounds_of(config),
         )
 
     def _take(self, channel: socket.socket, admit: Admit) -> None:
@@ -171,6 +172,16 @@ class Gateway:
         except ChannelClosed:
             loop.remove_reader(channel)
             self._ended.set()
+
+
+def bounds_of(config: Config) -> Bounds:
+    """The gateway's bounds, from the settings."""
+    return Bounds(
+        waiting_count_max=config.api.max_waiting_calls,
+        waiting_per_key_max=config.api.max_waiting_calls_per_key,
+        request_count_max=config.broker.max_requests_in_flight,
+        connection_count_max=config.broker.max_connections,
+    )
 
 
 def page_secrets(config: Config) -> tuple[str, ...]:

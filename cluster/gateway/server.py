@@ -44,7 +44,7 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     loop.add_reader(node, stopping.set)  # the node sends no more: it stops, or is gone
-    broker = Broker(node, auth_enabled=settings.auth_enabled)
+    broker = Broker(node, auth_enabled=settings.auth_enabled, bounds=settings.bounds)
     files = WatchedFiles(loop)
     try:
         certificates = certificates_of(settings.api)

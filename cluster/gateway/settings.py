@@ -6,8 +6,19 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_serializer
 
-from cluster.config.groups import Api, Monitoring
+from cluster.config.groups import Api, Broker, Monitoring
 from cluster.config.webhooks import Webhooks
+
+
+class Bounds(BaseModel):
+    """How many calls may wait, and what the node allows: requests on a connection, connections."""
+
+    model_config = ConfigDict(frozen=True)
+
+    waiting_count_max: int = Api().max_waiting_calls
+    waiting_per_key_max: int = Api().max_waiting_calls_per_key
+    request_count_max: int = Broker().max_requests_in_flight
+    connection_count_max: int = Broker().max_connections
 
 
 class GatewaySettings(BaseModel):
@@ -28,6 +39,7 @@ class GatewaySettings(BaseModel):
     page_secrets: tuple[str, ...] = Field(repr=False)
     grpc: tuple[int, ...]
     webhooks: Webhooks = Webhooks()
+    bounds: Bounds = Bounds()
 
     @field_serializer("webhooks")
     def _with_secrets(self, group: Webhooks) -> dict[str, Any]:

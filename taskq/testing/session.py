@@ -10,7 +10,7 @@ from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.protocol.codec import Rejected, Request
 from taskq.protocol.connection import ServerConnection
-from taskq.results import HelloReply, PingReply
+from taskq.results import Done, HelloReply, PingReply
 from taskq.testing.engine import CLUSTER_ID, NODE_ID, Engine, WaitingRequest
 
 # No client is dropped for silence: a test may be stopped in a debugger.
@@ -37,7 +37,7 @@ class MemorySession:
         self._hang_up = hang_up
         self._later = later
         self._connection = ServerConnection()
-        self._waiting: set[WaitingRequest] = set()
+        self._waiting: dict[WaitingRequest, Request] = {}
         self._closed = False
 
     def receive(self, data: bytes) -> None:
@@ -75,22 +75,33 @@ class MemorySession:
             self._greet(request)
         elif isinstance(command, commands.Ping):
             self._answer(request, PingReply(NODE_ID, 1))
+        elif isinstance(command, commands.Withdraw):
+            self._withdraw(command.request_id)
+            self._answer(request, Done())
         else:
             if isinstance(command, _OF_WORKERS):
                 self.workers.add(command.worker_id)
             self._carry_out(request)
+
+    def _withdraw(self, request_id: int) -> None:
+        for waiting, request in list(self._waiting.items()):
+            if request.request_id == request_id:
+                del self._waiting[waiting]
+                self._engine.drop(waiting)
+                text = "the request was withdrawn"
+                self._answer(request, refuse(ErrorCode.DEADLINE_EXCEEDED, text))
 
     def _carry_out(self, request: Request) -> None:
         waiting: WaitingRequest | None = None
 
         def answer(value: Any) -> None:
             if waiting is not None:
-                self._waiting.discard(waiting)
+                self._waiting.pop(waiting, None)
             self._answer(request, value)
 
         waiting = self._engine.take(request.command, request.deadline_ms, answer)
         if waiting is not None:
-            self._waiting.add(waiting)
+            self._waiting[waiting] = request
             secs = (waiting.until_ms - self._engine.elapsed_ms) / 1000
             expiring = waiting
             self._later(secs, lambda: self._engine.expire(expiring))

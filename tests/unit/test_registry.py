@@ -94,6 +94,7 @@ def test_a_name_with_a_unit_has_the_kind_for_it() -> None:
 CODES = {
     0x01: "Hello",
     0x02: "Ping",
+    0x03: "Withdraw",
     0x10: "SubmitTask",
     0x11: "SubmitTasks",
     0x12: "ClaimTask",

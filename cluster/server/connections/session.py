@@ -26,12 +26,14 @@ from cluster.server.requests.account import Account
 from cluster.server.requests.intake import answer_deferred, take, take_backlog
 from cluster.server.requests.quota import PROGRESS_SIZE
 from cluster.server.requests.requester import Handler, Tag
+from cluster.server.waiting.withdrawals import Withdrawals
 from taskq.commands import Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.primitives.packing import pack_array
 from taskq.protocol.codec import Rejected, Request, join_reply
 from taskq.protocol.connection import ServerConnection
 from taskq.registry import MESSAGE_OF
+from taskq.results import Done
 
 if TYPE_CHECKING:
     from cluster.server.connections.sessions import Sessions
@@ -54,6 +56,7 @@ class ClientSession(asyncio.Protocol):
         "_paused_by_node",
         "_progress",
         "_transport",
+        "_withdrawals",
         "account",
         "caller",
         "closed",
@@ -94,6 +97,7 @@ class ClientSession(asyncio.Protocol):
         self._progress = 0  # bytes of an incomplete frame since the last sign of life
         self._noted: Mapping[str, Any] | None = None  # the last line of the audit log
         self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
+        self._withdrawals: Withdrawals | None = None  # made with the first
         self.handlers: dict[int, Handler] = {HELLO: sessions.greet}
         self.deferred: deque[Tag] = deque()  # reads that wait until the peer has read
         self.parked: MutableSet[Any] = set()  # what `Waiting` keeps for this session
@@ -187,8 +191,15 @@ class ClientSession(asyncio.Protocol):
     # --- answers ----------------------------------------------------------------------------------
 
     def wants(self, tag: Tag) -> bool:
-        """Whether the client is still there."""
-        return not self.closed
+        """Whether the client is still there, and has not withdrawn the request."""
+        return not self.closed and (self._withdrawals is None or not self._withdrawals.has(tag))
+
+    def withdraw(self, tag: Tag) -> None:
+        """Carries out a `Withdraw`."""
+        if self._withdrawals is None:
+            self._withdrawals = Withdrawals(self)
+        self._withdrawals.add(tag.request.command.request_id, tag.arrival)
+        self.answer(tag, Done())
 
     def deliver(self, tag: Tag, value: Any) -> None:
         """Answers a request. If it was not carried out because this node does not lead, it goes to
@@ -204,6 +215,8 @@ class ClientSession(asyncio.Protocol):
         code = request.message.code
         if not self._end_request(request, value):
             return
+        if value is None and self._withdrawals is not None:
+            value = self._withdrawals.refusal(tag)
         frame = self._connection.reply(code, request.request_id, value)
         if type(value) is Refusal:
             self.sessions.counters.refuse(code, value.code)

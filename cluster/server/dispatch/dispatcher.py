@@ -116,6 +116,7 @@ class Dispatcher:
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
             commands.Ping: self._ping,
+            commands.Withdraw: _withdraw,
             commands.SubmitTask: self._submit,
             commands.SubmitTasks: self._submit_many,
             commands.ClaimTask: self._claim,
@@ -422,6 +423,11 @@ class Dispatcher:
         )
         self._on_failure(error)
         return refuse(ErrorCode.UNAVAILABLE, "the node cannot read its state", RETRY_AFTER_MS)
+
+
+def _withdraw(session: Any, tag: Tag) -> None:
+    """Only clients send it: other nodes have a message of their own."""
+    session.withdraw(tag)
 
 
 def _cost(request: Request) -> int:

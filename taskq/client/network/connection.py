@@ -18,7 +18,7 @@ from taskq.client.calls.joining import join, split
 from taskq.client.calls.outbox import Outbox
 from taskq.client.network.address import Address
 from taskq.client.network.tls import TLS_ALERT, UNHEARD, WANTS_TLS, TlsRefused, failure
-from taskq.commands import Ping
+from taskq.commands import Ping, Withdraw
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -132,6 +132,14 @@ class Connection(asyncio.Protocol):
         if not self._ended and all(self._in_flight.values()) and self._transport:
             self._pinged = self._loop.time()
             request_id, frame = self._wire.request(Ping())
+            self._enter(request_id, [])
+            self._transport.write(frame)
+
+    def withdraw(self, call: Call) -> None:
+        """Asks the node to end the wait of a call that is in flight here."""
+        waiting = [number for number, calls in self._in_flight.items() if call in calls]
+        if waiting and self._transport is not None:
+            request_id, frame = self._wire.request(Withdraw(waiting[0]))
             self._enter(request_id, [])
             self._transport.write(frame)
 

@@ -106,12 +106,32 @@ class Link:
         It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
         Cancelling it leaves everything else as it is. `late` gets a reply that comes after that.
         """
+        return self._start(command, timeout, bool(retry_full), late).future
+
+    def send_withdrawable(
+        self, command: Any, timeout: float
+    ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
+        """As `send`, with a function that ends the command's wait at the node. The future then ends
+        soon: with DEADLINE_EXCEEDED, or with the reply if there is one."""
+        call = self._start(command, timeout, False, None)
+
+        def withdraw() -> None:
+            if call.parks and not call.future.done():
+                call.command = call.command._replace(wait_ms=0)  # for attempts that follow
+                if call.connection is not None:
+                    call.connection.withdraw(call)
+
+        return call.future, withdraw
+
+    def _start(
+        self, command: Any, timeout: float, retry_full: bool, late: Callable[[Any], None] | None
+    ) -> Call:
         if self.closed:
             raise ConnectionFailed("the client is closed")
         loop = self.loop
         deadline = loop.time() + timeout
         future: asyncio.Future[Any] = loop.create_future()
-        call = Call(command, deadline, future, retry_full=bool(retry_full), late=late)
+        call = Call(command, deadline, future, retry_full=retry_full, late=late)
         self._deadlines.add(call, timeout)
         self._outbox.add(call)
         connection = self._connection
@@ -119,7 +139,7 @@ class Link:
             connection.wake()
         else:
             self._dial()
-        return future
+        return call
 
     @property
     def connected(self) -> bool:

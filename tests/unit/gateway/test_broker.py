@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cluster.gateway import broker as module
+from cluster.gateway import links as module
 from cluster.gateway.broker import GATEWAY, Broker, Caller
 from taskq.commands import GetStats, PauseQueue
 from taskq.errors import Unavailable

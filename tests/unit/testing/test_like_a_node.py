@@ -124,6 +124,7 @@ REQUESTS: list[Any] = [
     commands.AddMember("node2", "127.0.0.1:6380"),
     commands.RemoveMember("node1"),
     commands.Ping(),
+    commands.Withdraw(1),
 ]
 
 # What tells the nodes apart.

@@ -24,6 +24,7 @@ _BACKUP = "a backup belongs to one connection: `taskq backup`"
 LEFT_OUT = {
     commands.Hello: "it opens a connection; here each request has its key",
     commands.Ping: "it keeps a connection",
+    commands.Withdraw: "a client hangs up instead",
     commands.SubmitTasks: "`tasks` in the body of a submit",
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
     flow.NoteWait: "only clients inside a worker's run send it",

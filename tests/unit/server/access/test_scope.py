@@ -152,7 +152,7 @@ def test_every_rule_has_a_case() -> None:
 # Says nothing of any queue, or is cut to the key's queues (below), or is about a worker
 # (`test_scope_workers.py`).
 OPEN = [
-    *(commands.Ping(), commands.GetCluster(), commands.GetStats()),
+    *(commands.Ping(), commands.Withdraw(1), commands.GetCluster(), commands.GetStats()),
     *(commands.ListQueues(), commands.ListWorkers()),
     *(commands.ExplainTasks([task_id(1)]), commands.ExplainQueues([THEIRS])),
     *(commands.GetHistory([THEIRS]), commands.FindTasks(bytes(16), b"\xff" * 16)),
