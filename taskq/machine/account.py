@@ -17,6 +17,7 @@ from taskq.levels import LEVEL_FIRST
 from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.features import FEATURES
 from taskq.machine.live.level import load_level
+from taskq.machine.live.names import counted_to, decode_row
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import format_of, unpack
@@ -71,6 +72,8 @@ class Account:
         self._claimants: set[bytes] = set()
         self._left = dict.fromkeys(_OWNED, 0)  # what is asked for, less what is there
         self._sizes = [0, 0, 0]  # waiting, finished, dead
+        self._named = [0] * 9  # tasks by state that the rows of names lack
+        self._named_to: bytes | None = b""  # see `TaskNames.counted_to`
         self._tallies = [(one.families, one.tally()) for one in FEATURES if one.tally is not None]
 
     def take(self, key: bytes, record: bytes) -> None:
@@ -112,6 +115,11 @@ class Account:
             self._claimants.discard(key[1:])
         elif family == keys.QUEUE:
             self.queues[key[1:].decode()] = unpack(record)[3]
+        elif family == keys.NAME:
+            counts = decode_row(record).states
+            self._named = [left - count for left, count in zip(self._named, counts, strict=True)]
+        elif key == keys.NAMED_TO:
+            self._named_to = counted_to(record)
         elif key == keys.COUNTERS:
             self._counters = Counters(record)
         elif key == keys.LEVEL:
@@ -138,6 +146,8 @@ class Account:
             self._leased.remove(task_id)
             state = LEASED
         self.states[state] += 1
+        if self._named_to is None or task_id <= self._named_to:
+            self._named[state] += 1
         if task.line or task.terms is not None:
             for _, tally in self._tallies:
                 tally.take_task(task)
@@ -187,6 +197,8 @@ class Account:
         sizes = [counters.waiting_size, counters.finished_size, counters.dead_size]
         if sizes != self._sizes:
             yield f"waiting, ended and dead tasks take {self._sizes} bytes, but it counts {sizes}"
+        if any(self._named[SCHEDULED:]):
+            yield "the counts by task name do not match its tasks"
         if self._leased:
             yield f"{len(self._leased)} running tasks have no record"
         if self._claimants:

@@ -197,7 +197,7 @@ class TaskNamePage(NamedTuple):
 
     names: Annotated[list[TaskNameView], ListOf(Record(TaskNameView), limits.LIST_LIMIT_MAX)]
     after: NameCursor
-    unlisted: Annotated[Count, "tasks that are in no entry, because there are too many names"]
+    unlisted: Annotated[Count, "at least so many tasks are in no entry: there are too many names"]
     counting: Annotated[Flag, "true: tasks from before the upgrade are still being counted"]
     wall_ms: Now
 

@@ -13,6 +13,7 @@ from prometheus_client.core import (
 )
 
 from cluster.server.monitoring.flow_metrics import flow_metrics
+from cluster.server.monitoring.name_metrics import name_metrics
 from cluster.server.monitoring.node_metrics import cumulative
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
@@ -54,6 +55,7 @@ class TaskMetrics:
         yield from _tasks(stats)
         yield from self._sizes(stats)
         yield from flow_metrics(replica.machine, replica.wall_ms())
+        yield from name_metrics(replica.machine)
         about = "Run time of completed tasks."
         buckets = cumulative(_BOUNDS, stats.durations)
         seconds = stats.duration_sum_ms / 1000

@@ -16,7 +16,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Final
 
-from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX
+from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
@@ -28,6 +28,8 @@ SINCE_LEVEL: Final = 3
 # Rows with a name, in all and of one queue.
 ROW_COUNT_MAX = 5_000
 QUEUE_ROW_COUNT_MAX = 500
+# Rests of queues.
+REST_COUNT_MAX = 5_000
 # The queue of the cluster's rest. No real queue has an empty name.
 NO_QUEUE: Final = ""
 # Tasks that one `Retain` counts at most.
@@ -94,7 +96,7 @@ class TaskNames:
         self._idle: list[tuple[str, str]] = []  # (queue, name) of the rows without tasks, sorted
         self._changed: list[Row] = []
         self._last: Row | None = None  # has tasks, and has changed in this entry
-        for _, record in view.scan(keys.NAME, None, ROW_COUNT_MAX + QUEUE_COUNT_MAX + 1):
+        for _, record in view.scan(keys.NAME, None, ROW_COUNT_MAX + REST_COUNT_MAX + 1):
             row = decode_row(record)
             self._enter(row)
             if not row.task_count:
@@ -157,7 +159,7 @@ class TaskNames:
         if self._make_room(task.queue):
             row = Row(task.queue, task.name, wall)
         else:
-            row = Row(task.queue if len(self.rests) < QUEUE_COUNT_MAX else NO_QUEUE, None, wall)
+            row = Row(task.queue if len(self.rests) < REST_COUNT_MAX else NO_QUEUE, None, wall)
         self._enter(row)
         return row
 

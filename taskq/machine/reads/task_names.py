@@ -30,20 +30,23 @@ def list_task_names(
         return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
 
     def is_wanted(queue: str) -> bool:
-        return question.queue in (None, queue) and (limit is None or limit.covers(queue))
+        is_covered = limit is None or (queue != NO_QUEUE and limit.covers(queue))
+        return is_covered and question.queue in (None, queue)
 
     rows: dict[str, list[Row]] = {}
-    for queue in filter(is_wanted, names.rows):
-        for name, row in names.rows[queue].items():
+    only = question.queue or (None if limit is None else limit.only)
+    for queue in filter(is_wanted, names.rows if only is None else [only]):
+        for name, row in names.rows.get(queue, {}).items():
             if question.after is None or name > question.after:
                 rows.setdefault(name, []).append(row)
     shown = nsmallest(min(question.limit, _NAME_COUNT_MAX), rows)
-    # Nothing tells of which queues the cluster's rest is, so it counts for every asker.
-    rests = [row for queue, row in names.rests.items() if queue == NO_QUEUE or is_wanted(queue)]
+    unlisted = sum(row.task_count for queue, row in names.rests.items() if is_wanted(queue))
+    if NO_QUEUE in names.rests:
+        unlisted = max(unlisted, 1)  # of which queues its tasks are is not known
     return TaskNamePage(
         names=[view_of(name, rows[name]) for name in shown],
         after=shown[-1] if len(shown) < len(rows) else None,
-        unlisted=sum(row.task_count for row in rests),
+        unlisted=unlisted,
         counting=names.counted_to is not None,
         wall_ms=state.wall,
     )

@@ -14,7 +14,7 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import flow, maps, schedules
+from taskq.messages import actions, flow, maps, schedules
 from taskq.results import TaskState
 from tests.unit.machine.growth.states import DAY, WORKER, Cost, World, counted, uuid4, uuid7
 
@@ -65,6 +65,9 @@ ROWS = {
     "ExplainQueues": lambda w: c.ExplainQueues(["ready", "later", "done", "busy"]),
     "ExplainQueues lanes": lambda w: c.ExplainQueues(["lanes"]),
     "ExplainQueues limits": lambda w: c.ExplainQueues(["limits"]),
+    "ListTaskNames": lambda w: actions.ListTaskNames(limit=5),
+    "ListTaskNames queue": lambda w: actions.ListTaskNames("ready", limit=5),
+    "ListTaskNames limited": lambda w: (actions.ListTaskNames(limit=5), TENANT),
     "ListLimits": lambda w: flow.ListLimits(limit=5),
     "ListLanes": lambda w: flow.ListLanes(limit=5),
     "ListLanes queue": lambda w: flow.ListLanes("lanes", limit=5),
@@ -107,6 +110,7 @@ ROWS = {
     "ExtendLease": lambda w: c.ExtendLease(*w.lease()),
     "Heartbeat": lambda w: c.Heartbeat(WORKER, [w.lease()[1]]),
     "RegisterWorker": lambda w: c.RegisterWorker(w.new_id(), "", 1, DAY),
+    "StopWorker": lambda w: actions.StopWorker(w.one("worker")),
     "DeregisterWorker": lambda w: c.DeregisterWorker(w.take("worker")),
     "CancelTask": lambda w: c.CancelTask(w.take("later")),
     "CancelTask lane": lambda w: c.CancelTask(w.take("in lane")),
@@ -121,6 +125,10 @@ ROWS = {
     "DeleteQueue": lambda w: c.DeleteQueue(w.take("queue")),
     "RedriveDead": lambda w: c.RedriveDead([w.take("dead")]),
     "DeleteDead": lambda w: c.DeleteDead([w.take("dead")]),
+    "ActOnIds cancel": lambda w: actions.ActOnIds("cancel", [w.take("behind")]),
+    "ActOnIds run now": lambda w: actions.ActOnIds("run_now", [w.take("retrying")]),
+    "ActOnIds redrive": lambda w: actions.ActOnIds("redrive", [w.take("dead")]),
+    "ActOnIds delete": lambda w: actions.ActOnIds("delete", [w.take("done"), w.take("behind")]),
     "Advance": lambda w: w.after(c.SubmitTask(*w.task("ready", delay_ms=1)), then=c.Advance(5)),
     "PutLimit": lambda w: flow.PutLimit(w.new_name(), 5),
     "PutLimit shared": lambda w: flow.PutLimit("all", concurrency=6),
@@ -172,6 +180,8 @@ PIECES = {
     "REFILL_COUNT": 8,
     "RECORD_COUNT_MAX": 16,
     "GENERATION_COUNT": 8,
+    "ROW_COUNT_MAX": 16,
+    "REST_COUNT_MAX": 8,
 }
 # Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
 # seven sets that it reads. They end at a sample, so their lengths vary by chance.
@@ -191,6 +201,8 @@ def costs(world):
     """Row -> its cost."""
     found = {}
     for name, row in ROWS.items():
+        if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
+            continue
         made = row(world)
         request, scope = made if type(made) is tuple else (made, None)
         assert type(request).__name__ == name.split()[0]
