@@ -110,7 +110,12 @@ class Overlay:
         self.size = 0  # bytes that wait to be written, about
         self._writing_size = 0  # `size` when it was frozen
         self._said: list[bytes] = []  # keys and values since the last `take_digest`
-        self._newest = [NewestId(keys.TASK), NewestId(keys.FORGOTTEN)]
+        self._newest = [
+            NewestId(keys.TASK),
+            NewestId(keys.FORGOTTEN),
+            NewestId(keys.BUNDLE, shared=True),
+            NewestId(keys.FORGOTTEN_TOGETHER, shared=True),
+        ]
         for newest in self._newest:
             self._family_of(newest.family).newest = newest
         self._id_read_count = 0  # ids that were looked up below the first layer since it began

@@ -7,6 +7,7 @@ import pytest
 
 from cluster.storage.leveldb.batches import batch_key
 from cluster.storage.state.gaps import keeper, revision
+from cluster.storage.state.gaps import records as records_of_gaps
 from cluster.storage.state.state_records import DATA, encode_state_head
 from cluster.storage.state.state_store import read_state_head
 from tests.unit.storage.counting import Batch, CountingDisk
@@ -88,6 +89,7 @@ def know_many_gaps(patch):
     patch.setattr(revision, "SAMPLE_COUNT", 3)
     patch.setattr(revision, "DELETED_COUNT_MIN", 1)
     patch.setattr(revision, "GAP_COUNT_MAX", 30)
+    patch.setattr(revision, "SPLIT_COUNT_MAX", 3)
     patch.setattr(revision, "GAP_MARK_COUNT_MAX", 4)
     patch.setattr(keeper, "SURVEY_COUNT", 20)
     patch.setattr(keeper, "SLOW_SECS", 0.0)
@@ -164,6 +166,19 @@ def test_a_dense_run_stays_known_when_many_keys_are_written_around_it():
     write(store, dict.fromkeys([*numbered(b"a", range(99)), *numbered(b"z", range(99))]))
     write(store, dict.fromkeys(numbered(b"m", range(3_000))))
     write(store, dict.fromkeys(numbered(b"k", range(900)) + numbered(b"n", range(900)), b""))
+    assert passed_by_reads(disk, store, b"m") == 0
+
+
+def test_random_keys_that_come_and_go_do_not_pile_up_gaps():
+    chance, disk = random.Random(1), CountingDisk()
+    store, live = disk.open(), []
+    write(store, dict.fromkeys(numbered(b"m", range(3_000))))
+    for _ in range(30):
+        live += [b"t" + chance.randbytes(8) for _ in range(1_000)]
+        write(store, dict.fromkeys(live[-1_000:], b"") | dict.fromkeys(live[:-3_000]))
+        del live[:-3_000]
+    records = list(disk.database().iterate(records_of_gaps.GAP, records_of_gaps.STOP))
+    assert len(records) < 4 * revision.SPLIT_COUNT_MAX
     assert passed_by_reads(disk, store, b"m") == 0
 
 

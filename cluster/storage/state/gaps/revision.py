@@ -13,12 +13,16 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import attrgetter
 from zlib import crc32
 
-from cluster.storage.state.gaps.cursor import Cursor
+from cluster.storage.state.gaps.cursor import DELETED_KEY_SECS, SLOW_SECS, Cursor
 from cluster.storage.state.gaps.known import Gap, Mark
 
 SAMPLE_COUNT = 64
 # A part of a split gap is forgotten if it has no mark, and probably fewer deleted keys than this.
 DELETED_COUNT_MIN = SAMPLE_COUNT
+# Random ids split thousands of gaps in each batch, long after LevelDB has dropped their deleted
+# keys. So if a batch splits more than this, it forgets those that a cursor passes quickly.
+SPLIT_COUNT_MAX = 64
+_QUICK_COUNT = round(SLOW_SECS / DELETED_KEY_SECS)
 # Marks of one gap. If it gets more, neighbouring marks are joined.
 GAP_MARK_COUNT_MAX = 128
 # Together about 12 MiB. Beyond either, the half of the gaps with the fewest deleted keys goes.
@@ -108,6 +112,8 @@ class Revision:
         for low, some in inside.items():
             gap = self.gaps.by_low[low]
             self._remove(gap)
+            if len(inside) > SPLIT_COUNT_MAX and gap.deleted_count < _QUICK_COUNT:
+                continue
             for part in split(gap, some):
                 self._put(part)
 

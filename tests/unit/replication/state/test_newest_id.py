@@ -24,6 +24,7 @@ KEYS = [
     for version in (4, 7)
     for family in (keys.TASK, keys.FORGOTTEN)
 ]
+KEYS += [keys.BUNDLE + key[1:7] for key in KEYS[::4]]
 
 
 def write(overlay: Overlay, disk: Disk) -> None:
@@ -65,4 +66,16 @@ def test_a_new_id_costs_no_read_even_beside_random_ones() -> None:
     write(overlay, disk)
     assert overlay.get(key_of(NOW + 1)) is None
     assert overlay.get(key_of(NOW + 1, family=keys.FORGOTTEN)) is None
+    store.get.assert_not_called()
+
+
+def test_a_random_id_costs_no_read_of_shared_records() -> None:
+    disk = Disk()
+    store = mock.Mock(wraps=MemoryState(disk))
+    overlay = Overlay(store)
+    for key in (key_of(NOW), keys.BUNDLE + NOW.to_bytes(6)):
+        overlay.create(key, b"")
+    write(overlay, disk)
+    for family in (keys.BUNDLE, keys.FORGOTTEN_TOGETHER):
+        assert overlay.get(family + b"random") is None
     store.get.assert_not_called()
