@@ -121,6 +121,8 @@ class Enqueue(NamedTuple):
     Terms are strings: numbers are written in digits, and lists with commas. "Options of a task" in
     `docs/reference.md` has their names and meanings. One more, `submitted_by` (feature level 3),
     has the tokens of the run that submits, such as `7,9-12`; the submit does not join its task.
+    With `fingerprint` (feature level 3; 32 hex digits) the task gets an id that is derived from
+    `id` and its queue, and a repeat with another fingerprint is `ALREADY_EXISTS`.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

@@ -17,7 +17,6 @@ from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import retry_after
 from taskq.machine.store.task import no_task
 from taskq.messages import flow
-from taskq.terms import limit_names
 
 
 def _next_due(state: State) -> tuple[int, int]:
@@ -65,12 +64,10 @@ def _own_limit(name: str, scope: Limit) -> Refusal | None:
 
 
 def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | None:
-    """A limit outside of the key's pattern must be one of the task's own."""
+    """The key must cover the task and the limit. Any key can name a limit in a task."""
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
         return no_task(command.task_id)
-    if task.terms is not None and command.limit in limit_names(task.terms.limits):
-        return None
     return _own_limit(command.limit, scope)
 
 

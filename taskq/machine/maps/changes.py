@@ -2,6 +2,7 @@
 
 A change with an id leaves a receipt for the repeat window. So a client whose answer was lost can
 send it again: nothing is added twice, and a later change by another client is not undone.
+From feature level 3 on, another change with the same idempotency key is refused.
 
 Versions are drawn from the tokens of leases, which go on growing after a restore, too.
 """
@@ -9,10 +10,12 @@ Versions are drawn from the tokens of leases, which go on growing after a restor
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Callable
 from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import ANOTHER_BODY, SINCE_LEVEL
 from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine.live.state import State
 from taskq.machine.maps.memory import OVERHEAD_SIZE, Maps, Stored, place_of, size_of
@@ -35,8 +38,9 @@ RETRY_AFTER_MS = 1_000
 ALL_OR_NOTHING_LEVEL = 3
 # A write that adds no bytes still leaves a receipt. Receipts may pass the limit by this part of it.
 _RECEIPTS_DIVISOR = 16
-# What a receipt has at most beyond the place of its pair: the id of the change, and the answer.
-_RECEIPT_SIZE = 32
+# What a receipt has at most beyond the place of its pair: the id of the change, the answer, and the
+# fingerprint.
+_RECEIPT_SIZE = 37
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
 
@@ -50,7 +54,11 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         place = place_of("", command.map) + bytes((0, row.code)) + command.change_id
         if (receipt := maps.find(place)) is not None:
             assert row.reply is not None
-            return row.reply(*unpack(receipt.value))
+            fields = unpack(receipt.value)
+            count = len(row.reply._fields)  # type: ignore[attr-defined]
+            if list(fields[count:]) not in ([], _fingerprint(state, command)):
+                return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
+            return row.reply(*fields[:count])
         before = state.token, maps.size
         reply = change(state, command)
         if type(reply) is Refusal:
@@ -59,10 +67,18 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         if (state.token, maps.size) != before or maps.size < state.settings.retention_size_max:
             state.token += 1
             deadline = state.elapsed + max(state.settings.dedup_window_ms, 1)
-            maps.store(place, Stored(state.token, deadline, False, pack(*reply)))
+            kept = [*reply, *_fingerprint(state, command)]
+            maps.store(place, Stored(state.token, deadline, False, pack(*kept)))
         return reply
 
     return handle
+
+
+def _fingerprint(state: State, command: Any) -> list[int]:
+    """What tells a repeat from another change, if the id is a UUIDv8, as that of an idempotency
+    key is. With other ids the first change counts: Celery relies on that."""
+    is_checked = state.runs(SINCE_LEVEL) and command.change_id[6] >> 4 == 8
+    return [zlib.crc32(pack(*command))] if is_checked else []
 
 
 def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:

@@ -7,7 +7,9 @@ from functools import lru_cache
 
 from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import SINCE_LEVEL, keyed_id
 from taskq.machine.flow.submits.enqueue import enqueue_one
+from taskq.machine.flow.submits.repeats import task_behind
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
@@ -85,7 +87,7 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
     if overlaps and schedule.overlap == "skip":
         _skip(schedule, f"the run before, task {shown(previous)}, had not ended")
         return
-    task_id = run_id(schedule.name, due)
+    task_id = _own_id(state, schedule, run_id(schedule.name, due))
     if overlaps and not state.tasks.knows(task_id):
         cancel_task(state, CancelTask(previous))
     answer = _submit(state, schedule, task_id, due)
@@ -130,6 +132,7 @@ def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refu
         return not_found(command.name)
     # No name has a space, so this is not the id of a due time.
     task_id = command.id or run_id(f"{schedule.name} {state.sequence}", state.wall)
+    task_id = _own_id(state, schedule, task_id)
     answer = _submit(state, schedule, task_id, state.wall)
     if isinstance(answer, Triggered) and answer.made:
         schedule.previous, schedule.rests_until = task_id, 0
@@ -143,13 +146,26 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
     if schedule is None:
         return not_found(command.name)
     answers = [
-        _submit(state, schedule, run_id(schedule.name, due), due)
+        _submit(state, schedule, _own_id(state, schedule, run_id(schedule.name, due)), due)
         if due <= state.wall
         else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} is in the future")
         for due in command.due_wall_ms
     ]
     state.memory(Schedules).save(schedule)
     return BatchReply([[type(answer) is Triggered, answer] for answer in answers])
+
+
+def _own_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
+    """The id, or the keyed id in its place if a task of another queue has taken it. A run from
+    before the schedule moved to its queue is still its own."""
+    if not state.runs(SINCE_LEVEL):
+        return task_id
+    own = keyed_id(f"/schedules/{schedule.name}", task_id)
+    if state.tasks.knows(own):
+        return own
+    other = task_behind(state, task_id) if state.tasks.knows(task_id) else None
+    is_taken = other is not None and other.queue != schedule.queue
+    return own if is_taken and task_id not in schedule.recent else task_id
 
 
 def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:

@@ -10,10 +10,11 @@ from collections import Counter
 from typing import Any, Final, cast
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import FINGERPRINT
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine.flow.line import LineName
 from taskq.machine.flow.memory import Flow
-from taskq.machine.flow.submits import debounce
+from taskq.machine.flow.submits import debounce, repeats
 from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
 from taskq.machine.flow.submits.joined import joined_by, keep_joined
 from taskq.machine.flow.submits.unique import (
@@ -62,13 +63,34 @@ def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
     """Many submits. With `atomic` the first that would be refused refuses the command."""
     members: list[list[Any]] = cast(Any, command.tasks)  # lists, as they came
     tasks = [(Draft(one), one[_TERMS_AT] if len(one) > _TERMS_AT else {}) for one in members]
-    if command.atomic and len(tasks) == 1:
-        only = enqueue_one(state, *tasks[0])
-        return only if isinstance(only, Refusal) else BatchReply([[True, only]])
-    if command.atomic and (refusal := _why_not_all(state, tasks)) is not None:
+    fingerprints = [
+        repeats.take_fingerprint(state, draft, terms) if FINGERPRINT in terms else b""
+        for draft, terms in tasks
+    ]
+    is_atomic = command.atomic and len(tasks) > 1
+    if is_atomic and (refusal := _why_not_all(state, tasks, fingerprints)) is not None:
         return refusal
-    answers = [enqueue_one(state, draft, terms) for draft, terms in tasks]
+    answers = [
+        _enqueue_once(state, draft, terms, fingerprints[at])
+        if fingerprints[at]
+        else enqueue_one(state, draft, terms)
+        for at, (draft, terms) in enumerate(tasks)
+    ]
+    if command.atomic and not is_atomic and isinstance(only := answers[0], Refusal):
+        return only
     return BatchReply([[type(answer) is Enqueued, answer] for answer in answers])
+
+
+def _enqueue_once(
+    state: State, draft: Draft, written: dict[str, str], fingerprint: bytes
+) -> Enqueued | Refusal:
+    if state.tasks.knows(draft.task.id):
+        refusal = repeats.why_no_repeat(state, draft, fingerprint)
+        return refusal or enqueue_one(state, draft, written)
+    answer = enqueue_one(state, draft, written)
+    if isinstance(answer, Enqueued):
+        repeats.keep_fingerprint(state, draft.task.id, answer.task_id, fingerprint)
+    return answer
 
 
 def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued | Refusal:
@@ -151,7 +173,9 @@ def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
     return None
 
 
-def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None:
+def _why_not_all(
+    state: State, tasks: list[tuple[Draft, Any]], fingerprints: list[bytes]
+) -> Refusal | None:
     """Why one of the tasks might be refused. Each counts as a new one, though it may join."""
     taken: dict[bytes, bytes] = {}
     lines: list[LineName] = []
@@ -160,6 +184,9 @@ def _why_not_all(state: State, tasks: list[tuple[Draft, Any]]) -> Refusal | None
     for position, (draft, written) in enumerate(tasks):
         new = draft.task
         if new.id and state.tasks.knows(new.id):
+            fingerprint = fingerprints[position]
+            if fingerprint and (other := repeats.why_no_repeat(state, draft, fingerprint)):
+                return other._replace(message=f"tasks[{position}]: {other.message}")
             continue
         terms = _checked(state, draft, written)
         if isinstance(terms, Terms) and terms.unique:
