@@ -186,7 +186,7 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m cluster.gateway.grpc.text > docs/.page && \
 		mv docs/.page cluster/gateway/grpc/taskq.proto || { rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m cluster.gateway.rest.page > docs/.page && mv docs/.page docs/rest-routes.md || \
+	@$(BIN)/python -m cluster.gateway.rest.description.page > docs/.page && mv docs/.page docs/rest-routes.md || \
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m taskq.app.reference > docs/.page && mv docs/.page docs/reference.md || \
 		{ rm -f docs/.page; exit 1; }

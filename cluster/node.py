@@ -26,6 +26,7 @@ import structlog
 from cluster.certificates.care import CertificateCare
 from cluster.certificates.errors import CertificatesRefused
 from cluster.config import Config, ConfigError, load_config
+from cluster.config.groups import ApiKey
 from cluster.config_reload import ConfigReload
 from cluster.config_translation import disk_policy_of, port_security_of, settings_of
 from cluster.gateway.ports import PortTaken
@@ -250,7 +251,8 @@ async def _serve(
         runner.start()
         care.start(files)
         files.start()
-        ConfigReload(config, server.replace_keys, replica.shared_secrets).start(files)
+        replace_keys = partial(_replace_keys, server, gateway)
+        ConfigReload(config, replace_keys, replica.shared_secrets).start(files)
         monitoring.health.started = True
         on_ready(addresses)
         log.info(
@@ -310,6 +312,12 @@ async def _listen(
     address = place.reached_at(port)
     replica.address = config.broker.advertise or address
     return address
+
+
+def _replace_keys(server: BrokerServer, gateway: Gateway | None, keys: Sequence[ApiKey]) -> int:
+    if gateway is not None:
+        gateway.replace_keys(keys)
+    return server.replace_keys(keys)
 
 
 async def _open_gateway(gateway: Gateway, server: BrokerServer) -> None:

@@ -144,6 +144,9 @@ api:
   # Origins that may call the REST API from a browser (CORS). Allowed: a list of origins,
   # such as https://example.com.
   #cors_origins: []
+  # Reverse proxies whose Forwarded, X-Forwarded-* and X-Real-IP headers the REST port
+  # believes. Allowed: a list of networks or addresses, such as 10.20.0.0/24.
+  #trusted_proxies: 127.0.0.0/8, ::1/128
   # Maximum number of connections to the REST port. Further connections are refused with
   # status 503. Allowed: an integer from 1 to 100000.
   #max_connections: 1000

@@ -5,6 +5,7 @@ Each key has a description, which `taskq config`, the example file and the refer
 
 from __future__ import annotations
 
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -13,6 +14,7 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
+    IPvAnyNetwork,
     ValidationInfo,
     field_validator,
 )
@@ -32,7 +34,7 @@ from cluster.config.fields import (
     text,
     with_own_unit,
 )
-from cluster.config.places import Address, FilePath, Host, HostNames, Origins
+from cluster.config.places import Address, FilePath, Host, HostNames, Origins, as_list
 from taskq import limits
 
 KIB, MIB, GIB, TIB = 2**10, 2**20, 2**30, 2**40
@@ -44,6 +46,9 @@ CONTENT_SIZE_MAX = limits.FRAME_SIZE_MAX - limits.FRAME_MARGIN
 
 Name = Annotated[str, BeforeValidator(plain_text), Field(pattern=f"^{limits.NAME_PATTERN}$")]
 Word = BeforeValidator(lower_text)
+Networks = Annotated[
+    tuple[Annotated[IPvAnyNetwork, BeforeValidator(plain_text)], ...], BeforeValidator(as_list)
+]
 A_HOST = "a host name or an address"
 AN_ADDRESS = "HOST:PORT, with an IPv6 address in brackets"
 A_FILE = "the path of a PEM file"
@@ -235,6 +240,12 @@ class Api(Group):
         (),
         "Origins that may call the REST API from a browser (CORS).",
         "a list of origins, such as https://example.com",
+    )
+    trusted_proxies: Networks = text(
+        (IPv4Network("127.0.0.0/8"), IPv6Network("::1/128")),
+        "Reverse proxies whose Forwarded, X-Forwarded-* and X-Real-IP headers the REST port"
+        " believes.",
+        "a list of networks or addresses, such as 10.20.0.0/24",
     )
     max_connections: Whole = count(
         1000,

@@ -7,10 +7,10 @@ import ipaddress
 import re
 from typing import Annotated, Any, NamedTuple
 
-from pydantic import AfterValidator, BeforeValidator, IPvAnyNetwork, SecretStr
+from pydantic import AfterValidator, BeforeValidator, SecretStr
 
-from cluster.config.fields import Number, Whole, count, plain_text, span, text
-from cluster.config.groups import Group
+from cluster.config.fields import Number, Whole, count, span, text
+from cluster.config.groups import Group, Networks
 from cluster.config.numbers import misspelt
 from cluster.config.places import PORT_MAX, as_list, join_address
 from taskq.text.spelling import plain
@@ -102,9 +102,6 @@ def _long_enough(secret: SecretStr) -> SecretStr:
 
 Secret = Annotated[SecretStr, AfterValidator(_long_enough)]
 Hosts = Annotated[tuple[Annotated[str, BeforeValidator(_as_origin)], ...], BeforeValidator(as_list)]
-Networks = Annotated[
-    tuple[Annotated[IPvAnyNetwork, BeforeValidator(plain_text)], ...], BeforeValidator(as_list)
-]
 
 
 class Webhooks(Group):

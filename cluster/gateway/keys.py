@@ -49,7 +49,7 @@ class KeyCheck:
         """Returns within two seconds after the key was revoked or got other rights, or if the node
         no longer says. For streams, which must end then."""
         try:
-            while await self.check(caller) == rights:
+            while await self.check(caller) == rights:  # noqa: ASYNC110  # the node is asked
                 await asyncio.sleep(VALID_SECS)
         except TaskqError:
             return

@@ -16,14 +16,16 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
-from hashlib import sha256
+import weakref
+from collections.abc import Callable, Iterable
 from importlib.metadata import version
 
 import structlog
 
 from cluster.config import Config
+from cluster.config.groups import ApiKey
 from cluster.gateway.channel import ChannelClosed, take_record
+from cluster.gateway.login_secrets import new_file, write_secrets
 from cluster.gateway.ports import GatewayPort, PortTaken, take_grpc, take_rest
 from cluster.gateway.settings import Bounds, GatewaySettings
 
@@ -53,6 +55,13 @@ class Gateway:
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: socket.socket | None = None
         self._ended = asyncio.Event()
+        self._login_secrets = new_file()
+        weakref.finalize(self, os.close, self._login_secrets)
+        self.replace_keys(config.auth.api_keys)
+
+    def replace_keys(self, keys: Iterable[ApiKey]) -> None:
+        """The node has these API keys from now on."""
+        write_secrets(self._login_secrets, (key.hash for key in keys))
 
     async def open(self) -> None:
         """Takes the ports. Raises PortTaken."""
@@ -137,7 +146,7 @@ class Gateway:
         return subprocess.Popen(
             [sys.executable, "-P", "-m", "cluster.gateway.server", *numbers],
             stdin=subprocess.DEVNULL,
-            pass_fds=descriptors,
+            pass_fds=[*descriptors, self._login_secrets],
             # The same modules as here, wherever they were found.
             env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
             # Ctrl-C at the terminal is for the node, which then ends its gateway.
@@ -152,7 +161,7 @@ class Gateway:
             api=config.api,
             monitoring=config.monitoring,
             auth_enabled=config.auth.enabled,
-            page_secrets=page_secrets(config),
+            login_secrets=self._login_secrets,
             rest=tuple(one.fileno() for one in self._rest.sockets),
             grpc=tuple(one.fileno() for one in self._grpc.sockets),
             webhooks=config.webhooks,
@@ -182,17 +191,6 @@ def bounds_of(config: Config) -> Bounds:
         request_count_max=config.broker.max_requests_in_flight,
         connection_count_max=config.broker.max_connections,
     )
-
-
-def page_secrets(config: Config) -> tuple[str, ...]:
-    """What seals the cookies of the page: the same on every node, so that any of them opens them.
-
-    Made of the secret of the nodes, and of the one before it while that is being changed. Nodes
-    without one have the hashes of the API keys in common."""
-    raft = config.raft
-    given = [one.get_secret_value() for one in (raft.secret, raft.previous_secret) if one]
-    given = given or [" ".join(sorted(key.hash for key in config.auth.api_keys))]
-    return tuple(sha256(f"taskq cookies {one}".encode()).hexdigest() for one in given)
 
 
 def _end(process: subprocess.Popen[bytes]) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_serializer
+from pydantic import BaseModel, ConfigDict, SecretStr, field_serializer
 
 from cluster.config.groups import Api, Broker, Monitoring
 from cluster.config.webhooks import Webhooks
@@ -25,7 +25,7 @@ class GatewaySettings(BaseModel):
     """See the module. Of keys the gateway knows only what clients send.
 
     `rest`, `grpc`: descriptors of the sockets that listen, which the process has inherited.
-    `page_secrets` seal the cookies of the page, and open nothing else.
+    `login_secrets`: the descriptor of the file with the secrets that seal the page's cookies.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -36,7 +36,7 @@ class GatewaySettings(BaseModel):
     monitoring: Monitoring
     auth_enabled: bool
     rest: tuple[int, ...]
-    page_secrets: tuple[str, ...] = Field(repr=False)
+    login_secrets: int
     grpc: tuple[int, ...]
     webhooks: Webhooks = Webhooks()
     bounds: Bounds = Bounds()

@@ -111,6 +111,7 @@ class Cleared(NamedTuple):
 
 
 @route("POST /v1/maps/{map}/keys", "Append a value", key=None)
+@route("PUT /v1/maps/{map}/key", "Store a value; `key` is in the body")
 @route("PUT /v1/maps/{map}/keys/{key:any}", "Store a value")
 @message(0x28, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE)
 class SetKey(NamedTuple):
@@ -140,6 +141,7 @@ class AddToKey(NamedTuple):
     change_id: ChangeId = None
 
 
+@route("DELETE /v1/maps/{map}/key", "Delete a key; `key` is in the query")
 @route("DELETE /v1/maps/{map}/keys/{key:any}", "Delete a key")
 @message(0x2A, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE)
 class DeleteKey(NamedTuple):
@@ -161,6 +163,7 @@ class ClearMap(NamedTuple):
     change_id: ChangeId = None
 
 
+@route("GET /v1/maps/{map}/key", "Read a key; `key` is in the query", Way.ONE_KEY)
 @route("GET /v1/maps/{map}/keys/{key:any}", "Read a key, or wait for it", Way.ONE_KEY)
 @route("GET /v1/maps/{map}/values", "Read several keys at one moment")
 @message(0x2C, Sort.READ, role=Role.PRODUCER, reply=FoundKeys, scope=By.FEATURE)

@@ -4,27 +4,29 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from urllib.parse import quote, unquote
 
 import structlog
+from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Router
 from starlette.types import Message, Receive, Scope, Send
 
 from cluster.config.groups import Api
+from cluster.gateway.http import cors
 from cluster.gateway.http.admission import Admission
-from cluster.gateway.http.body import Bodies
+from cluster.gateway.http.body import SCOPE_NAME, Bodies, Body
 from cluster.gateway.http.problem import Problem, problem_from
+from cluster.gateway.http.proxies import HOST_NAME, Proxies
+from cluster.gateway.keys import KeyCheck
 from taskq.errors import ErrorCode, TaskqError
 
 log = structlog.get_logger(__name__)
 
 Handler = Callable[[Request], Awaitable[Response]]
 
-# What a page of an allowed site may send and read.
-_CORS_HEADERS = "Authorization, Content-Type, Idempotency-Key, Last-Event-ID"
-_CORS_EXPOSED = "Location, Link, Retry-After, Taskq-Warning"
-_CORS_SECS = 600
+_NO_SNIFFING = (b"x-content-type-options", b"nosniff")
 
 
 class Resource:
@@ -39,6 +41,9 @@ class Resource:
         method = scope["method"]
         handler = self.methods.get("GET" if method == "HEAD" else method)
         if handler is not None:
+            scope["path_params"] = {
+                name: unquote(value) for name, value in scope.get("path_params", {}).items()
+            }
             response = await handler(Request(scope, receive))
         elif method == "OPTIONS":
             response = Response(status_code=204, headers={"Allow": self.allow})
@@ -51,10 +56,13 @@ class Resource:
 class Application:
     """See the module."""
 
-    def __init__(self, routes: Sequence[BaseRoute], admission: Admission, api: Api) -> None:
+    def __init__(
+        self, routes: Sequence[BaseRoute], admission: Admission, api: Api, keys: KeyCheck
+    ) -> None:
         self._router = Router(routes, redirect_slashes=False, default=_nothing)
         self._admission = admission
-        self._bodies = Bodies(api.body_size_max)
+        self._proxies = Proxies(api.trusted_proxies)
+        self._bodies = Bodies(api.body_size_max, keys)
         self._header_size_max = api.header_size_max
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -62,23 +70,18 @@ class Application:
         headers = Request(scope).headers
         origin = headers.get("origin")
         allowed = origin if origin in self._admission.origins else None
+        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive)
 
         async def answer(message: Message) -> None:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
-                message["headers"] = [*message.get("headers", []), *_always(allowed)]
+                always = [_NO_SNIFFING, *cors.answer_headers(allowed)]
+                message["headers"] = [*message.get("headers", []), *always]
             await send(message)
 
-        body = None
         try:
-            self._check_size(scope)
-            self._admission.check(scope["scheme"], headers)
-            body = self._bodies.arriving(headers, receive)
-            if "access-control-request-method" in headers and scope["method"] == "OPTIONS":
-                await _preflight()(scope, receive, answer)
-                return
-            await self._router(scope, body.receive, answer)
+            await self._serve(scope, headers, body, answer)
         except ClientDisconnect:
             return
         except asyncio.CancelledError:
@@ -86,15 +89,29 @@ class Application:
             if started:
                 raise
             text = "the node is stopping; retry later or use another node"
-            problem = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
-            await problem.response()(scope, receive, answer)
+            stops = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
+            await stops.response()(scope, receive, answer)
+            return
         except Exception as error:
             if started:
                 raise
-            await _problem_of(error).response()(scope, receive, answer)
+            refusal = _problem_of(error).response()
+        else:
+            return
         finally:
-            if body is not None:
-                body.release()
+            body.release()
+        await _refuse(refusal, body, answer)
+
+    async def _serve(self, scope: Scope, headers: Headers, body: Body, send: Send) -> None:
+        self._check_size(scope)
+        self._proxies.apply(scope, headers)
+        scope["path"] = _path_of(scope)
+        self._admission.check(scope["scheme"], headers, scope["path"], scope.get(HOST_NAME, ""))
+        body.check_announced()
+        if "access-control-request-method" in headers and scope["method"] == "OPTIONS":
+            await cors.preflight(headers)(scope, body.receive, send)
+        else:
+            await self._router(scope, body.receive, send)
 
     def _check_size(self, scope: Scope) -> None:
         """uvicorn bounds a header that arrives in parts, and not one that is there at once."""
@@ -105,6 +122,30 @@ class Application:
                 f"the headers are larger than {self._header_size_max} bytes (api.header_size_max)"
             )
             raise Problem(431, ErrorCode.INVALID_REQUEST, text)
+
+
+def _path_of(scope: Scope) -> str:
+    """The path for the router. An escaped slash stays escaped, because it is part of a name:
+    `Resource` unescapes the names. Raises Problem for bytes that are not UTF-8."""
+    path: str = scope["raw_path"].decode("ascii")
+    try:
+        unquote(scope["query_string"].decode(), errors="strict")
+        if "%" not in path:
+            return path
+        names = [unquote(name, errors="strict") for name in path.split("/")]
+    except UnicodeDecodeError:
+        text = "the URL must be UTF-8 after its percent-escapes are decoded"
+        raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
+    return "/".join(quote(name, safe="") for name in names)
+
+
+async def _refuse(response: Response, body: Body, send: Send) -> None:
+    """Sends the whole answer at once, and ends it when the client has sent its body."""
+    start = {"status": response.status_code, "headers": response.raw_headers}
+    await send({"type": "http.response.start", **start})
+    await send({"type": "http.response.body", "body": response.body, "more_body": True})
+    await body.discard()
+    await send({"type": "http.response.body"})
 
 
 async def _nothing(_scope: Scope, _receive: Receive, _send: Send) -> None:
@@ -118,23 +159,3 @@ def _problem_of(error: Exception) -> Problem:
         return problem_from(error)
     log.error("a request failed unexpectedly", exc_info=error)
     return Problem(500, "INTERNAL", "the request failed; see the node's log for details")
-
-
-def _always(allowed: str | None) -> list[tuple[bytes, bytes]]:
-    """Headers of every answer. `allowed`: the origin of a page that may read it."""
-    found = [(b"x-content-type-options", b"nosniff"), (b"vary", b"Origin")]
-    if allowed is not None:
-        found += [
-            (b"access-control-allow-origin", allowed.encode("latin-1")),
-            (b"access-control-expose-headers", _CORS_EXPOSED.encode()),
-        ]
-    return found
-
-
-def _preflight() -> Response:
-    headers = {
-        "Access-Control-Allow-Methods": "GET, POST, PUT, DELETE",
-        "Access-Control-Allow-Headers": _CORS_HEADERS,
-        "Access-Control-Max-Age": str(_CORS_SECS),
-    }
-    return Response(status_code=204, headers=headers)

@@ -5,23 +5,20 @@ from __future__ import annotations
 from starlette.requests import Request
 
 from cluster.gateway.broker import Caller
-from cluster.gateway.http.problem import Problem
-from taskq.errors import ErrorCode
 
 # What Hello takes, in characters.
 KEY_LENGTH_MAX = 500
+# For clients whose header Authorization belongs to a proxy.
+KEY_HEADER = "X-API-Key"
 
 
 def caller_of(request: Request) -> Caller:
-    """The client of a request. Raises Problem if the header with the key has another form."""
+    """The client of a request. Credentials that cannot be an API key are those of a proxy, and are
+    ignored. The key is not checked yet: see `Body.admit`."""
     client = request.client
     host, port = ("", 0) if client is None else (client.host, client.port)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    given = request.headers.get("authorization")
-    if given is None:
-        return Caller(None, address)
-    scheme, _, key = given.partition(" ")
-    key = key.strip()
-    if scheme.lower() != "bearer" or not key or len(key) > KEY_LENGTH_MAX:
-        raise Problem(401, ErrorCode.UNAUTHENTICATED, "expected: Authorization: Bearer API_KEY")
-    return Caller(key, address)
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    bearer = token.strip() if scheme.lower() == "bearer" else ""
+    key = request.headers.get(KEY_HEADER) or bearer
+    return Caller(key if 0 < len(key) <= KEY_LENGTH_MAX else None, address)

@@ -5,7 +5,8 @@
                               +-- too slow: 408        +-- answer not read: closed
 
 uvicorn bounds the header and the time between two requests. It does not bound how long a request
-may take to arrive, or an answer to be read.
+may take to arrive, or an answer to be read. It also parses all that has arrived at once, which
+takes long if a body comes in thousands of tiny chunks.
 """
 
 from __future__ import annotations
@@ -15,11 +16,25 @@ import json
 from typing import Any
 
 import h11
+from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from cluster.gateway.http.problem import PROBLEM_TYPE, problem_of
 
 RETRY_AFTER_SECS = 1
+# Data with more lines than these is parsed over several rounds of the loop, in pieces of this size.
+LINE_COUNT_MAX = 100
+PIECE_SIZE = 512
+
+
+class _Flow(FlowControl):
+    """Reads nothing more while data waits to be parsed."""
+
+    unparsed = memoryview(b"")
+
+    def resume_reading(self) -> None:
+        if not self.unparsed:
+            super().resume_reading()
 
 
 class HttpConnection(H11Protocol):
@@ -35,6 +50,7 @@ class HttpConnection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self.flow = self._flow = _Flow(transport)
         if len(self.connections) > self.count_max:
             text = (
                 f"the port has reached its limit of {self.count_max} connections"
@@ -45,6 +61,38 @@ class HttpConnection(H11Protocol):
         self._arriving = self.loop.call_later(self.timeout_secs, self._too_slow)
 
     def data_received(self, data: bytes) -> None:
+        flow = self._flow
+        if flow.unparsed:
+            flow.unparsed = memoryview(bytes(flow.unparsed) + data)
+            self.transport.pause_reading()
+        elif self._is_in_plain_body() or data.count(b"\r\n") <= LINE_COUNT_MAX:
+            self._parse(data)
+        else:
+            flow.unparsed = memoryview(data)
+            flow.pause_reading()
+            self._parse_on()
+
+    def _is_in_plain_body(self) -> bool:
+        """Whether a body is arriving that does not come in chunks."""
+        is_body = self.conn.their_state is h11.SEND_BODY
+        return is_body and all(name != b"transfer-encoding" for name, _ in self.headers)
+
+    def _parse_on(self) -> None:
+        flow = self._flow
+        piece, flow.unparsed = flow.unparsed[:PIECE_SIZE], flow.unparsed[PIECE_SIZE:]
+        self._parse(bytes(piece))
+        if self.transport.is_closing():
+            return
+        if flow.unparsed:
+            self.loop.call_soon(self._parse_on)
+            return
+        flow.unparsed = _Flow.unparsed
+        # While a body or a further request waits for the application, uvicorn resumes later.
+        is_behind = not self._awaits_request() and self.conn.trailing_data[0]
+        if self._has_answered() or not (self.cycle.body or is_behind):
+            flow.resume_reading()
+
+    def _parse(self, data: bytes) -> None:
         if self.transport.is_closing():
             return
         if self._arriving is None and self._awaits_request():

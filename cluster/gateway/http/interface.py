@@ -8,6 +8,7 @@ from cluster.gateway.http.admission import Admission
 from cluster.gateway.http.application import Application
 from cluster.gateway.http.port import HttpPort
 from cluster.gateway.interface import Context
+from cluster.gateway.keys import KeyCheck
 from cluster.gateway.page.routes import page_routes
 from cluster.gateway.rest.routes import rest_routes
 
@@ -20,8 +21,10 @@ class HttpInterface:
     def __init__(self, context: Context) -> None:
         settings = context.settings
         names = None if settings.auth_enabled else settings.api.host_names
-        routes = [*rest_routes(context), *page_routes(context)]
-        application = Application(routes, Admission(names, settings.api.cors_origins), settings.api)
+        keys = KeyCheck(context.broker, auth_enabled=settings.auth_enabled)
+        routes = [*rest_routes(context, keys), *page_routes(context)]
+        admission = Admission(names, settings.api.cors_origins)
+        application = Application(routes, admission, settings.api, keys)
         listeners = [socket.socket(fileno=number) for number in settings.rest]
         self._files = context.files
         self._port = HttpPort(application, settings.api, listeners, context.certificates)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -13,6 +13,7 @@ from cluster.gateway.broker import Caller
 from cluster.gateway.http.application import Resource
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.interface import Context
+from cluster.gateway.login_secrets import read_secrets
 from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.asking import Asker
 from cluster.gateway.page.files import Files
@@ -20,7 +21,7 @@ from cluster.gateway.page.session import Sessions, key_of
 from cluster.gateway.page.shared import Shared
 from cluster.gateway.page.survey import Survey, survey
 from cluster.gateway.page.views import VIEWS
-from cluster.gateway.rest.contents import read_json
+from cluster.gateway.rest.requests import read_object
 from taskq.errors import ErrorCode
 
 # Nothing that a person saw stays in the browser.
@@ -46,7 +47,9 @@ class Page:
         settings = context.settings
         self._broker = context.broker
         self._files = Files()
-        self._sessions = Sessions(settings.page_secrets, auth_enabled=settings.auth_enabled)
+        self._sessions = Sessions(
+            partial(read_secrets, settings.login_secrets), auth_enabled=settings.auth_enabled
+        )
         self._shared = Shared()
         self._auth_enabled = settings.auth_enabled
 
@@ -61,22 +64,22 @@ class Page:
     async def log_in(self, request: Request) -> Response:
         """Takes `{"key": ...}` if the node does."""
         caller = self._sessions.caller_of_anybody(request)
-        key = key_of((await _body(request)).get("key"))
+        key = key_of((await read_object(request)).get("key"))
         await Asker(self._broker, caller._replace(key=key), self._shared).cluster()
         response = JSONResponse({}, headers=NOT_KEPT)
-        self._sessions.begin(response, key, secure=request.url.scheme == "https")
+        self._sessions.begin(request, response, key)
         return response
 
     async def log_out(self, request: Request) -> Response:
         """Forgets the key."""
         self._sessions.caller_of_anybody(request)
         response = JSONResponse({}, headers=NOT_KEPT)
-        self._sessions.end(response, secure=request.url.scheme == "https")
+        self._sessions.end(request, response)
         return response
 
     async def look(self, request: Request) -> Response:
         """What a view shows, with what stands above each of them."""
-        caller = self._sessions.caller(request)
+        caller = await self._sessions.admit(request)
         name, asked = request.path_params["view"], dict(request.query_params)
         view = VIEWS.get(name)
         if view is None:
@@ -104,22 +107,12 @@ class Page:
 
     async def act(self, request: Request) -> Response:
         """Carries out what somebody has confirmed."""
-        caller = self._sessions.caller(request)
+        caller = await self._sessions.admit(request)
         act = ACTIONS.get(request.path_params["act"])
         if act is None:
             raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such action")
         try:
-            told = await act(Asker(self._broker, caller, self._shared), await _body(request))
+            told = await act(Asker(self._broker, caller, self._shared), await read_object(request))
         finally:
             self._shared.forget()
         return JSONResponse(told, headers=NOT_KEPT)
-
-
-async def _body(request: Request) -> dict[str, Any]:
-    try:
-        found = read_json(await request.body())
-    except ValueError:
-        found = None
-    if not isinstance(found, dict):
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "expected a JSON object")
-    return found

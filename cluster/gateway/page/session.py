@@ -3,8 +3,9 @@
     log in   key --the node takes it--> sealed --> cookie (HttpOnly, SameSite=Strict)
     request  cookie --> key --> the node, which checks it anew
 
-Nothing is kept here, and every node opens what another one has sealed: the page goes on through any
-of them. A key that is revoked is refused by the node at once, whatever the cookie says.
+Nothing is kept here, and every node that has the key opens what another one has sealed: the page
+goes on through any of them. The cookie has no path, so a browser gives it that of the page's
+requests, also under the sub-path of a proxy.
 
 Other web sites cannot use the cookie. A browser sends it with requests of the same site alone, and
 to that belong other ports of the same host. So each request needs the header `Taskq-Page`, too:
@@ -14,37 +15,36 @@ pages of other origins cannot set it, because the port allows it to none of them
 from __future__ import annotations
 
 from base64 import urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from hashlib import sha256
 
-from cryptography.fernet import Fernet, InvalidToken, MultiFernet
+from cryptography.fernet import Fernet, InvalidToken
 from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.broker import Caller
+from cluster.gateway.http.admission import PAGE_HEADER
+from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import KEY_LENGTH_MAX, caller_of
 from cluster.gateway.http.problem import Problem
+from cluster.gateway.login_secrets import secret_of
 from taskq.errors import ErrorCode
 
-HEADER = "taskq-page"
-PATH = "/page"
 # A working day. Then the key is asked for again.
 LIFE_SECS = 12 * 3600
 
 
 class Sessions:
-    """See the module. `secrets`: the same on all nodes; the first one seals, each one opens."""
+    """See the module. `secrets` returns those of the node's keys (`login_secrets.py`)."""
 
-    def __init__(self, secrets: Sequence[str], *, auth_enabled: bool) -> None:
+    def __init__(self, secrets: Callable[[], Sequence[bytes]], *, auth_enabled: bool) -> None:
+        self._secrets = secrets
         self._auth_enabled = auth_enabled
-        digests = [sha256(f"taskq page {secret}".encode()).digest() for secret in secrets]
-        self._seal = MultiFernet([Fernet(urlsafe_b64encode(digest)) for digest in digests])
-        # Browsers share cookies between the ports of a host, where another cluster may be.
-        self.cookie = f"taskq-{sha256(digests[-1]).hexdigest()[:8]}"
 
     def caller_of_anybody(self, request: Request) -> Caller:
         """Whoever is at the browser. Raises Problem if it is another site's page."""
-        if HEADER not in request.headers:
+        if PAGE_HEADER not in request.headers:
             text = (
                 "this URL is for the web page, which sends the header Taskq-Page; programs must"
                 " use /v1"
@@ -52,30 +52,60 @@ class Sessions:
             raise Problem(403, ErrorCode.PERMISSION_DENIED, text)
         return caller_of(request)
 
+    async def admit(self, request: Request) -> Caller:
+        """As `caller`, if the node still accepts the key. Raises as `Body.admit` does."""
+        caller = self.caller(request)
+        await body_of(request).admit(caller)
+        return caller
+
     def caller(self, request: Request) -> Caller:
-        """The person who is logged in. Raises Problem if nobody is."""
+        """The person who is logged in. Raises Problem if nobody is. The cookie takes precedence
+        over a header, which may be a proxy's."""
         caller = self.caller_of_anybody(request)
-        if not self._auth_enabled or caller.key is not None:
+        if not self._auth_enabled:
             return caller
-        sealed = request.cookies.get(self.cookie, "")
-        try:
-            key = self._seal.decrypt(sealed, ttl=LIFE_SECS).decode()
-        except InvalidToken:
-            raise Problem(401, ErrorCode.UNAUTHENTICATED, "log in with an API key") from None
-        return caller._replace(key=key)
+        for name, secret in self._cookies(request).items():
+            with suppress(InvalidToken, ValueError):
+                key = _seal(secret).decrypt(request.cookies[name], ttl=LIFE_SECS).decode()
+                return caller._replace(key=key)
+        if caller.key is None:
+            raise Problem(401, ErrorCode.UNAUTHENTICATED, "log in with an API key")
+        return caller
 
-    def begin(self, response: Response, key: str, *, secure: bool) -> None:
-        """Puts the cookie into an answer. `secure`: the browser came over TLS."""
-        self._set(response, self._seal.encrypt(key.encode()).decode(), LIFE_SECS, secure)
+    def begin(self, request: Request, response: Response, key: str) -> None:
+        """Puts the cookie into an answer, in place of any earlier login."""
+        secret = secret_of(key)
+        for name in self._cookies(request).keys() - {_name(secret)}:
+            _set(request, response, name, "", 0)
+        sealed = _seal(secret).encrypt(key.encode()).decode()
+        _set(request, response, _name(secret), sealed, LIFE_SECS)
 
-    def end(self, response: Response, *, secure: bool) -> None:
+    def end(self, request: Request, response: Response) -> None:
         """Takes the cookie away."""
-        self._set(response, "", 0, secure)
+        for name in self._cookies(request):
+            _set(request, response, name, "", 0)
 
-    def _set(self, response: Response, value: str, secs: int, secure: bool) -> None:
-        response.set_cookie(
-            self.cookie, value, secs, path=PATH, secure=secure, httponly=True, samesite="strict"
-        )
+    def _cookies(self, request: Request) -> dict[str, bytes]:
+        """The request's cookies that are for keys of this node, each with its secret. Browsers
+        share cookies between the ports of a host, where another cluster may be."""
+        sent = request.cookies
+        return {_name(one): one for one in self._secrets() if _name(one) in sent} if sent else {}
+
+
+def _name(secret: bytes) -> str:
+    return f"taskq-{secret[:6].hex()}"
+
+
+def _seal(secret: bytes) -> Fernet:
+    return Fernet(urlsafe_b64encode(sha256(secret).digest()))
+
+
+def _set(request: Request, response: Response, name: str, value: str, secs: int) -> None:
+    # A proxy that ends TLS may not say so, but the browser does.
+    secure = request.scope["scheme"] == "https" or "https://" in request.headers.get("origin", "")
+    response.set_cookie(
+        name, value, secs, path=None, secure=secure, httponly=True, samesite="strict"
+    )
 
 
 def key_of(value: object) -> str:

@@ -19,6 +19,12 @@ def place_at(moment: int) -> bytes:
     return moment.to_bytes(8) + bytes(16)
 
 
+def place_for(task: TaskView, place: bytes) -> bytes:
+    """`place`, as the reader of a task may know it: without the id of another task. From there
+    the tasks of its moment come again."""
+    return place if place.endswith(task.task_id) else place_at(int.from_bytes(place[:8]))
+
+
 async def end_of_dead(broker: Broker) -> bytes:
     """The place behind the last task that is dead now. Nothing says where that is, so it is looked
     for: is there anything behind a moment?"""

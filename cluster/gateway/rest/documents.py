@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
+import msgspec
+
+from cluster.gateway.http.pacing import Steps, finish
 from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest import terms
-from cluster.gateway.rest.contents import read_content, read_payload, write_content
-from cluster.gateway.rest.fields import Field, Schema, fields_of
+from cluster.gateway.rest.contents import content_text, read_content, read_payload
+from cluster.gateway.rest.fields import Field, fields_of
 from taskq.client.forms import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
@@ -21,19 +24,18 @@ from taskq.fields import (
     Payload,
     Record,
     TermTexts,
-    Time,
     core_of,
     kinds_of,
-    meaning_of,
     record_in,
 )
-from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.flow import PutLimit
-from taskq.results import BatchReply, Cause, Done, TaskDetails
+from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
 
-_RATE: Schema = {"type": "string", "maxLength": 40, "description": "With its period: 500/m"}
+# Far more than any message has.
+_NAME_COUNT_MAX = 200
+RATE_LENGTH_MAX = 40
 
 
 def is_content(kind: Kind) -> bool:
@@ -41,24 +43,10 @@ def is_content(kind: Kind) -> bool:
     return isinstance(core_of(kind), Content)
 
 
-def _makes_task(shape: type) -> bool:
+@cache
+def makes_task(shape: type) -> bool:
     """Whether a request has a payload, which may be given as `args` and `kwargs`."""
     return any(isinstance(kind, Payload) for kind in kinds_of(shape).values())
-
-
-def about_of(shape: type, field: str | None = None) -> str:
-    """The docstring of a message or the meaning of a field, with the names and words of JSON."""
-    text = " ".join((shape.__doc__ or "").split()) if field is None else meaning_of(shape, field)
-    if field is not None and isinstance(kinds_of(shape)[field], Time):
-        text = text.replace("; 0:", "; not set:")
-    for name in kinds_of(shape):
-        text = text.replace(f"`{name}`", f"`{name_in(REST, shape, name)}`")
-    return re.sub(r"\bnil\b", "null", text)
-
-
-def described(schema: Schema, shape: type, field: str) -> Schema:
-    """A schema or parameter with the meaning of the field that it stands for."""
-    return {**schema, "description": about_of(shape, field)}
 
 
 @cache
@@ -72,22 +60,45 @@ def fields_by_name(shape: type) -> dict[str, Field]:
 # --- replies --------------------------------------------------------------------------------------
 
 
-def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
-    """The object for a reply, or a record of one."""
+def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[bytes]:
+    """The JSON object for a reply, or a record of one, with `more` properties."""
     document = converted(reply, REST)
     for name, kind in _special(reply.__class__):
         value = document.pop(name)
         if isinstance(kind, Content):
             task = reply.tasks[0] if type(reply) is TaskDetails else reply
-            document |= write_content(name, value, getattr(task, "headers", {}), as_bytes=as_bytes)
+            headers = getattr(task, "headers", {})
+            shown, text = yield from content_text(name, value, headers, as_bytes=as_bytes)
+            document[shown] = msgspec.Raw(text)
         elif isinstance(kind, Record):
-            document[name] = [write_reply(one, as_bytes=as_bytes) for one in value]
-            if kind.shape is Cause:
-                for written, cause in zip(document[name], value, strict=True):
-                    written["text"] = waiting_text(cause, reply.wall_ms)
+            document[name] = []
+            for one in value:
+                said = {"text": waiting_text(one, reply.wall_ms)} if kind.shape is Cause else {}
+                text = yield from reply_text(one, as_bytes=as_bytes, **said)
+                document[name].append(msgspec.Raw(text))
+                yield
         else:
             document[name] = terms.shown_terms(value)
+    if type(reply) is ClaimedTask:
+        document["claim"] = f"{document['task_id']}.{reply.token}"
+    return msgspec.json.encode(document | more)
+
+
+def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
+    """As `reply_text`, at once and as an object. For replies that are known to be short."""
+    document: dict[str, Any] = json.loads(finish(reply_text(reply, as_bytes=as_bytes)))
     return document
+
+
+def content_size(reply: Any) -> int:
+    """The bytes of the payloads, results or values in a reply."""
+    size = 0
+    for name, kind in _special(reply.__class__):
+        if isinstance(kind, Content):
+            size += len(getattr(reply, name) or b"")
+        elif isinstance(kind, Record):
+            size += sum(map(content_size, getattr(reply, name)))
+    return size
 
 
 @cache
@@ -97,27 +108,43 @@ def _special(shape: type) -> list[tuple[str, Kind]]:
     return [(name, kind) for name, kind in kinds if isinstance(kind, Content | Record | TermTexts)]
 
 
-def write_answers(reply: BatchReply, member: type) -> dict[str, Any]:
-    """One answer for each member of a batch, in order: its reply, or the error."""
+def answers_text(reply: BatchReply, member: Any) -> Steps[bytes]:
+    """One answer for each member of a batch, in order: its reply as a `member`, or the error."""
     answers = []
     for accepted, fields in reply.answers:
         if accepted:
-            answers.append({"ok": True, **write_reply(member(*fields))})
+            answers.append({"ok": True, **converted(member(*fields[: len(member._fields)]), REST)})
         else:
             problem = problem_from(as_exception(Refusal(*fields)))
             answers.append({"ok": False, "error": problem.document()})
-    return {"answers": answers}
+        yield
+    return msgspec.json.encode({"answers": answers})
+
+
+def only_answer(reply: BatchReply) -> Any:
+    """The fields of the answer to a batch of one. Raises Problem if it was refused."""
+    accepted, fields = reply.answers[0]
+    if not accepted:
+        raise problem_from(as_exception(Refusal(*fields)))
+    return fields
 
 
 # --- requests -------------------------------------------------------------------------------------
 
 
 def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) -> Any:
+    """As `command_of`, at once."""
+    return finish(command_of(shape, given, fixed))
+
+
+def command_of(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) -> Steps[Any]:
     """A command made of the properties of a request. `fixed`: fields that are known already, by
     their names in the message. Raises ValueError that names what is wrong."""
-    given = dict(given)
-    values = {**fixed, **_take_task(shape, given), **_take_rate(shape, given)}
     fields = fields_by_name(shape)
+    if len(given) > _NAME_COUNT_MAX:
+        raise ValueError(f"too many fields; the fields are: {', '.join(names_of(shape, fixed))}")
+    given = {name: one for name, one in given.items() if not _is_unset(fields.get(name), one)}
+    values = {**fixed, **_take_task(shape, given), **_take_rate(shape, given)}
     for name, kind in kinds_of(shape).items():
         if name in values:
             continue
@@ -125,8 +152,8 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
         if is_content(kind):
             if (content := read_content(name, given)) is not None:
                 values[name] = content
-        elif inner is not None and name in given:
-            values[name] = _records(name, inner, given.pop(name), kind)
+        elif inner is not None and (members := given.pop(name, None)) is not None:
+            values[name] = yield from _records(name, inner, members, kind)
     for name, value in given.items():
         field = fields.get(name)
         if field is None or field.field in fixed:
@@ -142,9 +169,16 @@ def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]
     return shape(**values)
 
 
+def _is_unset(field: Field | None, value: Any) -> bool:
+    """null stands for a field that is left out, unless it means something else there."""
+    if value is not None or field is None:
+        return False
+    return field.default is None or not isinstance(field.kind, Maybe)
+
+
 def _take_task(shape: type, given: dict[str, Any]) -> dict[str, Any]:
     """Takes the fields of a new task out of `given` that are made of several properties."""
-    if not _makes_task(shape):
+    if not makes_task(shape):
         return {}
     terms.rename_aliases(given, fields_by_name(shape))
     headers = dict(fields_by_name(shape)["headers"].read(given.pop("headers", {})))
@@ -162,13 +196,13 @@ def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
         return {}
     if "period" in given:
         raise ValueError("period: cannot be combined with a rate such as 500/m")
-    if len(given["rate"]) > _RATE["maxLength"]:
+    if len(given["rate"]) > RATE_LENGTH_MAX:
         raise ValueError("rate: must be a number, or a string such as 500/m")
     rate, period_ms = parse_rate(given.pop("rate"))
     return {"rate": rate, "period_ms": period_ms}
 
 
-def _records(name: str, shape: type, value: Any, kind: Kind) -> list[Any]:
+def _records(name: str, shape: type, value: Any, kind: Kind) -> Steps[list[Any]]:
     assert isinstance(kind, ListOf), "only lists hold records"
     if not isinstance(value, list) or not kind.count_min <= len(value) <= kind.count_max:
         raise ValueError(
@@ -179,9 +213,10 @@ def _records(name: str, shape: type, value: Any, kind: Kind) -> list[Any]:
         if not isinstance(member, dict):
             raise ValueError(f"{name}[{place}]: must be an object")
         try:
-            found.append(read_command(shape, member, {}))
+            found.append((yield from command_of(shape, member, {})))
         except ValueError as error:
             raise ValueError(f"{name}[{place}].{error}") from None
+        yield
     return found
 
 
@@ -195,109 +230,4 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
             names += [name, f"{name}_base64"]
         elif isinstance(kind, TermTexts):
             names += terms.TERM_FIELDS
-    return names + (["args", "kwargs"] if _makes_task(shape) else [])
-
-
-# --- schemas --------------------------------------------------------------------------------------
-
-
-def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, Schema]) -> Schema:
-    """The schema of an object that `read_command` takes. Those of records go into `schemas`."""
-    fields = [one for one in fields_by_name(shape).values() if one.field not in fixed]
-    properties = {one.name: described(input_schema(one), shape, one.field) for one in fields}
-    required = [one.name for one in fields if one.required]
-    for name, kind in kinds_of(shape).items():
-        if name in fixed:
-            continue
-        if is_content(kind):
-            properties |= _content_schemas(shape, name)
-        elif inner := record_in(kind):
-            assert isinstance(kind, ListOf), "only lists hold records"
-            schemas[f"{inner.__name__}Request"] = schema_of_request(inner, {}, schemas)
-            items = {"$ref": f"#/components/schemas/{inner.__name__}Request"}
-            properties[name] = {
-                "type": "array",
-                "items": items,
-                "minItems": kind.count_min,
-                "maxItems": kind.count_max,
-            }
-            required.append(name)
-        elif isinstance(kind, TermTexts):
-            properties |= terms.TERM_SCHEMAS
-    if _makes_task(shape):
-        properties |= {a: properties[to] for a, to in terms.ALIASES.items() if to in properties}
-        properties["args"] = {"type": "array", "description": "Arguments of the function"}
-        properties["kwargs"] = {"type": "object", "description": "Named arguments of the function"}
-    if shape is PutLimit:
-        properties["rate"] = {"anyOf": [properties["rate"], _RATE]}
-    schema: Schema = {"type": "object", "properties": properties, "additionalProperties": False}
-    return {**schema, "required": required} if required else schema
-
-
-def input_schema(field: Field) -> Schema:
-    """The schema of a value that a client sends."""
-    schema = dict(field.form.schema)
-    if schema.get("format") == "date-time" and not isinstance(field.kind, Maybe):
-        schema["type"] = "string"
-    if not field.required and field.default is not None and field.default != {}:
-        schema["default"] = field.write(field.default)
-    return schema
-
-
-def _content_schemas(shape: type, name: str) -> dict[str, Schema]:
-    encoded: Schema = {
-        "type": "string",
-        "contentEncoding": "base64",
-        "maxLength": -(-FRAME_SIZE_MAX // 3) * 4,
-        "description": f"`{name}` as Base64-encoded bytes",
-    }
-    return {name: described({}, shape, name), f"{name}_base64": encoded}
-
-
-def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
-    """A reference to the schema of a reply, which goes into `schemas` with those that it needs."""
-    reference = {"$ref": f"#/components/schemas/{shape.__name__}"}
-    if shape.__name__ in schemas:
-        return reference
-    schemas[shape.__name__] = {}  # known from now on, also to itself
-    fields = fields_by_name(shape).values()
-    properties = {one.name: described(one.form.schema, shape, one.field) for one in fields}
-    required = [one.name for one in fields]
-    for name, kind in kinds_of(shape).items():
-        if is_content(kind):
-            properties |= _content_schemas(shape, name)
-        elif inner := record_in(kind):
-            properties[name] = {"type": "array", "items": schema_of_reply(inner, schemas)}
-            required.append(name)
-        elif isinstance(kind, TermTexts):
-            properties[name] = {"type": "object", "properties": terms.TERM_SCHEMAS}
-    if shape is Cause:
-        properties["text"] = {"type": "string", "description": "The cause as one sentence"}
-    schemas[shape.__name__] = {
-        "type": "object",
-        "description": about_of(shape),
-        "properties": properties,
-        "required": required,
-    }
-    return reference
-
-
-def schema_of_answers(member: type, schemas: dict[str, Schema]) -> Schema:
-    """Of what `write_answers` makes."""
-    error = {
-        "type": "object",
-        "properties": {
-            "ok": {"const": False},
-            "error": {"$ref": "#/components/schemas/Problem"},
-        },
-        "required": ["ok", "error"],
-    }
-    good: Schema = {
-        "type": "object",
-        "properties": {"ok": {"const": True}},
-        "required": ["ok"],
-    }
-    if member is not Done:
-        good = {"allOf": [good, schema_of_reply(member, schemas)]}
-    answers = {"type": "array", "items": {"oneOf": [good, error]}}
-    return {"type": "object", "properties": {"answers": answers}, "required": ["answers"]}
+    return names + (["args", "kwargs"] if makes_task(shape) else [])

@@ -5,24 +5,29 @@
 
 One feed looks for all readers, once a second, at the state of its own node, and only while there
 are readers. A reader that is too slow is cut off and goes on from the last `id` that it has seen.
+A stream ends when its key is revoked, or gets other rights.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
+from contextlib import AbstractContextManager, aclosing
 
 import structlog
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
 
 from cluster.gateway.broker import GATEWAY, Broker, Caller
+from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import caller_of
+from cluster.gateway.http.pacing import finish
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.interface import Context
-from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead
-from cluster.gateway.rest.documents import fields_by_name, write_reply
+from cluster.gateway.keys import KeyCheck, Rights
+from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead, place_for
+from cluster.gateway.rest.documents import fields_by_name, reply_text
 from cluster.gateway.rest.requests import check_accept
 from taskq.commands import ListQueues, ListTasks
 from taskq.errors import ErrorCode, TaskqError
@@ -32,10 +37,8 @@ log = structlog.get_logger(__name__)
 
 EVENT_STREAM = "text/event-stream"
 LOOK_SECS = 1.0
-# A comment is sent if nothing else was, so that proxies keep the connection. The key is checked
-# again, too.
+# A comment is sent if nothing else was, so that proxies keep the connection.
 QUIET_SECS = 15.0
-READER_COUNT_MAX = 100
 EVENT_COUNT_MAX = 1000
 _RETRY = b"retry: 1000\n\n"
 
@@ -51,14 +54,37 @@ class _Reader:
         """Sends an event soon. If too many wait, the stream ends behind them."""
         if self.events.qsize() < EVENT_COUNT_MAX - 1:
             self.events.put_nowait(event)
-        elif not self.events.full():
+        else:
+            self.end()
+
+    def end(self) -> None:
+        """Ends the stream behind the events that wait."""
+        if not self.events.full():
             self.events.put_nowait(None)
+
+
+class _Stream(StreamingResponse):
+    """An answer that holds a place among the waiting calls while it is sent."""
+
+    def __init__(
+        self, events: AsyncGenerator[bytes, None], room: AbstractContextManager[None]
+    ) -> None:
+        headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+        super().__init__(events, headers=headers, media_type=EVENT_STREAM)
+        self._events = events
+        self._room = room
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        with self._room:
+            async with aclosing(self._events):
+                await super().__call__(scope, receive, send)
 
 
 class Events:
     """See the module."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, keys: KeyCheck) -> None:
+        self._keys = keys
         self._broker: Broker = context.broker
         self._stopping = context.stopping
         self._readers: set[_Reader] = set()
@@ -69,28 +95,34 @@ class Events:
 
     async def answer(self, request: Request) -> Response:
         """Answers `GET /v1/events?queue=`."""
-        check_accept(request, EVENT_STREAM)
         caller = caller_of(request)
+        rights = await body_of(request).admit(caller)
+        check_accept(request, EVENT_STREAM)
         queue = _queue_of(request)
         place = _place_of(request)
-        await self._check(caller, queue)
+        # The node refuses this if the key must not see the queue.
+        await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
-        if len(self._readers) >= READER_COUNT_MAX:
-            text = f"the limit of {READER_COUNT_MAX} event streams is reached"
-            raise Problem(503, ErrorCode.TOO_MANY_CONNECTIONS, text)
-        headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-        stream = self._stream(caller, queue, place)
-        return StreamingResponse(stream, headers=headers, media_type=EVENT_STREAM)
+        events = self._while_valid(caller, rights, _Reader(queue), place)
+        return _Stream(events, self._broker.event_stream(caller))
 
-    async def _check(self, caller: Caller, queue: str) -> None:
-        """Raises what the node says if the key must not see the queue."""
-        await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
+    async def _while_valid(
+        self, caller: Caller, rights: Rights, reader: _Reader, place: bytes | None
+    ) -> AsyncGenerator[bytes, None]:
+        revoked = asyncio.create_task(self._keys.until_changed(caller, rights))
+        revoked.add_done_callback(lambda _: reader.end())
+        try:
+            async with aclosing(self._stream(reader, place)) as events:
+                async for event in events:
+                    if revoked.done():
+                        return
+                    yield event
+        finally:
+            revoked.cancel()
 
-    async def _stream(
-        self, caller: Caller, queue: str, place: bytes | None
-    ) -> AsyncIterator[bytes]:
-        reader = _Reader(queue)
+    async def _stream(self, reader: _Reader, place: bytes | None) -> AsyncGenerator[bytes, None]:
+        queue = reader.queue
         yield _RETRY
         try:
             joined = await self._join(reader)
@@ -108,7 +140,6 @@ class Events:
                     async with asyncio.timeout(QUIET_SECS):
                         found = await reader.events.get()
                 except TimeoutError:
-                    await self._check(caller, queue)
                     found = b":\n\n"
                 if found is None:
                     return
@@ -141,23 +172,26 @@ class Events:
             await asyncio.sleep(LOOK_SECS)
         self._looking = None
         for reader in self._readers:
-            reader.events.put_nowait(None)
+            reader.end()
 
     async def _look(self) -> None:
         tasks, self._place = await next_dead(self._broker, self._place)
-        for reader in self._readers:
-            for event in _dead(reader.queue, tasks, self._place):
-                reader.put(event)
+        for queue in {task.queue for task in tasks} & {reader.queue for reader in self._readers}:
+            for event in _dead(queue, tasks, self._place):
+                self._tell(queue, event)
         for queue in {reader.queue for reader in self._readers}:
             view = await _view_of(self._broker, queue)
             if view is None:
                 continue
-            event = _event("queue", write_reply(view))
+            event = _event("queue", view)
             if self._shown.get(queue) != event:
                 self._shown[queue] = event
-                for reader in self._readers:
-                    if reader.queue == queue:
-                        reader.put(event)
+                self._tell(queue, event)
+
+    def _tell(self, queue: str, event: bytes) -> None:
+        for reader in self._readers:
+            if reader.queue == queue:
+                reader.put(event)
 
 
 def _queue_of(request: Request) -> str:
@@ -191,18 +225,15 @@ def _place_of(request: Request) -> bytes | None:
 def _dead(queue: str, tasks: list[TaskView], place: bytes) -> list[bytes]:
     """Events for those of the queue. The last has the place, from which all were seen."""
     own = [task for task in tasks if task.queue == queue]
-    last = len(own) - 1
     return [
-        _event("dead", write_reply(task), place if number == last else None)
-        for number, task in enumerate(own)
+        _event("dead", task, place_for(task, place) if task is own[-1] else None) for task in own
     ]
 
 
-def _event(kind: str, document: object, place: bytes | None = None) -> bytes:
+def _event(kind: str, view: QueueView | TaskView, place: bytes | None = None) -> bytes:
     # JSON has no line feed outside of its texts, and escapes those inside.
-    text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
     where = "" if place is None else f"id: {place.hex()}\n"
-    return f"event: {kind}\n{where}data: {text}\n\n".encode()
+    return f"event: {kind}\n{where}data: ".encode() + finish(reply_text(view)) + b"\n\n"
 
 
 async def _view_of(broker: Broker, queue: str) -> QueueView | None:

@@ -134,7 +134,8 @@ def _list(kind: kinds.ListOf) -> Reader:
         schema["minItems"] = kind.count_min
 
     def read(value: Any) -> Any:
-        return [inner.read(one) for one in value] if isinstance(value, list) else value
+        fits = isinstance(value, list) and len(value) <= kind.count_max
+        return [inner.read(one) for one in value] if fits else value
 
     words = f"an array of {kind.count_min} to {kind.count_max} items, each {inner.allowed}"
     return Reader(schema, words, read)

@@ -10,42 +10,52 @@ from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import UUID
 
+import msgspec
 from starlette import routing
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import Response
 
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.application import Handler, Resource
+from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import caller_of
-from cluster.gateway.http.problem import Problem, problem_from
-from cluster.gateway.ids import id_field_of, with_ids
+from cluster.gateway.http.problem import Problem
+from cluster.gateway.http.proxies import prefix_of
 from cluster.gateway.interface import Context
+from cluster.gateway.keys import KeyCheck
 from cluster.gateway.rest.claims import Claims
+from cluster.gateway.rest.description.openapi import openapi
+from cluster.gateway.rest.description.try_page import TRY_HEADERS, TRY_PAGE
 from cluster.gateway.rest.documents import (
+    answers_text,
+    command_of,
+    content_size,
     fields_by_name,
+    only_answer,
     read_command,
-    write_answers,
-    write_reply,
+    reply_text,
 )
+from cluster.gateway.rest.encodings import JSON_TYPE
 from cluster.gateway.rest.events import Events
-from cluster.gateway.rest.openapi import openapi
-from cluster.gateway.rest.requests import JSON_TYPE, bytes_wanted, read_body, read_query, value_of
-from cluster.gateway.rest.submits import id_of_key, read_batch, read_task, without_terms
-from cluster.gateway.rest.try_page import TRY_HEADERS, TRY_PAGE
+from cluster.gateway.rest.repeats import repeatable
+from cluster.gateway.rest.requests import (
+    bytes_wanted,
+    names_in_path,
+    read_body,
+    read_query,
+    value_of,
+)
+from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.warnings import warning_headers
-from taskq.client.forms import REST, name_in
-from taskq.commands import ClaimTask, QueryStatus
-from taskq.errors import ErrorCode, NotFound, Refusal, as_exception
-from taskq.messages.flow import Enqueue, Enqueued
-from taskq.messages.maps import Pair
+from taskq.client.forms import REST, converted
+from taskq.commands import ClaimTask, SubmitTask
+from taskq.errors import ErrorCode
+from taskq.messages.maps import Pair, SetKey
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
-from taskq.results import BatchReply, Claimed, Done
-from taskq.telemetry.trace_context import carrying, context_of
+from taskq.results import BatchReply, Done
 
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
-IDEMPOTENCY_KEY_SIZE_MAX = 255
-_KEY_AND_ID = "cannot be combined with the header Idempotency-Key"
 
 
 class _AnyText(PathConvertor):
@@ -55,16 +65,18 @@ class _AnyText(PathConvertor):
 register_url_convertor("any", _AnyText())
 
 
-def rest_routes(context: Context) -> list[routing.BaseRoute]:
+def rest_routes(context: Context, keys: KeyCheck) -> list[routing.BaseRoute]:
     """The resources, in the order of `ROUTES`."""
     answers = _Answers(context)
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
         methods.setdefault(route.pattern, {})[route.method] = partial(answers.answer, route)
-    document = JSONResponse(openapi(context.settings.version)).body
+    parts = openapi(context.settings.version)
+    document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
 
-    async def described(_: Request) -> Response:
-        return Response(document, media_type=JSON_TYPE)
+    async def described(request: Request) -> Response:
+        servers = {"servers": [{"url": prefix}]} if (prefix := prefix_of(request)) else {}
+        return Response(msgspec.json.encode({**document, **servers}), media_type=JSON_TYPE)
 
     async def tried(_: Request) -> Response:
         return Response(TRY_PAGE, media_type="text/html", headers=TRY_HEADERS)
@@ -72,7 +84,7 @@ def rest_routes(context: Context) -> list[routing.BaseRoute]:
     return [
         routing.Route("/openapi.json", Resource({"GET": described})),
         routing.Route("/try", Resource({"GET": tried})),
-        routing.Route("/v1/events", Resource({"GET": Events(context).answer})),
+        routing.Route("/v1/events", Resource({"GET": Events(context, keys).answer})),
         *(routing.Route(path, Resource(found)) for path, found in methods.items()),
     ]
 
@@ -83,6 +95,7 @@ class _Answers:
     def __init__(self, context: Context) -> None:
         self._broker = context.broker
         self._claims = Claims(context.broker, f"rest@{context.settings.node_id}")
+        self._submits = Submits(context.broker)
         self._ways: dict[Way, Callable[..., Awaitable[Response]]] = {
             Way.PLAIN: self._plain,
             Way.SUBMIT: self._submit,
@@ -95,6 +108,7 @@ class _Answers:
     async def answer(self, route: Route, request: Request) -> Response:
         """Answers a request for a route."""
         caller = caller_of(request)
+        await body_of(request).admit(caller)
         given = read_query(route, request) if route.in_query else await read_body(request)
         try:
             return await self._ways[route.way](route, request, caller, given)
@@ -105,22 +119,28 @@ class _Answers:
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         rate = given.get("rate")
-        command = read_command(route.command, given, _fixed(route, request.path_params))
-        reply = await self._call(request, caller, _repeatable(request, command))
-        response = _response(request, route, reply)
+        names = names_in_path(request)
+        command = await body_of(request).paced(
+            command_of(route.command, given, _fixed(route, names))
+        )
+        if route.method == "PUT" and type(command) is SetKey and command.key is None:
+            raise ValueError("key: is required")  # without one the value would be appended
+        place = f"{request.method} {route.path.format_map(names)}"
+        reply = await self._call(request, caller, repeatable(request, place, command))
+        response = await _response(request, route, reply)
         response.headers.update(warning_headers(command, rate))
         return response
 
     async def _one_key(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        path = request.path_params
-        key = fields_by_name(Pair)["key"].read(path["key"])
+        path = names_in_path(request)
+        key = fields_by_name(Pair)["key"].read(path.get("key") or given.pop("key", None))
         fixed = {**_fixed(route, {"map": path["map"]}), "keys": [key]}
         reply = await self._call(request, caller, read_command(route.command, given, fixed))
         if not reply.pairs:
             raise Problem(404, ErrorCode.NOT_FOUND, "there is no such key")
-        return _response(request, route, reply.pairs[0])
+        return await _response(request, route, reply.pairs[0])
 
     async def _lease(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -130,7 +150,7 @@ class _Answers:
             raise Problem(404, ErrorCode.NOT_FOUND, "there is no such claim")
         fixed = {**route.given, "task_id": UUID(found[1]).bytes, "token": int(found[2])}
         command = read_command(route.command, given, fixed)
-        return _response(request, route, await self._broker.call(caller, command))
+        return await _response(request, route, await self._broker.call(caller, command))
 
     async def _one_of_many(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -139,47 +159,21 @@ class _Answers:
             raise ValueError(f"{next(iter(given))[:60]}: unknown field; this request has no fields")
         (field,) = fields_by_name(route.command).values()
         command = route.command(field.read([request.path_params["task_id"]]))
-        _only_answer(await self._broker.call(caller, command))
+        only_answer(await self._broker.call(caller, command))
         return Response(status_code=204)
 
     async def _submit(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        queue = _fixed(route, request.path_params)["queue"]
-        key = _idempotency_key(request)
-        traced = context_of(request.headers.items())
-        if "tasks" in given:
-            batch = read_batch(given, queue, key)
-            reply = await self._broker.call(caller, carrying(batch, traced))
-            return JSONResponse(write_answers(reply, _member_of(type(batch))))
-        if key is not None and "task_id" in given:
-            raise ValueError(f"task_id: {_KEY_AND_ID}")
-        task = read_task(given, queue, key)
-        known = task.id is not None and await self._is_known(caller, task.id)
-        task = carrying(with_ids(task), traced)
-        if task.terms:
-            reply = Enqueued(*_only_answer(await self._broker.call(caller, Enqueue([task]))))
-            known = known or reply.joined
-        else:
-            reply = await self._broker.call(caller, without_terms(task))
-        document = write_reply(reply)
-        where = {"Location": f"/v1/tasks/{document['task_id']}"}
-        return JSONResponse(document, 200 if known else 201, where)
-
-    async def _is_known(self, caller: Caller, task_id: bytes) -> bool:
-        """Whether there is such a task, as far as this node has heard."""
-        try:
-            await self._broker.call(caller, QueryStatus(task_id, 0, False, True))
-        except NotFound:
-            return False
-        return True
+        queue = _fixed(route, names_in_path(request))["queue"]
+        return await self._submits.answer(request, caller, queue, given)
 
     async def _claim(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        queue = request.path_params["queue"]
+        queue = fields_by_name(SubmitTask)["queue"].read(names_in_path(request)["queue"])
         fixed: dict[str, Any] = {"queues": [queue]}
-        registered = "worker_id" in given
+        registered = given.get("worker_id") is not None
         if not registered:
             fixed |= {"worker_id": bytes(16), "claim_number": 1, "lowest_unanswered": 1}
         command: ClaimTask = read_command(ClaimTask, given, fixed)
@@ -187,7 +181,7 @@ class _Answers:
             reply = await self._call(request, caller, command)
         else:
             reply = await _unless_gone(request, self._claims.claim(caller, command))
-        return _response(request, route, reply)
+        return await _response(request, route, reply)
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         call = self._broker.call(caller, command)
@@ -226,51 +220,18 @@ def _fixed(route: Route, path: Mapping[str, str]) -> dict[str, Any]:
     return fixed
 
 
-def _idempotency_key(request: Request) -> str | None:
-    key = request.headers.get("idempotency-key")
-    if key is not None and not 1 <= len(key) <= IDEMPOTENCY_KEY_SIZE_MAX:
-        raise ValueError(f"Idempotency-Key: must have 1 to {IDEMPOTENCY_KEY_SIZE_MAX} characters")
-    return key
-
-
-def _repeatable(request: Request, command: Any) -> Any:
-    """The command with its id, if it has such a field: from Idempotency-Key, or a new one."""
-    name = id_field_of(command.__class__)
-    key = None if name is None else _idempotency_key(request)
-    if name is None or key is None:
-        return with_ids(command)
-    if getattr(command, name) is not None:
-        raise ValueError(f"{name_in(REST, type(command), name)}: {_KEY_AND_ID}")
-    return command._replace(**{name: id_of_key(f"{request.method} {request.scope['path']}", key)})
-
-
-def _only_answer(reply: BatchReply) -> Any:
-    """The fields of the answer to a batch of one. Raises Problem if it was refused."""
-    accepted, fields = reply.answers[0]
-    if not accepted:
-        raise problem_from(as_exception(Refusal(*fields)))
-    return fields
-
-
-def _member_of(command: type) -> type:
-    member = MESSAGE_OF[command].member
-    assert member is not None, "only batches are asked for"
-    return member
-
-
-def _response(request: Request, route: Route, reply: Any) -> Response:
+async def _response(request: Request, route: Route, reply: Any) -> Response:
     """A reply as the answer to a request."""
     if type(reply) is Done:
         return Response(status_code=204)
+    body, headers = body_of(request), {}
     if type(reply) is BatchReply:
-        return JSONResponse(write_answers(reply, _member_of(route.command)))
-    document = write_reply(reply, as_bytes=bytes_wanted(request))
-    if type(reply) is Claimed:
-        for task in document["tasks"]:
-            task["claim"] = f"{task['task_id']}.{task['token']}"
-    headers = {}
-    if route.method == "GET" and (after := document.get("after")) is not None:
+        text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
+        return Response(text, media_type=JSON_TYPE)
+    text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), content_size(reply))
+    if route.method == "GET" and getattr(reply, "after", None) is not None:
         query = [pair for pair in request.query_params.multi_items() if pair[0] != "after"]
-        path = quote(request.scope["path"])
-        headers["Link"] = f'<{path}?{urlencode([*query, ("after", after)])}>; rel="next"'
-    return JSONResponse(document, headers=headers)
+        query.append(("after", converted(reply, REST)["after"]))
+        path = prefix_of(request) + quote(request.scope["path"], safe="/%")
+        headers["Link"] = f'<{path}?{urlencode(query)}>; rel="next"'
+    return Response(text, headers=headers, media_type=JSON_TYPE)

@@ -1,54 +1,131 @@
-"""The body of a submit as a command: one task or many, with or without terms. Pure."""
+"""Answers a submit: of one task or many, with or without terms or an idempotency key."""
 
 from __future__ import annotations
 
-from hashlib import sha256
 from typing import Any
 
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from cluster.gateway.broker import Broker, Caller
+from cluster.gateway.http.body import body_of
+from cluster.gateway.http.pacing import Steps
+from cluster.gateway.http.proxies import prefix_of
 from cluster.gateway.ids import with_ids
-from cluster.gateway.rest.documents import fields_by_name, read_command
-from taskq.commands import SubmitTask, SubmitTasks
+from cluster.gateway.rest import repeats
+from cluster.gateway.rest.documents import (
+    answers_text,
+    command_of,
+    fields_by_name,
+    only_answer,
+    write_reply,
+)
+from cluster.gateway.rest.encodings import JSON_TYPE
+from taskq.commands import QueryStatus, SubmitTask, SubmitTasks
+from taskq.errors import NotFound
+from taskq.keyed_ids import FINGERPRINT, keyed_id
 from taskq.limits import BATCH_COUNT_MAX
-from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.results import Submitted
+from taskq.telemetry.trace_context import carrying, context_of
 
 
-def read_task(given: dict[str, Any], queue: str, key: str | None) -> NewTask:
-    """`key` gives the id, unless the task has one. Raises ValueError."""
-    task: NewTask = read_command(NewTask, given, {"queue": queue})
-    return task._replace(id=id_of_key(queue, key)) if key and task.id is None else task
+class Submits:
+    """See the module. Its methods raise ValueError for a request that is invalid."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._repeats = repeats.Repeats(broker)
+
+    async def answer(
+        self, request: Request, caller: Caller, queue: str, given: dict[str, Any]
+    ) -> Response:
+        """`given`: the properties of the body."""
+        for name in (*Enqueue._fields, "task_id"):
+            if given.get(name) is None:
+                given.pop(name, None)
+        key = repeats.key_of(request)
+        if "tasks" in given:
+            return await self._many(request, caller, queue, given, key)
+        if key is not None and "task_id" in given:
+            raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
+        return await self._one(request, caller, queue, given, key)
+
+    async def _one(
+        self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
+    ) -> Response:
+        task = await body_of(request).paced(read_task(given, queue, key))
+        has_terms = _has_terms(task)
+        if key is not None:
+            (task,) = await self._repeats.checked([task])
+        new_id = keyed_id(queue, task.id) if task.id and FINGERPRINT in task.terms else task.id
+        known = new_id is not None and await self._is_known(caller, new_id)
+        task = carrying(with_ids(task), context_of(request.headers.items()))
+        if task.terms:
+            reply = Enqueued(*only_answer(await self._broker.call(caller, Enqueue([task]))))
+            known = known or reply.task_id != (new_id or task.id)
+        else:
+            reply = await self._broker.call(caller, _without_terms(task))
+        document = write_reply(reply if has_terms else Submitted(reply.task_id))
+        where = {"Location": f"{prefix_of(request)}/v1/tasks/{document['task_id']}"}
+        return JSONResponse(document, 200 if known else 201, where)
+
+    async def _many(
+        self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
+    ) -> Response:
+        body = body_of(request)
+        tasks = await body.paced(read_batch(given, queue, key))
+        atomic = fields_by_name(Enqueue)["atomic"].read(given.get("atomic", False))
+        member = Enqueued if atomic or any(map(_has_terms, tasks)) else Submitted
+        if key is not None:
+            tasks = await self._repeats.checked(tasks)
+        batch: Enqueue | SubmitTasks = Enqueue(tasks, atomic)
+        if not atomic and not any(task.terms for task in tasks):
+            batch = SubmitTasks([_without_terms(task) for task in tasks])
+        traced = context_of(request.headers.items())
+        reply = await self._broker.call(caller, carrying(batch, traced))
+        return Response(await body.paced(answers_text(reply, member)), media_type=JSON_TYPE)
+
+    async def _is_known(self, caller: Caller, task_id: bytes) -> bool:
+        """Whether there is such a task, as far as this node has heard."""
+        try:
+            await self._broker.call(caller, QueryStatus(task_id, 0, False, True))
+        except NotFound:
+            return False
+        return True
 
 
-def read_batch(given: dict[str, Any], queue: str, key: str | None) -> Enqueue | SubmitTasks:
-    """Raises ValueError, naming the place."""
+def read_task(given: dict[str, Any], queue: str, key: str | None) -> Steps[NewTask]:
+    """`key` gives the id, unless the task has one."""
+    task: NewTask = yield from command_of(NewTask, given, {"queue": queue})
+    return (yield from repeats.with_key(task, key)) if key and task.id is None else task
+
+
+def read_batch(given: dict[str, Any], queue: str, key: str | None) -> Steps[list[NewTask]]:
+    """The tasks, each with an id. Errors name the place."""
     members = given["tasks"]
-    for name in given:
-        if name not in Enqueue._fields:
+    for name, value in given.items():
+        if name not in Enqueue._fields and value is not None:
             raise ValueError(f"{name[:60]}: must be set on each task, not beside `tasks`")
-    if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
-        raise ValueError("tasks: must be an array of objects")
-    if not 1 <= len(members) <= BATCH_COUNT_MAX:
+    if not isinstance(members, list) or not 1 <= len(members) <= BATCH_COUNT_MAX:
         raise ValueError(f"tasks: must be an array of 1 to {BATCH_COUNT_MAX} objects")
+    if not all(isinstance(one, dict) for one in members):
+        raise ValueError("tasks: must be an array of objects")
     tasks = []
     for place, member in enumerate(members):
         try:
-            tasks.append(with_ids(read_task(member, queue, key and f"{key}/{place}")))
+            tasks.append(with_ids((yield from read_task(member, queue, key and f"{key}/{place}"))))
         except ValueError as error:
             raise ValueError(f"tasks[{place}].{error}") from None
-    atomic = fields_by_name(Enqueue)["atomic"].read(given.get("atomic", False))
-    if atomic or any(task.terms for task in tasks):
-        return Enqueue(tasks, atomic)
-    return SubmitTasks([without_terms(task) for task in tasks])
+        member.clear()  # frees the first copy of its payload
+        yield
+    return tasks
 
 
-def without_terms(task: NewTask) -> SubmitTask:
+def _has_terms(task: NewTask) -> bool:
+    return bool(task.terms.keys() - {FINGERPRINT})
+
+
+def _without_terms(task: NewTask) -> SubmitTask:
     """The command that costs less, and that every feature level takes."""
     return SubmitTask._make(task[: len(SubmitTask._fields)])
-
-
-def id_of_key(place: str, key: str) -> bytes:
-    """The id that an idempotency key stands for, always the same: a UUIDv8 (RFC 9562, section 5.8).
-    In another `place`, a queue or a resource, it is another one."""
-    value = int.from_bytes(sha256(f"{place}\n{key}".encode()).digest()[:16])
-    value = value & ~(0xF << 76) | 0x8 << 76
-    value = value & ~(0b11 << 62) | 0b10 << 62
-    return value.to_bytes(16)

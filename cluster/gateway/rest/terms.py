@@ -8,14 +8,21 @@ from collections.abc import Container, Mapping
 from typing import Annotated, Any, NamedTuple
 
 from cluster.gateway.rest.fields import fields_of
+from taskq.client.forms import REST, name_in
 from taskq.client.options import OPTION_OF_TERM, OPTIONS
+from taskq.commands import SubmitTask
 from taskq.fields import JsonName, ListOf, Maybe
 from taskq.terms import RULES, Terms, read_tags, read_terms, write_tags, write_terms
 
 # The field of messages that holds them.
 TERMS = "terms"
-# Other names that a request may use, as in Python -> the field.
-ALIASES = {"run_timeout": "timeout", "at": "run_at"}
+# The name of an option in Python -> that of its field in JSON, where they differ.
+ALIASES = {
+    name: field
+    for name, one in OPTIONS.items()
+    if (wire := OPTIONS[one.alias_of or name].wire) in SubmitTask._fields
+    and (field := name_in(REST, SubmitTask, wire)) != name
+}
 
 _HINTS = [
     (term, Annotated[Any, Maybe(rule.kind), JsonName(OPTION_OF_TERM[term])])
@@ -34,10 +41,10 @@ TERM_SCHEMAS = {
 def rename_aliases(given: dict[str, Any], fields: Container[str]) -> None:
     """Gives the properties of a request the names of their `fields`. Raises ValueError."""
     for alias, name in ALIASES.items():
-        if alias in given and name in fields:
+        if name in fields and (value := given.pop(alias, None)) is not None:
             if name in given:
                 raise ValueError(f"{alias}: is another name for {name}; pass only one of them")
-            given[name] = given.pop(alias)
+            given[name] = value
 
 
 def take_terms(given: dict[str, Any]) -> dict[str, str]:

@@ -19,7 +19,7 @@ const ACTION_TIMEOUT_MS = 40_000;
 async function send(path, method, body) {
   const answer = await fetch(`page/${path}`, {
     method,
-    headers: { "Taskq-Page": "1", ...(body ? { "Content-Type": "application/json" } : {}) },
+    headers: { "Taskq-Page": location.origin, ...(body ? { "Content-Type": "application/json" } : {}) },
     body: body && JSON.stringify(body),
     cache: "no-store",
     signal: AbortSignal.timeout(method === "GET" ? VIEW_TIMEOUT_MS : ACTION_TIMEOUT_MS),

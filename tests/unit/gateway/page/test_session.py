@@ -7,22 +7,29 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.http.problem import Problem
+from cluster.gateway.login_secrets import secret_of
 from cluster.gateway.page.session import LIFE_SECS, Sessions, key_of
 
 OURS = {"taskq-page": "1"}
 
 
+def node(*keys: str, auth_enabled: bool = True) -> Sessions:
+    return Sessions(lambda: [secret_of(key) for key in keys], auth_enabled=auth_enabled)
+
+
 def request(headers: dict[str, str]) -> Request:
     raw = [(name.encode(), value.encode()) for name, value in headers.items()]
-    return Request({"type": "http", "headers": raw, "client": ("192.0.2.7", 1234)})
+    client = ("192.0.2.7", 1234)
+    return Request({"type": "http", "scheme": "http", "headers": raw, "client": client})
 
 
 def cookie_of(sessions: Sessions, key: str = "tq_key") -> str:
     response = Response()
-    sessions.begin(response, key, secure=True)
+    sessions.begin(request({"origin": "https://tasks.example.com"}), response, key)
     said = response.headers["set-cookie"]
-    assert "tq_key" not in said
-    for word in ("HttpOnly", "SameSite=strict", "Secure", "Path=/page", f"Max-Age={LIFE_SECS}"):
+    assert key not in said
+    assert "Path=" not in said
+    for word in ("HttpOnly", "SameSite=strict", "Secure", f"Max-Age={LIFE_SECS}"):
         assert word in said
     return said.partition(";")[0]
 
@@ -33,26 +40,36 @@ def refused(sessions: Sessions, headers: dict[str, str]) -> int:
     return caught.value.status
 
 
-def test_every_node_opens_what_another_one_has_sealed() -> None:
-    one, other = (Sessions(["secret"], auth_enabled=True) for _ in range(2))
-    caller = other.caller(request({**OURS, "cookie": cookie_of(one)}))
-    assert caller == ("tq_key", "192.0.2.7:1234")
+def test_a_login_holds_on_every_node_that_has_its_key() -> None:
+    sent = {**OURS, "cookie": cookie_of(node("tq_key", "tq_old"))}
+    assert node("tq_new", "tq_key").caller(request(sent)) == ("tq_key", "192.0.2.7:1234")
+    assert refused(node("tq_old"), sent) == 401
 
 
-def test_the_login_outlives_a_change_of_the_secret() -> None:
-    before = cookie_of(Sessions(["old"], auth_enabled=True))
-    during = Sessions(["new", "old"], auth_enabled=True)
-    assert during.caller(request({**OURS, "cookie": before})).key == "tq_key"
-    assert refused(Sessions(["new"], auth_enabled=True), {**OURS, "cookie": before}) == 401
+@pytest.mark.parametrize("authorization", ["Basic b3BzOng=", "Bearer of-the-proxy"])
+def test_the_credentials_of_a_proxy_do_not_replace_the_login(authorization: str) -> None:
+    sent = {**OURS, "cookie": cookie_of(node("tq_key")), "authorization": authorization}
+    assert node("tq_key").caller(request(sent)).key == "tq_key"
+
+
+def test_a_login_ends_the_one_before_but_not_that_of_another_cluster() -> None:
+    sessions, response = node("tq_key", "tq_other"), Response()
+    before, foreign = cookie_of(sessions), cookie_of(node("tq_far"), "tq_far")
+    sessions.begin(request({"cookie": f"{before}; {foreign}"}), response, "tq_other")
+    ended, begun = response.headers.getlist("set-cookie")
+    assert ended.startswith(f'{before.partition("=")[0]}="";')
+    assert sessions.caller(request({**OURS, "cookie": begun.partition(";")[0]})).key == "tq_other"
 
 
 def test_who_does_not_come_from_the_page_is_refused() -> None:
-    sessions = Sessions(["secret"], auth_enabled=True)
-    assert refused(sessions, {"cookie": cookie_of(sessions)}) == 403
+    sessions = node("tq_key")
+    cookie = cookie_of(sessions)
+    assert refused(sessions, {"cookie": cookie}) == 403
     assert refused(sessions, OURS) == 401
-    assert refused(sessions, {**OURS, "cookie": f"{sessions.cookie}=forged"}) == 401
+    for forged in ("forged", "é"):
+        assert refused(sessions, {**OURS, "cookie": f"{cookie.partition('=')[0]}={forged}"}) == 401
     # Without keys there is no login, and other sites are still kept out.
-    assert refused(Sessions(["secret"], auth_enabled=False), {}) == 403
+    assert refused(node(auth_enabled=False), {}) == 403
 
 
 @pytest.mark.parametrize("key", [None, 7, "", "  ", "a\nb", "x" * 501])

@@ -1,4 +1,4 @@
-"""Writes the table of REST routes: `python -m cluster.gateway.rest.page > docs/rest-routes.md`."""
+"""Writes the table of REST routes, `docs/rest-routes.md`. `make docs` runs it."""
 
 from __future__ import annotations
 

@@ -8,18 +8,18 @@ from typing import Any
 from cluster.gateway.http.problem import PROBLEM_TYPE
 from cluster.gateway.ids import id_field_of
 from cluster.gateway.rest.dead_letters import PLACE_SIZE
-from cluster.gateway.rest.documents import (
+from cluster.gateway.rest.description.schemas import (
     about_of,
-    fields_by_name,
     input_schema,
-    is_content,
     schema_of_answers,
     schema_of_reply,
     schema_of_request,
 )
+from cluster.gateway.rest.documents import fields_by_name, is_content
+from cluster.gateway.rest.encodings import JSON_TYPE
 from cluster.gateway.rest.events import EVENT_STREAM
 from cluster.gateway.rest.fields import Schema
-from cluster.gateway.rest.requests import BYTES, JSON_TYPE
+from cluster.gateway.rest.requests import BYTES
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import file_of, kinds_of, record_in
@@ -37,9 +37,10 @@ ERRORS = {
     404: "There is no such task, queue, worker, schedule, limit or key.",
     406: "The client does not accept JSON.",
     408: "The request did not arrive in time.",
-    409: "The task, queue or cluster is not in a state that allows this.",
+    409: "The task, queue or cluster is not in a state that allows this, or the idempotency key was"
+    " used for a different request.",
     413: "The body, the payload or the result is too large.",
-    415: "The body is not JSON, or its type does not say so.",
+    415: "The body is not JSON, its type does not say so, or its encoding is not supported.",
     429: "Too much work is waiting; `Retry-After` says when to try again.",
     431: "The header is too large.",
     503: "The cluster is temporarily unavailable; `Retry-After` says when to try again."
@@ -47,6 +48,8 @@ ERRORS = {
 }
 _ABOUT = """\
 Durations are in seconds, times are RFC 3339. Unknown fields are refused. \
+A name in a path that is `.` or `..`, or has a slash, is written as `-` and given in the query: \
+`/v1/queues/-/tasks?queue=..`. \
 An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
 
 
@@ -184,7 +187,7 @@ def _in_path(route: Route, name: str) -> dict[str, Any]:
 
 
 def _in_query(route: Route) -> list[dict[str, Any]]:
-    return [
+    found = [
         {
             "name": field.name,
             "in": "query",
@@ -195,6 +198,9 @@ def _in_query(route: Route) -> list[dict[str, Any]]:
         for field in fields_by_name(route.command).values()
         if field.field not in fixed_fields(route)
     ]
+    if route.way is Way.ONE_KEY and "{key}" not in route.path:
+        found.insert(0, {**_in_path(route, "key"), "in": "query"})
+    return found
 
 
 def _without_null(schema: Schema) -> Schema:

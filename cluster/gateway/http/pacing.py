@@ -1,0 +1,71 @@
+"""Long work for one request, done in slices between which the loop serves the others.
+
+Such work is a generator that yields whenever it may be interrupted. Heavy work takes turns, and
+rests between its slices while another tenant sends requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator
+from time import monotonic
+from typing import TypeVar
+
+Value = TypeVar("Value")
+Steps = Generator[None, None, Value]
+
+# Most requests are done within their first slice. Seconds.
+FIRST_SLICE_SECS = 0.002
+SLICE_SECS = 0.0003
+REST_SECS = 0.002
+# A tenant counts as active for so long after a request.
+ACTIVE_SECS = 2.0
+
+
+def finish(steps: Steps[Value]) -> Value:
+    """The result of work that is known to be short."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        value: Value = end.value
+        return value
+
+
+class Pacer:
+    """See the module. A tenant is the pattern of a key's queues."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+        # The last two tenants that sent a request, and when.
+        self._last = self._before = ("", float("-inf"))
+
+    def note(self, tenant: str) -> None:
+        """A tenant has sent a request."""
+        if tenant != self._last[0]:
+            self._before = self._last
+        self._last = (tenant, monotonic())
+
+    async def run(self, steps: Steps[Value], tenant: str, *, heavy: bool) -> Value:
+        """The result of the work."""
+        try:
+            _work(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
+            while True:
+                await (self.rest(tenant) if heavy else asyncio.sleep(0))
+                _work(steps, SLICE_SECS)
+        except StopIteration as end:
+            value: Value = end.value
+            return value
+
+    async def rest(self, tenant: str) -> None:
+        """Returns when it is the turn of the next slice of heavy work."""
+        _, other_at = self._before if tenant == self._last[0] else self._last
+        async with self._turn:
+            await asyncio.sleep(REST_SECS if monotonic() - other_at < ACTIVE_SECS else 0)
+
+
+def _work(steps: Steps[Value], secs: float) -> None:
+    end = monotonic() + secs
+    next(steps)
+    while monotonic() < end:
+        next(steps)

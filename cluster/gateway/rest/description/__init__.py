@@ -1,0 +1,1 @@
+"""What describes REST: the OpenAPI document, the table of routes, and the page to try them."""
