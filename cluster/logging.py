@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import structlog
 
 from cluster.line_writer import LineWriter
-from taskq.text.visible import visible
+from taskq.text.visible import contained, escaped
 
 if TYPE_CHECKING:
     from cluster.config.groups import Monitoring
@@ -141,6 +141,7 @@ def _rendering(*, json_lines: bool, colours: bool) -> list[structlog.typing.Proc
         structlog.dev.ConsoleRenderer(
             colors=colours, pad_event_to=0, exception_formatter=_plain_traceback
         ),
+        _keep_direction,
     ]
 
 
@@ -149,12 +150,17 @@ def _show_controls(
 ) -> structlog.typing.EventDict:
     """Escapes control characters: text from others must not control the terminal."""
     return {
-        name: visible(value) if isinstance(value, str) else value for name, value in event.items()
+        name: escaped(value) if isinstance(value, str) else value for name, value in event.items()
     }
+
+
+def _keep_direction(_logger: Any, _method: str, line: Any) -> str:
+    """Keeps right-to-left text from moving the fields beside it."""
+    return contained(line)
 
 
 def _plain_traceback(stream: TextIO, exc_info: structlog.typing.ExcInfo) -> None:
     """A plain traceback: rich ones show local variables, which may be payloads or keys."""
     text = io.StringIO()
     structlog.dev.plain_traceback(text, exc_info)
-    stream.write(visible(text.getvalue()))
+    stream.write(escaped(text.getvalue()))

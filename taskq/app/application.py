@@ -219,15 +219,21 @@ class App:
         `run_timeout`, the limit of one run.
 
         Defining a function again, as a notebook does, replaces its task. Raises ValueError or
-        TypeError, naming the argument, also if another function has the name.
+        TypeError, naming the task and the argument, also if another function has the name.
         """
-        given = decorator_options(options, self._queue)
-        rules, settings = run_rules(given), GivenOptions.of_decorator(given)
-        chosen = self._codec if given["codec"] is None else _codec(given["codec"])
 
         def make(function: Callable[..., Any]) -> Task[..., Any]:
-            name = exact(given["name"]) or _name_of(function)
-            return self._register(function, name, chosen, settings, rules, is_raw=given["raw"])
+            name = exact(options.get("name")) or _name_of(function)
+            try:
+                if not isinstance(name, str):
+                    raise TypeError(f"name: must be a string, not {type(name).__name__}")
+                given = decorator_options(options, self._queue)
+                rules, settings = run_rules(given), GivenOptions.of_decorator(given)
+                codec = self._codec if given["codec"] is None else _codec(given["codec"])
+            except (TypeError, ValueError) as error:
+                title = name if isinstance(name, str) else _name_of(function)
+                raise type(error)(f"{title}: {error}") from None
+            return self._register(function, name, codec, settings, rules, is_raw=given["raw"])
 
         return make if function is None else make(function)
 

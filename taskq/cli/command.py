@@ -15,7 +15,7 @@ import click
 from click.core import ParameterSource
 
 from taskq.cli import exits
-from taskq.cli.terminal.output import DEBUG_VARIABLE, debugging, note, print_json_line
+from taskq.cli.terminal.output import DEBUG_VARIABLE, ask, debugging, note, print_json_line
 from taskq.client import Client
 from taskq.client.network.credential import KEY_VARIABLE
 from taskq.client.network.tls import VARIABLES
@@ -174,6 +174,12 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, OSError) and error.strerror:
         return f"{f'{error.filename}: ' if error.filename else ''}{error.strerror}."
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."
+
+
+def confirm(question: str, verb: str, done: str) -> None:
+    """Asks before an action. Raises Failure unless somebody answers yes."""
+    if not ask(question):
+        raise Failure(f"Nothing was {done}. Pass --yes to {verb} without confirmation.")
 
 
 def warn(text: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import io
 import os
 import sys
 import traceback
@@ -21,16 +22,16 @@ from taskq.cli.version import version_text
 SECTIONS: dict[str, dict[str, str]] = {
     "Try it": {"demo": "local.demo", "up": "local.up", "dev": "local.dev"},
     "Tasks": {
-        "submit": "tasks.submit",
+        "submit": "submit.submit",
         "status": "tasks.task",
         "result": "tasks.task",
         "cancel": "tasks.task",
         "tasks": "tasks.tasks",
     },
     "Queues": {
-        "stats": "tasks.stats",
-        "queues": "tasks.queues",
-        "workers": "tasks.workers",
+        "stats": "queues.stats",
+        "queues": "queues.queues",
+        "workers": "workers.workers",
         "dead": "tasks.dead",
     },
     "Flow control": {
@@ -41,9 +42,10 @@ SECTIONS: dict[str, dict[str, str]] = {
         "unblock": "flow.blocks",
         "blocks": "flow.blocks",
     },
+    "Maps": {"maps": "maps.maps"},
     "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "node.backup"},
     "Processes": {
-        "worker": "tasks.worker",
+        "worker": "workers.worker",
         "broker": "node.broker",
         "compile": "node.compile",
         "config": "node.config",
@@ -157,7 +159,8 @@ def run(arguments: Sequence[str]) -> int:
         note("")
         return exits.INTERRUPTED
     except click.ClickException as error:
-        error.show()
+        error.show(text := io.StringIO())
+        note(text.getvalue().removesuffix("\n"))
         if "--json" in arguments:
             document = {"kind": "UsageError", "message": error.format_message()}
             print_json_line({"error": document | {"exit": error.exit_code}})

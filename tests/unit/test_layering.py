@@ -94,7 +94,20 @@ ROOMS = {
     "taskq/machine/": ("", *FEATURES, "reads", "rules", "live", "settings", "store", "records"),
     "taskq/client/": ("leases", "", "network", "runtime", "calls"),
     "taskq/worker/": ("", "executors", "functions", "logs"),
-    "taskq/cli/": ("top", "members", "flow", "tasks", "node", "local", "", "terminal"),
+    "taskq/cli/": (
+        "top",
+        "members",
+        "flow",
+        "maps",
+        "submit",
+        "queues",
+        "workers",
+        "tasks",
+        "node",
+        "local",
+        "",
+        "terminal",
+    ),
 }
 
 

@@ -98,7 +98,8 @@ def test_text_for_people_does_not_steer_their_terminal(
     stream = io.StringIO()
     monkeypatch.setattr(stream, "isatty", lambda: terminal)
     set_up_logging(Monitoring(json_logging=False), stream)
-    evil, seen = "\x1b[2J\x9b2J\x7f", r"\x1b[2J\x9b2J\x7f"
+    evil = "\x1b[2J\x9b2J\x7f\u202e\u05d0"
+    seen = r"\x1b[2J\x9b2J\x7f\u202e" + "\u200e\u05d0\u200e"
     log = structlog.get_logger()
     log.info(f"event{evil}", name=f"field{evil}", inside=[evil])
     try:

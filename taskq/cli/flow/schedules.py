@@ -23,9 +23,9 @@ from taskq.cli.command import (
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
-from taskq.cli.tasks.app_submission import load_app
-from taskq.cli.tasks.option_flags import task_flags
-from taskq.cli.tasks.submit import payload_of, tell_joined
+from taskq.cli.submit.app_submission import load_app
+from taskq.cli.submit.option_flags import task_flags
+from taskq.cli.submit.submit import payload_of, tell_joined
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.client import Client
 from taskq.client.features.schedule_options import (

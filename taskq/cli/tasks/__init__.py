@@ -1,1 +1,1 @@
-"""Commands for tasks, queues and workers."""
+"""Finds and shows tasks, and acts on them."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import sys
 from typing import Any
 from uuid import UUID
 
@@ -21,7 +20,15 @@ from taskq.cli.command import (
     pass_client,
 )
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
-from taskq.cli.terminal.output import note, print_json, print_text, show, state_text, to_json
+from taskq.cli.terminal.output import (
+    note,
+    print_json,
+    print_text,
+    show,
+    state_text,
+    to_json,
+    write_bytes,
+)
 from taskq.cli.terminal.quantity import count_text, date_text, moment_text, size_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus, outcome_of
@@ -155,12 +162,8 @@ def write_result(result: bytes | None) -> None:
     """Writes the bytes of a result unchanged. On a terminal it writes text with a line end."""
     if result is None:
         note("The task completed without a result.")
-    elif sys.stdout.isatty():
-        print_text(result.decode(errors="backslashreplace").removesuffix("\n"))
     else:
-        sys.stdout.flush()
-        sys.stdout.buffer.write(result)
-        sys.stdout.buffer.flush()
+        write_bytes(result)
 
 
 @click.command("result", cls=Command)

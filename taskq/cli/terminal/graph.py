@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rich.text import Text
 
 from taskq.cli.terminal.quantity import count_text
-from taskq.text.visible import visible
+from taskq.text.visible import visible_line
 
 BAR_SIZE = 10
 
@@ -81,7 +81,7 @@ def _line(columns: Sequence[Column], sizes: Sequence[int], cells: Sequence[Cell]
     line = Text()
     for column, size, given in zip(columns, sizes, cells, strict=True):
         # `Text`, so that Rich does not take a queue named [red] for markup.
-        cell = given.copy() if isinstance(given, Text) else Text(visible(given))
+        cell = given.copy() if isinstance(given, Text) else Text(visible_line(given))
         cell.truncate(size, overflow="ellipsis")
         blanks = " " * (size - cell.cell_len)
         line.append("  ")

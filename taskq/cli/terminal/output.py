@@ -75,6 +75,16 @@ def print_answer(document: Any, text: str, as_json: bool) -> None:
     print_json(document) if as_json else print_text(text)
 
 
+def write_bytes(data: bytes) -> None:
+    """Writes bytes unchanged. On a terminal it writes text with a line end."""
+    if sys.stdout.isatty():
+        print_text(data.decode(errors="backslashreplace").removesuffix("\n"))
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+
+
 def _print(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()

@@ -15,7 +15,7 @@ from rich.text import Text
 
 from taskq.cli.terminal.long_table import Cell, LongTable, column_size
 from taskq.cli.terminal.output import console
-from taskq.text.visible import visible
+from taskq.text.visible import visible, visible_line
 
 # A column whose cells may be folded is never narrower than this, if they need the width.
 FOLD_SIZE_MIN = 16
@@ -84,7 +84,7 @@ def _cell(value: Any) -> Cell:
     if isinstance(value, Text):
         return value
     text = str(value)
-    return text if text.isprintable() else visible(text)
+    return text if text.isascii() and text.isprintable() else visible_line(text)
 
 
 def _text(value: Any) -> Text:

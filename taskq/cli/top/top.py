@@ -13,7 +13,7 @@ import click
 from taskq.cli import exits
 from taskq.cli.command import DURATION, Command, Failure, cluster_options, connected
 from taskq.cli.members.cluster import document_of
-from taskq.cli.tasks.stats import stats_document
+from taskq.cli.queues.stats import stats_document
 from taskq.cli.terminal.output import console, note, print_json
 from taskq.cli.top.top_look import Look, Rates, take_look
 from taskq.client import Client

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Iterable
@@ -153,13 +154,31 @@ class AsyncMap:
             if (after := page.after) is None:
                 return
 
-    async def clear(self, *, timeout: Duration | None = None) -> int:
-        """Deletes all keys and returns how many there were. `timeout` is for each thousand."""
+    async def clear(
+        self, *, up_to_version: int | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Deletes all keys and returns how many there were. With `up_to_version`, keys of a greater
+        version stay. `timeout` is for each thousand."""
+        if up_to_version is not None:
+            return await self._clear_old(up_to_version, timeout)
         count = 0
         while True:
             cleared = await self._client.send(ClearMap(self.name, new_task_id()), timeout)
             count += int(cleared.deleted)
             if not cleared.more:
+                return count
+
+    async def _clear_old(self, version: int, timeout: Duration | None) -> int:
+        count, after = 0, None
+        while True:
+            page = await self._client.send(ListKeys(self.name, "", after, LIST_LIMIT_MAX), timeout)
+            deletes = [
+                self.delete(pair.key, if_version=pair.version, timeout=timeout)
+                for pair in page.pairs
+                if pair.version <= version
+            ]
+            count += sum(await asyncio.gather(*deletes))
+            if (after := page.after) is None:
                 return count
 
     async def _ask(

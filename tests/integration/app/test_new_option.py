@@ -30,7 +30,7 @@ from cluster.gateway.rest.submits import read_task
 from cluster.gateway.rest.terms import TERM_SCHEMAS, shown_terms
 from taskq.app.reference import render
 from taskq.cli.flow.schedules import put_schedule
-from taskq.cli.tasks.submit import submit_command
+from taskq.cli.submit.submit import submit_command
 from taskq.commands import RaiseLevel
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
@@ -126,8 +126,8 @@ def test_two_files_bring_an_option_to_every_place(copy: Path) -> None:
         ({"option": ""}, OPTIONS),
         ({"option": OPTION.replace(', wire="labels"', "")}, OPTIONS),
         ({"option": OPTION.replace(", convert=as_names", "")}, OPTIONS),
-        ({"option": OPTION.replace("Sequence", "set")}, "taskq/cli/tasks/option_flags.py"),
+        ({"option": OPTION.replace("Sequence", "set")}, "taskq/cli/submit/option_flags.py"),
     ],
 )
 def test_a_forgotten_step_names_its_file(copy: Path, mistake: dict[str, str], file: str) -> None:
-    assert f"Error: {file}: " in follow(copy, "import taskq.cli.tasks.submit", **mistake)
+    assert f"Error: {file}: " in follow(copy, "import taskq.cli.submit.submit", **mistake)

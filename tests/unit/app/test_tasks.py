@@ -164,8 +164,8 @@ def test_a_wrong_option_fails_at_once(
 def test_a_wrong_default_fails_where_the_task_is_made(app: App) -> None:
     with pytest.raises(ValueError, match="f: priority"):
         app.task(name="f", priority="urgent")(function)
-    with pytest.raises(ValueError, match="codec: must be one of json, msgpack, not 'pickle'"):
-        app.task(codec="pickle")
+    with pytest.raises(ValueError, match="f: codec: must be one of json, msgpack, not 'pickle'"):
+        app.task(name="f", codec="pickle")(function)
     with pytest.raises(ValueError, match="codec"):
         App(codec="yaml")
     with pytest.raises(TypeError, match="must be a function"):
@@ -177,6 +177,26 @@ def test_two_functions_of_one_name_are_refused(app: App) -> None:
     app.task(name="f")(function)
     with pytest.raises(ValueError, match="already"):
         app.task(name="f")(lambda: None)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"timeout": "60"},
+        {"timeout": 1, "run_timeout": 2},
+        {"timeout": 1, "soft_timeout": 2},
+        {"retry_on": 5},
+        {"batch": 0},
+        {"batch_wait": 1},
+        {"retries": 3},
+        {"name": 5},
+    ],
+)
+def test_an_invalid_option_of_the_decorator_names_the_task(options: Any, app: App) -> None:
+    with pytest.raises(
+        (TypeError, ValueError), match=rf"^{__name__}\.function: .*{[*options][-1]}"
+    ):
+        app.task(**options)(function)
 
 
 def test_a_function_that_is_defined_again_replaces_its_task(app: App) -> None:

@@ -94,7 +94,7 @@ def test_an_unknown_keyword_is_named():
             with pytest.raises(TypeError, match="unexpected keyword argument 'dealy'"):
                 call(dealy=value)
     with pytest.raises(TypeError, match="'delay'"):
-        app.task(delay=5)
+        app.task(delay=5)(lambda: None)
     with pytest.raises(TypeError, match="'batch'"):
         app.task(add).options(batch=5)
     with pytest.raises(TypeError, match="'timeout'"):  # in `submit` it is the request's

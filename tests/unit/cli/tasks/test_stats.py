@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from taskq.cli.tasks.stats import stats_document
+from taskq.cli.queues.stats import stats_document
 from taskq.cli.terminal.output import print_json
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.results import Stats

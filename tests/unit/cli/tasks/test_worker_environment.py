@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.cli.tasks.worker import worker_command
+from taskq.cli.workers.worker import worker_command
 
 
 def test_variables_as_docker_hands_them_on(

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from taskq.cli.tasks.worker import JsonLines
 from taskq.cli.terminal.events import Events
+from taskq.cli.workers.worker import JsonLines
 
 
 def test_events_are_sentences_for_people(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.tasks.queues import queue_rows
-from taskq.cli.tasks.workers import worker_rows
+from taskq.cli.queues.queues import queue_rows
 from taskq.cli.terminal.output import show
 from taskq.cli.terminal.table import table
+from taskq.cli.workers.workers import worker_rows
 from tests.unit.cli.busy_cluster import queues, workers
 
 ID = "01a200c2-8edc-7491-94fe-01c4a791edcd"

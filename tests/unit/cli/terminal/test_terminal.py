@@ -15,8 +15,8 @@ from rich.console import Console
 from rich.text import Text
 
 from taskq.cli.tasks.task import write_result
-from taskq.cli.tasks.worker import log_handler
 from taskq.cli.terminal import output
+from taskq.cli.workers.worker import log_handler
 from taskq.errors import ErrorCode, NotFound, TaskFailed
 from taskq.results import TaskState
 from tests.unit.cli.busy_cluster import look, workers

@@ -17,7 +17,7 @@ from django.core.management.base import BaseCommand, CommandError
 from taskq.cli.local.reloader import run_reloading
 from taskq.cli.local.source_files import folders_of
 from taskq.cli.main import run
-from taskq.cli.tasks.worker import worker_command
+from taskq.cli.workers.worker import worker_command
 from taskq.contrib.django import worker
 from taskq.functions.django_setup import pass_script_on
 from taskq.functions.target import WorkerError

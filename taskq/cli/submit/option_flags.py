@@ -79,7 +79,7 @@ _BY_TYPE: dict[str, dict[str, Any]] = {
 def _flag(name: str, row: Option) -> Callable[[Function], Function]:
     kind = row.annotation.removesuffix(" | None")
     if kind not in _BY_TYPE:
-        raise TypeError(f"taskq/cli/tasks/option_flags.py: add the type of {name} to _BY_TYPE")
+        raise TypeError(f"taskq/cli/submit/option_flags.py: add the type of {name} to _BY_TYPE")
     how = _reading(_priority) if name == "priority" else dict(_BY_TYPE[kind])
     if (rule := RULES.get(row.wire)) and rule.choices:
         how["type"] = click.Choice(rule.choices, case_sensitive=False)

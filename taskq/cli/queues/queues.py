@@ -10,7 +10,7 @@ import click
 
 from taskq.cli.command import DURATION, CommandGroup, Failure, for_each, pass_client
 from taskq.cli.completion import queue_names
-from taskq.cli.tasks.reasons import reasons_of
+from taskq.cli.queues.reasons import reasons_of
 from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client

@@ -14,9 +14,9 @@ from click.core import ParameterSource
 from taskq.cli import exits
 from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
-from taskq.cli.tasks.size import SIZE
-from taskq.cli.tasks.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.cli.terminal.output import json_text, note, print_json_line
+from taskq.cli.workers.size import SIZE
+from taskq.cli.workers.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.logs.lines import TextLines, configure

@@ -7,10 +7,10 @@ from typing import Any
 import click
 
 from taskq.cli.command import Command, pass_client
-from taskq.cli.tasks.queues import queue_rows
-from taskq.cli.tasks.workers import busiest_first, worker_rows
+from taskq.cli.queues.queues import queue_rows
 from taskq.cli.terminal.output import print_json, show, state_text
 from taskq.cli.terminal.quantity import count_text, size_text
+from taskq.cli.workers.workers import busiest_first, worker_rows
 from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
 from taskq.client.views import QueueStatus, WorkerStatus

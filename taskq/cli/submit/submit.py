@@ -16,9 +16,9 @@ from taskq.cli.command import (
     on_command_line,
 )
 from taskq.cli.completion import queue_names
-from taskq.cli.tasks.app_submission import app_spec
-from taskq.cli.tasks.arguments import parse_arguments
-from taskq.cli.tasks.option_flags import task_flags
+from taskq.cli.submit.app_submission import app_spec
+from taskq.cli.submit.arguments import parse_arguments
+from taskq.cli.submit.option_flags import task_flags
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client.handle import TaskHandle

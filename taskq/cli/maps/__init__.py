@@ -1,0 +1,1 @@
+"""`taskq maps`: the keys and values of the replicated maps."""

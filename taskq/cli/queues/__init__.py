@@ -1,0 +1,1 @@
+"""Queues, and the counts of their tasks."""

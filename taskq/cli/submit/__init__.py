@@ -1,0 +1,1 @@
+"""`taskq submit`: a task from the arguments of the command line."""

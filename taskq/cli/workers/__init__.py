@@ -1,0 +1,1 @@
+"""Runs a worker; lists and stops the workers of a cluster."""
