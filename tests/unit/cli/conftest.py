@@ -1,8 +1,8 @@
-"""The command line, with a client that answers from a table or with a broker in memory."""
+"""A client that answers from a table, in place of the real one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Self
 
 import pytest
@@ -11,7 +11,6 @@ from click.testing import CliRunner, Result
 from taskq.cli import command
 from taskq.cli.main import cli
 from taskq.cli.members import survey
-from taskq.testing import Broker
 
 
 class FakeClient:
@@ -62,32 +61,3 @@ def taskq(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
         return CliRunner().invoke(cli, list(arguments), input=stdin, prog_name="taskq")
 
     return run
-
-
-@pytest.fixture
-def broker(taskq: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
-    """A broker in memory, to which the command line connects."""
-    with Broker() as made:
-        monkeypatch.setattr(command, "Client", lambda *_, **__: made.client())
-        yield made
-
-
-class Person:
-    """Answers questions with `answer`, after calling `meanwhile`."""
-
-    def __init__(self) -> None:
-        self.questions: list[str] = []
-        self.answer = True
-        self.meanwhile: Callable[[], object] = lambda: None
-
-    def __call__(self, question: str) -> bool:
-        self.questions.append(question)
-        self.meanwhile()
-        return self.answer
-
-
-@pytest.fixture
-def person(monkeypatch: pytest.MonkeyPatch) -> Person:
-    """Somebody at the terminal."""
-    monkeypatch.setattr(command, "ask", somebody := Person())
-    return somebody

@@ -85,7 +85,7 @@ def test_help_has_types_and_meanings(function):
 def test_an_unknown_keyword_is_named():
     app = App()
     for call in (
-        app.task,
+        lambda **options: app.task(**options)(add),
         app.task(add).options,
         lambda **options: TaskSpec(queue="q", **options),
         lambda **options: asyncio.run(AsyncClient().submit("q", **options)),
@@ -125,7 +125,7 @@ def test_both_names_of_an_option_mean_the_same(limit, date):
     assert task.options(**{date: DATE}).options(at=None).s(1).run_at is None
     assert TaskSpec(queue="q", **{date: DATE}).command().run_at_wall_ms == 1_893_456_000_000
     with pytest.raises(ValueError, match="soft_timeout: must be shorter"):
-        App().task(soft_timeout=5, **{limit: 5})
+        App().task(soft_timeout=5, **{limit: 5})(add)
     with pytest.raises(TypeError, match=rf"\b{limit}: must be seconds"):
         task.options(**{limit: "5"})
     with pytest.raises(ValueError, match="cannot be combined"):
@@ -136,7 +136,7 @@ def test_both_names_of_an_option_mean_the_same(limit, date):
 
 def test_an_option_is_not_set_under_both_names():
     with pytest.raises(TypeError, match="timeout: is another name for run_timeout"):
-        App().task(timeout=1, run_timeout=2)
+        App().task(timeout=1, run_timeout=2)(add)
     with pytest.raises(TypeError, match="at: is another name for run_at"):
         TaskSpec(queue="q", at=DATE, run_at=DATE).command()
 

@@ -100,6 +100,7 @@ def test_submit_passes_on_what_was_said(submits: Any, taskq: Any) -> None:
         "backoff": 1.0,
         "backoff_max": 3600.0,
         "keep_result": True,
+        "keep_args": False,
         "headers": {"content-type": "application/json", "trace": "a=b"},
         "task_id": ID,
     }
