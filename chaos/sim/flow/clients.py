@@ -20,6 +20,7 @@ from chaos.sim.world import World
 from taskq import commands
 from taskq.machine.records.id_records import MOMENT_SIZE
 from taskq.messages import flow
+from taskq.messages.actions import ActOnTasks
 
 NAMES = ("mail", "sync")
 LANES = ("acme", "bolt", "core")
@@ -75,9 +76,12 @@ class FlowActors(Crowd):
         ]
         if ledger.dead:
             changes.append([commands.RedriveDead(sorted(set(ledger.dead[-4:])))])
+            changes.append([ActOnTasks("redrive", ledger.dead[-4:])])
         if ledger.unfinished:
             task_id = chance.choice(list(ledger.unfinished))
             changes.append([commands.CancelTask(task_id, chance.random() < 0.5)])
+            changes.append([ActOnTasks("cancel", [task_id])])
+            changes.append([ActOnTasks("run_now", name=chance.choice(NAMES))])
         return chance.choice(changes)
 
     async def _producer(self, caller: Caller, chance: random.Random) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from typing import Any
 
 from chaos.sim.flow.due_times import QUEUE, SCHEDULES, DueTimes
@@ -12,6 +13,7 @@ from chaos.sim.world import World
 from taskq.commands import CancelTask, ClaimTask, GetStats, ListTasks, QueryStatus, RedriveDead
 from taskq.errors import ErrorCode, Refusal
 from taskq.machine.machine import Machine
+from taskq.messages.actions import Acted, Action, ActOnIds
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.messages.schedules import Fire, PutSchedule
 from taskq.results import TaskState
@@ -73,15 +75,29 @@ class Ledger:
                 self._granted(self._tasks[task.id], lease.token, now)
         elif isinstance(command, RedriveDead):
             for task_id, (done, _) in zip(command.task_ids, result.answers, strict=True):
-                if done and task_id not in self.unfinished:
-                    self._tasks[task_id].since_ms = now
-                    self._open(self._tasks[task_id])
+                if done:
+                    self._redriven(task_id, now)
+        elif isinstance(command, ActOnIds):
+            self._acted(command, result, now)
         elif isinstance(command, CancelTask) and command.task_id in self._tasks:
             self._tasks[command.task_id].is_cancelled = True
         elif isinstance(command, PutSchedule):
             self._due_times.put(command.name, wall)
         else:
             self._starts.accepted(command, now)
+
+    def _acted(self, command: ActOnIds, result: Acted, now: int) -> None:
+        skipped = {one.task_id for one in result.skipped}
+        for task_id in filterfalse(skipped.__contains__, command.task_ids):
+            if command.action == Action.REDRIVE:
+                self._redriven(task_id, now)
+            elif command.action == Action.CANCEL:
+                self._tasks[task_id].is_cancelled = True
+
+    def _redriven(self, task_id: bytes, now: int) -> None:
+        if task_id not in self.unfinished:
+            self._tasks[task_id].since_ms = now
+            self._open(self._tasks[task_id])
 
     def _submitted(self, new: NewTask, answer: Enqueued | Refusal, now: int) -> None:
         assert new.id is not None

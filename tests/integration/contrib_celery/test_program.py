@@ -17,6 +17,8 @@ import pytest
 
 from chaos.live.cluster import LiveCluster, free_ports
 from taskq import Client
+from taskq.commands import ListWorkers
+from taskq.messages.actions import StopWorker
 from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app, until
 from tests.integration.serving import whole_cluster
 
@@ -166,6 +168,20 @@ def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
     (queue,) = [one for one in client.queues() if one.name.startswith(prefix)]
     done = sum(result.successful() for result in results)
     assert (queue.leased, queue.ready, len(programs.runs("long"))) == (0, 4 - done, done)
+
+
+@pytest.mark.slow
+def test_a_worker_that_an_operator_stops_finishes_and_exits(
+    programs: Programs, app: Any, url: str, client: Client
+) -> None:
+    result = task(app, "long", "long0", "gate").delay()
+    worker = programs.start(url, f"worker -P threads -c 1 {ALONE}")
+    until(lambda: programs.runs("long"))
+    (view,) = [one for one in client.call(ListWorkers()).workers if f"-{worker.pid}." in one.name]
+    client.call(StopWorker(view.worker_id))
+    (programs.home / "gate").touch()
+    assert worker.wait(PATIENCE) == 0
+    assert result.successful()
 
 
 @pytest.mark.slow

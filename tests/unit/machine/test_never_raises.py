@@ -18,6 +18,7 @@ from taskq.fields import Bytes, Int, Kind, ListOf, Maybe, Record, Text, kinds_of
 from taskq.machine.machine import HANDLERS, QUESTIONS, Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
+from taskq.messages.actions import Action, ActOnTasks
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF, Sort
 from tests.unit.machine.whole import check_whole
@@ -34,6 +35,8 @@ def meeting(kind: Kind, name: str) -> st.SearchStrategy[Any]:
             return st.sampled_from(SIXTEEN)
         case Text() if kind.pattern is not None:
             return st.sampled_from(["q", "Q", "q" * 200])
+        case Text() if name == "action":
+            return st.sampled_from([*(one.value for one in Action), "other"])
         case Int() if name in ("token", "tokens", "claim_number", "lowest_unanswered"):
             return st.integers(max(kind.low, 0), 8) | st.sampled_from([kind.low, kind.high])
         case Int():
@@ -93,6 +96,7 @@ def test_the_table_of_handlers_is_the_registry() -> None:
         ("QUESTIONS", QUESTIONS, [Sort.READ]),
     ):
         wanted = {row.shape for row in MESSAGE_OF.values() if row.sort in sorts}
+        wanted -= {ActOnTasks}  # the leader turns it into `ActOnIds`
         assert set(table) == wanted, f"correct {name} in taskq/machine/machine.py"
 
 

@@ -157,6 +157,27 @@ def with_rig(silence_secs_max: float = math.inf) -> Callable[..., Any]:
     return decorate
 
 
+@pytest.mark.parametrize("by_heartbeat", [False, True])
+@with_rig()
+async def test_a_stopped_worker_claims_no_more_and_keeps_its_leases(
+    rig: Rig, by_heartbeat: bool
+) -> None:
+    rig.room = 1
+    await rig.hold(1, lease_ms=3_000)
+    if by_heartbeat:
+        rig.reply = HeartbeatReply([], [], True)
+        await asyncio.sleep(1.5)
+    else:
+        rig.error = RequestRefused("WORKER_STOPPING", "stopped", 10.0)
+    rig.room = 2
+    await rig.hold(2)
+    rig.error = None
+    await asyncio.sleep(30)
+    assert (rig.taken, rig.failures, len(rig.sent("claim"))) == ([1], [], 2 - by_heartbeat)
+    assert rig.warnings == ["An operator has stopped this worker; it gets no more tasks."]
+    assert rig.sent("heartbeat")[-1] == [1]
+
+
 @with_rig()
 async def test_a_short_lease_is_extended_in_time(rig: Rig) -> None:
     await rig.hold(1, lease_ms=3_000)

@@ -9,6 +9,7 @@ from taskq.machine.flow import memory
 from taskq.machine.flow.memory import Flow
 from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
+from taskq.messages.actions import Action, ActOnIds
 from taskq.terms import NO_TERMS, limit_names
 from tests.unit.machine.flow.twins import Twins
 from tests.unit.machine.test_never_raises import check_legal
@@ -99,6 +100,10 @@ class Life:
         purge, weigh = commands.PurgeQueue("q", 3), flow.WeighLane("a", pick(1, 5))
         self.twins.do(pick(cancel, purge, weigh, commands.RedriveDead(self.ids)))
 
+    def act(self):
+        ids = list(dict.fromkeys(self.random.choices(self.ids[-20:], k=5)))
+        self.twins.do(*(ActOnIds(self.pick(*Action).value, ids) for _ in range(self.pick(1, 2))))
+
     def limit(self):
         name = self.pick("x", "y")
         most = self.limits[name] = self.pick(0, 1, 2, 3)
@@ -120,7 +125,7 @@ def test_a_life(seed, level, monkeypatch):
     monkeypatch.setattr(memory, "FRONT_MAX", 2)
     life = Life(seed, level)
     twins = life.twins
-    steps = [life.submit, life.claim, life.end] * 3 + [life.wait] * (level > 2)
+    steps = [life.submit, life.claim, life.end] * 3 + [life.wait, life.act] * (level > 2)
     for _ in range(250):
         life.pick(*steps, life.operate, life.limit, life.block, life.ask)()
         twins.wait(life.pick(0, 0, 1, 150))

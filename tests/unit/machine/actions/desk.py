@@ -1,0 +1,59 @@
+"""Twins with what an operator does."""
+
+from taskq import commands
+from taskq.errors import Refusal
+from taskq.machine.selection import Selection
+from taskq.messages.actions import ActOnIds, ActOnTasks, ListTaskNames
+from taskq.results import TaskState
+from tests.unit.machine.flow.twins import Twins
+
+
+class Desk(Twins):
+    def act(self, action, *ids, meanwhile=lambda: None, **fields):
+        """One request. `meanwhile` happens after the leader has selected the tasks."""
+        selection = Selection(ActOnTasks(action, list(ids), **fields), self.machine.ask, None)
+        while isinstance(step := selection.step(self.machine), ActOnIds):
+            meanwhile()
+            selection.add(self.do(step))
+        return step
+
+    def outcome(self, action, *ids, **fields):
+        """How many tasks were done, and why the others were skipped."""
+        acted = self.act(action, *ids, **fields)
+        return acted.done, [one.reason for one in acted.skipped]
+
+    def new_id(self, **fields):
+        return self.submit(**fields).task_id
+
+    def state(self, task_id):
+        view = self.status(task_id)
+        return None if isinstance(view, Refusal) else TaskState(view.state).name.lower()
+
+    def fail(self, task, error="OSError: no"):
+        self.do(commands.TaskResult(task.task_id, task.token, False, None, error))
+
+    def one_in(self, state, **fields):
+        """A task in this state, in a queue of its own."""
+        queue = f"q{self.numbers}"
+        options = {"scheduled": {"delay_ms": 60_000}, "expired": {"ttl_ms": 1}}.get(state, {})
+        task_id = self.new_id(queue=queue, backoff_ms=60_000, **options, **fields)
+        ends = {"retrying": self.fail, "dead": self.bury, "completed": self.complete}
+        if state in (*ends, "leased"):
+            (run,) = self.claim(queue=queue)
+            ends.get(state, lambda _: None)(run)
+        elif state == "cancelled":
+            self.do(commands.CancelTask(task_id))
+        elif state == "expired":
+            self.wait(1)
+        assert self.state(task_id) == state
+        return task_id
+
+    def moment(self):
+        """The time that a count would tell. What follows is later."""
+        wall_ms = self.machine.wall_ms
+        self.wait(1)
+        return wall_ms
+
+    def names(self, queue=None, scope=None):
+        page = self.machine.ask(ListTaskNames(queue), scope)
+        return {one.name: one for one in page.names}
