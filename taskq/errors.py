@@ -87,7 +87,8 @@ MEANINGS = {
     ErrorCode.TOO_MANY_CONNECTIONS: "The node has too many connections; try another node.",
     ErrorCode.WORKER_STOPPING: (
         "An operator has stopped the worker, so it gets no more tasks. Finish the running ones, "
-        "deregister, and exit."
+        "deregister, and exit. In the binary protocol it is sent as `TOO_MANY_CLAIMS` with a "
+        "message that begins with `WORKER_STOPPING:`."
     ),
     ErrorCode.NO_LEADER: "No leader was known before the deadline.",
     ErrorCode.UNAVAILABLE: "The node is temporarily unavailable, for example while it stops.",
@@ -119,6 +120,16 @@ class Refusal(NamedTuple):
 def refuse(code: ErrorCode, message: str, retry_after_ms: int = 0) -> Refusal:
     """A `Refusal` with the code's wire word."""
     return Refusal(code.value, message, retry_after_ms)
+
+
+# Workers of version 0.2.0 give up their running tasks if a claim is refused with an unknown code.
+# So WORKER_STOPPING travels under a code after which they wait, as the first word of the message.
+_STOPPING_PREFIX = f"{ErrorCode.WORKER_STOPPING}: "
+STOPPING = refuse(
+    ErrorCode.TOO_MANY_CLAIMS,
+    f"{_STOPPING_PREFIX}an operator has stopped this worker, so it gets no more tasks",
+    10_000,
+)
 
 
 class TaskqError(Exception):
@@ -226,5 +237,8 @@ def as_exception(refusal: Refusal) -> TaskqError:
     """The exception for a refusal; an unknown code gives plain `RequestRefused`."""
     if refusal.unknown:
         return OutcomeUnknown(refusal.message)
+    if refusal.code == STOPPING.code and refusal.message.startswith(_STOPPING_PREFIX):
+        text = refusal.message.removeprefix(_STOPPING_PREFIX)
+        return RequestRefused(ErrorCode.WORKER_STOPPING.value, text)
     kind = _REFUSALS.get(refusal.code, RequestRefused)
     return kind(refusal.code, refusal.message, refusal.retry_after_ms / 1000)

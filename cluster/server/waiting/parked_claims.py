@@ -24,9 +24,8 @@ from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.limit_turns import LimitTurns
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import SubmitTask, SubmitTasks
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.errors import STOPPING, ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
-from taskq.machine.live.worker import STOPPING
 from taskq.machine.machine import Applied
 from taskq.machine.rules.claim import why_no_claim
 from taskq.results import Claimed

@@ -36,8 +36,6 @@ def is_dismissal(error: BaseException) -> bool:
 
 def is_temporary(error: BaseException) -> bool:
     """Whether the same request may succeed later."""
-    if is_dismissal(error):
-        return False
     if isinstance(error, RequestRefused) and (error.retry_after > 0 or error.code in _CROWDED):
         return True
     return isinstance(error, _OUTAGES)

@@ -61,8 +61,7 @@ def move(state: State, task: Task, to: int) -> Queue:
     assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
     counters = state.counters
     size = task.payload_size + task.head_size + task.history_size
-    counters.by_state.add(origin, -1)
-    counters.by_state.add(to, 1)
+    counters.by_state.shift(origin, to)
     if _WAITING_BITS >> origin & 1:
         counters.waiting_size -= size
     elif origin == DEAD:

@@ -95,7 +95,7 @@ class TaskNames:
         self._count = 0
         self._idle: list[tuple[str, str]] = []  # (queue, name) of the rows without tasks, sorted
         self._changed: list[Row] = []
-        self._last: Row | None = None  # has tasks, and has changed in this entry
+        self._last: Row | None = None  # has tasks, and has changed in this entry; all are counted
         for _, record in view.scan(keys.NAME, None, ROW_COUNT_MAX + REST_COUNT_MAX + 1):
             row = decode_row(record)
             self._enter(row)
@@ -104,11 +104,14 @@ class TaskNames:
 
     def moved(self, task: Task, origin: int, to: int, wall: int) -> None:
         """Counts a task out of a state and into another. It is called for every move."""
-        row = self._row_of(task, wall)
-        if row is not None:
-            states = row.states
-            states[origin] -= 1
-            states[to] += 1
+        row = self._last
+        if row is None or row.name != task.name or row.queue != task.queue:
+            row = self._row_of(task, wall)
+            if row is None:
+                return
+        states = row.states
+        states[origin] -= 1
+        states[to] += 1
 
     def completed(self, task: Task, duration_ms: int, bucket: int) -> None:
         """Counts the time of a run that has completed."""
@@ -152,7 +155,8 @@ class TaskNames:
         if not row.is_changed:
             row.is_changed = True
             self._changed.append(row)
-        self._last = row
+        if self.counted_to is None:
+            self._last = row
         return row
 
     def _make(self, task: Task, wall: int) -> Row:

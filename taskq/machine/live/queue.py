@@ -111,8 +111,7 @@ class Queue:
 
     def moved(self, priority: int, origin: int, to: int) -> None:
         """Counts a task out of a state and into another."""
-        self.by_state.add(origin, -1)
-        self.by_state.add(to, 1)
+        self.by_state.shift(origin, to)
         change = 1 if to == READY else -1 if origin == READY else 0
         if priority >= TIER_HIGH_MIN:
             self._ready_high += change

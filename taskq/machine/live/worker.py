@@ -32,13 +32,6 @@ if TYPE_CHECKING:
     from taskq.machine.live.feature import Limit
     from taskq.machine.live.state import State
 
-# Workers of version 0.2.0 give up their running tasks after a refusal without a time to retry.
-STOPPING = refuse(
-    ErrorCode.WORKER_STOPPING,
-    "an operator has stopped this worker: it gets no more tasks, and should exit",
-    10_000,
-)
-
 
 class Worker:
     """One worker. `claim_floor`: claims below it are forgotten. By number, `claims`: those that may

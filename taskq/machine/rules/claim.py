@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq.commands import ClaimTask, SkipTokens
-from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.errors import STOPPING, ErrorCode, Refusal, refuse
 from taskq.limits import (
     CLAIM_COUNT_MAX,
     CLAIMS_REMEMBERED_MAX,
@@ -23,7 +23,6 @@ from taskq.machine.live.queue import Queue
 from taskq.machine.live.ready import leave_ready
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import stop_ttl
-from taskq.machine.live.worker import STOPPING
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
 from taskq.machine.store.task import LEASED, READY, Task

@@ -48,6 +48,21 @@ class StateCounts:
         else:
             self.expired += count
 
+    def shift(self, origin: int, to: int) -> None:
+        """Counts a task out of a state and into another. The moves of every task come first."""
+        if to == READY and origin == NEW:
+            self.new -= 1
+            self.ready += 1
+        elif to == LEASED and origin == READY:
+            self.ready -= 1
+            self.leased += 1
+        elif to == COMPLETED and origin == LEASED:
+            self.leased -= 1
+            self.completed += 1
+        else:
+            self.add(origin, -1)
+            self.add(to, 1)
+
     @property
     def waiting(self) -> int:
         """Tasks that wait for a worker or for their time."""

@@ -16,6 +16,7 @@ from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.worker_session import completed
 from taskq.commands import Nack, TaskResult
 from taskq.errors import (
+    STOPPING,
     ConnectionFailed,
     InvalidRequest,
     OutcomeUnknown,
@@ -23,6 +24,7 @@ from taskq.errors import (
     RequestRefused,
     StaleToken,
     TaskqError,
+    as_exception,
 )
 from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
@@ -168,7 +170,7 @@ async def test_a_stopped_worker_claims_no_more_and_keeps_its_leases(
         rig.reply = HeartbeatReply([], [], True)
         await asyncio.sleep(1.5)
     else:
-        rig.error = RequestRefused("WORKER_STOPPING", "stopped", 10.0)
+        rig.error = as_exception(STOPPING)
     rig.room = 2
     await rig.hold(2)
     rig.error = None

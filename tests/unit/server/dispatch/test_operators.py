@@ -5,7 +5,7 @@ import structlog
 
 from cluster.server.access.access import Access, codes_of
 from taskq import commands
-from taskq.errors import ErrorCode, refuse
+from taskq.errors import STOPPING, ErrorCode, as_exception, refuse
 from taskq.machine.machine import QUESTIONS
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks, ListTaskNames, StopWorker
 from taskq.registry import MESSAGES, Sort
@@ -108,8 +108,8 @@ def test_a_stopped_worker_gets_nothing_new_and_keeps_what_it_has(node):
     (parked,) = root.send(claim(2)._replace(lowest_unanswered=1))
     assert node.ask(root, StopWorker(WORKER)).leased == 1
     refusal = root.answer(parked)
-    # Without a time to retry, a worker of version 0.2.0 would give up its running tasks.
-    assert (refusal.code, refusal.retry_after_ms > 0) == ("WORKER_STOPPING", True)
+    # After a code that it does not know, a worker of version 0.2.0 gives up its running tasks.
+    assert (refusal.code, as_exception(refusal).code) == ("TOO_MANY_CLAIMS", "WORKER_STOPPING")
     assert node.ask(root, claim(1)).tasks == [run], "an answer that was lost"
     assert node.ask(root, claim(3)) == refusal
     fill(node, 1, "q", 2)
@@ -130,7 +130,7 @@ def test_a_stop_outlasts_a_change_of_leader_and_a_silence():
     node.ask(root, commands.RegisterWorker(WORKER, heartbeat_interval_ms=100))
     node.ask(root, StopWorker(WORKER))
     node.group.elect("n3")
-    assert node.ask(root, claim(1)).code == "WORKER_STOPPING"
+    assert node.ask(root, claim(1)) == STOPPING
     node.group.loop.advance(1)
     node.group.replica("n3").commit([(commands.Advance(), None, None)])
     assert node.ask(root, commands.ListWorkers()).workers == []
