@@ -57,6 +57,7 @@ from cluster.replication.replica import Replica
 from cluster.server.access.access import Access
 from cluster.server.connections.tcp import BrokerServer
 from cluster.server.monitoring.certificate_metrics import CertificateMetrics
+from cluster.server.monitoring.gateway_metrics import GatewayMetrics
 from cluster.server.monitoring.health import Health
 from cluster.server.monitoring.http_port import HttpPort, probe
 from cluster.server.monitoring.metrics import Metrics, probes
@@ -246,6 +247,8 @@ async def _serve(
         address = await _listen(config, replica, server, care)
         if gateway is not None:
             await _open_gateway(gateway, server)
+            metrics.registry.register(GatewayMetrics(gateway))
+            monitoring.health.gateway_trouble = gateway.trouble
         apis = ("", "") if gateway is None else (gateway.rest, gateway.grpc)
         addresses = Addresses(address, monitoring.address, *apis)
         runner.start()

@@ -122,6 +122,14 @@ LINES_PER_LANE_MAX: Final = 200
 WAIT_COUNT_MAX: Final = 100_000
 # The machine puts a task into this queue for each task with the term `notify` that ends.
 WEBHOOK_QUEUE: Final = "taskq.webhooks"
+# Deliveries to one host and port that run at once, and how many receivers have lanes of their own.
+RECEIVER_CONCURRENCY: Final = 16
+RECEIVER_COUNT_MAX: Final = 1_000
+# A worker whose id begins like this is a part of a gateway. It is not counted or listed.
+GATEWAY_WORKER_MARK: Final = b"taskq.gw"
+# A gateway registers with this name and interval for a script that claims without registering.
+SCRIPT_NAME_PREFIX: Final = "rest@"
+SCRIPT_INTERVAL_MS: Final = 3_600_000
 
 # Upper bounds in seconds of the buckets of `tq_task_processing_duration_seconds`, in milliseconds.
 DURATION_BUCKETS_MS: Final = (

@@ -353,7 +353,7 @@ class Monitoring(Group):
     stall_limit_secs: Number = span(
         30,
         "/livez fails if disk writes or applied entries make no progress for this long while work"
-        " waits.",
+        " waits. A gateway that is frozen for this long is restarted.",
         1,
         DAY_SECS,
         "seconds",

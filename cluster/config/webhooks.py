@@ -133,5 +133,8 @@ class Webhooks(Group):
         "seconds",
     )
     concurrency: Whole = count(
-        16, "Maximum number of concurrent webhook requests from this node.", 1, 1000
+        128,
+        "Maximum number of concurrent webhook requests from this node, to all receivers.",
+        1,
+        1000,
     )

@@ -1,22 +1,24 @@
 """The pair of sockets between a node and its gateway.
 
 The node sends one line of JSON, what the gateway is to serve. Then the gateway sends records. Each
-hands over one end of a new connection, and says for which client it is. Nobody else has this
-channel, so the node believes what it says. When one end is closed, the other process ends too.
+hands over one end of a new connection, and says for which client it is. A record without a
+connection is a beat. Nobody else has this channel, so the node believes what it says. When one end
+is closed, the other process ends too.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 # Room for an IPv6 address with its zone and a port. Every record has this size. Bytes.
 RECORD_SIZE = 128
-# The only record without a connection.
-READY = "ready"
 SETTINGS_SIZE_MAX = 1 << 20
+_BEAT = re.compile(r"([0-9]+) ([0-9]+)")
 
 
 class ChannelClosed(Exception):
@@ -24,11 +26,17 @@ class ChannelClosed(Exception):
 
 
 class Received(NamedTuple):
-    """A record. `caller` is the client's address, empty for the gateway itself. `connection` is
-    None if the gateway says that it is ready."""
+    """A new connection. `caller` is the client's address, empty for the gateway itself."""
 
     caller: str
-    connection: socket.socket | None
+    connection: socket.socket
+
+
+class Beat(NamedTuple):
+    """The gateway serves. With the calls that wait, and those that it has refused in all."""
+
+    waiting_count: int
+    refused_count: int
 
 
 def hand_over(channel: socket.socket, caller: str) -> socket.socket:
@@ -44,16 +52,17 @@ def hand_over(channel: socket.socket, caller: str) -> socket.socket:
     return ours
 
 
-def tell_ready(channel: socket.socket) -> None:
-    """Says that the gateway serves. Raises OSError."""
-    channel.sendall(_record(READY))
+def send_beat(channel: socket.socket, beat: Beat) -> None:
+    """Says that the gateway serves, unless the node does not read."""
+    with suppress(OSError):
+        channel.send(_record(" ".join(map(str, beat))))
 
 
 def _record(text: str) -> bytes:
     return text.encode("utf-8", "replace")[:RECORD_SIZE].ljust(RECORD_SIZE, b"\0")
 
 
-def take_record(channel: socket.socket) -> Received | None:
+def take_record(channel: socket.socket) -> Received | Beat | None:
     """The next record of a channel that does not block; None if there is none yet.
 
     Raises ChannelClosed."""
@@ -67,10 +76,14 @@ def take_record(channel: socket.socket) -> Received | None:
         for one in descriptors:
             socket.close(one)
         raise ChannelClosed("the gateway has exited")
-    connection = socket.socket(fileno=descriptors[0]) if descriptors else None
-    if connection is not None:
-        connection.setblocking(False)
-    return Received(data.rstrip(b"\0").decode("utf-8", "replace"), connection)
+    text = data.rstrip(b"\0").decode("utf-8", "replace")
+    if not descriptors:
+        # It may also be a connection for which this process has no descriptor left.
+        found = _BEAT.fullmatch(text)
+        return Beat(*map(int, found.groups())) if found else None
+    connection = socket.socket(fileno=descriptors[0])
+    connection.setblocking(False)
+    return Received(text, connection)
 
 
 def read_settings(channel: socket.socket) -> str:

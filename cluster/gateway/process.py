@@ -1,6 +1,6 @@
 """The node's side of its gateway: listens for it, starts it, watches it, ends it.
 
-    listening --start()--> running --ended--> pause --> running ...
+    listening --start()--> running --exited, or frozen and killed--> pause --> running ...
                               |
                               +--stop()--> ended
 
@@ -18,16 +18,19 @@ import subprocess
 import sys
 import weakref
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from importlib.metadata import version
+from pathlib import Path
 
 import structlog
 
 from cluster.config import Config
 from cluster.config.groups import ApiKey
-from cluster.gateway.channel import ChannelClosed, take_record
+from cluster.gateway.channel import Beat, ChannelClosed, take_record
 from cluster.gateway.login_secrets import new_file, write_secrets
 from cluster.gateway.ports import GatewayPort, PortTaken, take_grpc, take_rest
 from cluster.gateway.settings import Bounds, GatewaySettings
+from cluster.gateway.watchdog import Watchdog
 
 log = structlog.get_logger(__name__)
 
@@ -42,6 +45,9 @@ LIVED_SECS = 60.0
 STOP_SECS = 3.0
 # How long the process may live on after it has closed the channel.
 END_SECS = 1.0
+LOOK_SECS = 0.5
+# After so many short lives in a row it counts as down, until it has served for `STEADY_SECS`.
+CRASH_COUNT, STEADY_SECS = 3, 10.0
 
 
 class Gateway:
@@ -55,6 +61,12 @@ class Gateway:
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: socket.socket | None = None
         self._ended = asyncio.Event()
+        self._watchdog: Watchdog | None = None  # while there is a process
+        self._began = 0.0
+        self._short_lives = 0
+        self._refused_before = 0  # by earlier processes
+        self.restarts = {"exited": 0, "frozen": 0}
+        self.waiting_count = self.refused_count = 0
         self._login_secrets = new_file()
         weakref.finalize(self, os.close, self._login_secrets)
         self.replace_keys(config.auth.api_keys)
@@ -82,6 +94,20 @@ class Gateway:
         """The address of the gRPC port; empty if it is not served."""
         return self._grpc.address
 
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the node runs a gateway."""
+        return self._watching is not None
+
+    def trouble(self) -> str:
+        """Why the gateway does not serve; empty if it does."""
+        if not self.is_wanted:
+            return "this node runs no gateway"
+        lived = asyncio.get_running_loop().time() - self._began
+        if self._short_lives >= CRASH_COUNT and (self._watchdog is None or lived < STEADY_SECS):
+            return f"the gateway has been restarted {self._short_lives} times in a row"
+        return "the gateway is starting" if self._watchdog is None else self._watchdog.trouble()
+
     def start(self, admit: Admit) -> None:
         """Runs it from now on, if it has a port to serve or webhooks to deliver."""
         if self._rest.sockets or self._grpc.sockets or self._config.webhooks.allowed_hosts:
@@ -106,18 +132,32 @@ class Gateway:
 
     async def _keep_running(self, admit: Admit) -> None:
         loop = asyncio.get_running_loop()
-        short_lives = 0
         while True:
-            began = loop.time()
-            status = await self._run(admit)
+            self._began = loop.time()
+            watchdog = Watchdog(self._config.monitoring.stall_limit_secs, self._began)
+            try:
+                status: int | str = await self._run(admit, watchdog)
+            except OSError as error:  # there is no memory or no descriptor for a process
+                status = str(error)
             if self._watching is None:
                 return
-            short_lives = 1 if loop.time() - began > LIVED_SECS else short_lives + 1
-            pause = PAUSES_SECS[min(short_lives, len(PAUSES_SECS)) - 1]
-            log.error("the gateway exited and is being restarted", status=status, pause_secs=pause)
+            lived = loop.time() - self._began - watchdog.silent_secs
+            self._short_lives = 1 if lived > LIVED_SECS else self._short_lives + 1
+            pause = PAUSES_SECS[min(self._short_lives, len(PAUSES_SECS)) - 1]
+            self.restarts["frozen" if watchdog.is_frozen else "exited"] += 1
+            self.waiting_count, self._refused_before = 0, self.refused_count
+            if watchdog.is_frozen:
+                log.error(
+                    "the gateway was frozen and is being restarted",
+                    silent_secs=round(watchdog.silent_secs),
+                    pause_secs=pause,
+                )
+            else:
+                text = "the gateway exited and is being restarted"
+                log.error(text, status=status, pause_secs=pause)
             await asyncio.sleep(pause)
 
-    async def _run(self, admit: Admit) -> int:
+    async def _run(self, admit: Admit, watchdog: Watchdog) -> int:
         """One life of the process; how it ended."""
         loop = asyncio.get_running_loop()
         self._ended.clear()
@@ -125,20 +165,30 @@ class Gateway:
         with ours:
             with theirs:
                 process = self._start(theirs)
-            self._process, self._channel = process, ours
+            self._process, self._channel, self._watchdog = process, ours, watchdog
             try:
                 ours.sendall(f"{self._settings().model_dump_json()}\n".encode())
                 ours.setblocking(False)
-                loop.add_reader(ours, self._take, ours, admit)
-                await self._ended.wait()
+                loop.add_reader(ours, self._take, ours, admit, watchdog)
+                await self._watch(process, watchdog)
             except OSError:
                 pass  # it ended before it read what to serve
             finally:
-                self._channel = None
+                self._channel = self._watchdog = None
                 loop.remove_reader(ours)
                 # It has closed the channel, so it is about to end or hangs.
                 status = await asyncio.to_thread(_end, process)
         return status
+
+    async def _watch(self, process: subprocess.Popen[bytes], watchdog: Watchdog) -> None:
+        """Until it closes the channel, or is frozen and killed."""
+        while not self._ended.is_set():
+            watchdog.look(asyncio.get_running_loop().time(), _cpu_ticks_of(process))
+            if watchdog.is_frozen:
+                process.kill()
+                return
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._ended.wait(), LOOK_SECS)
 
     def _start(self, channel: socket.socket) -> subprocess.Popen[bytes]:
         descriptors = [one.fileno() for one in (channel, *self._rest.sockets, *self._grpc.sockets)]
@@ -168,13 +218,17 @@ class Gateway:
             bounds=bounds_of(config),
         )
 
-    def _take(self, channel: socket.socket, admit: Admit) -> None:
+    def _take(self, channel: socket.socket, admit: Admit, watchdog: Watchdog) -> None:
         """Takes what the gateway has sent."""
         loop = asyncio.get_running_loop()
         try:
             while received := take_record(channel):
-                if received.connection is None:
-                    log.info("the gateway is ready", rest=self.rest, grpc=self.grpc)
+                if isinstance(received, Beat):
+                    if not watchdog.has_started:
+                        log.info("the gateway is ready", rest=self.rest, grpc=self.grpc)
+                    watchdog.beat()
+                    self.waiting_count = received.waiting_count
+                    self.refused_count = self._refused_before + received.refused_count
                 else:
                     protocol = admit(received.caller)
                     loop.create_task(_adopt(protocol, received.connection))  # noqa: RUF006
@@ -191,6 +245,16 @@ def bounds_of(config: Config) -> Bounds:
         request_count_max=config.broker.max_requests_in_flight,
         connection_count_max=config.broker.max_connections,
     )
+
+
+def _cpu_ticks_of(process: subprocess.Popen[bytes]) -> int | None:
+    """The processor time that it has used. None if it runs, waits for a processor or for the disk,
+    or if the system does not tell."""
+    try:
+        fields = Path(f"/proc/{process.pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return None
+    return None if fields[0] in b"RD" else int(fields[11]) + int(fields[12])
 
 
 def _end(process: subprocess.Popen[bytes]) -> int:

@@ -7,16 +7,18 @@ import json
 import signal
 import socket
 import sys
+from contextlib import suppress
 
 import structlog
 
 from cluster.certificates.errors import CertificatesRefused
 from cluster.gateway.broker import Broker
-from cluster.gateway.channel import read_settings, tell_ready
+from cluster.gateway.channel import Beat, read_settings, send_beat
 from cluster.gateway.http.interface import HttpInterface
 from cluster.gateway.http.port import certificates_of
 from cluster.gateway.interface import Context, Interface
 from cluster.gateway.settings import GatewaySettings
+from cluster.gateway.watchdog import BEAT_SECS
 from cluster.logging import set_up_logging
 from cluster.process import loop_factory
 from cluster.watched_files import WatchedFiles
@@ -56,8 +58,10 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     for interface in interfaces:
         await interface.start()
     files.start()
-    tell_ready(node)
-    await stopping.wait()
+    while not stopping.is_set():
+        send_beat(node, Beat(broker.waiting_count, broker.refused_count))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(stopping.wait(), BEAT_SECS)
     loop.remove_reader(node)
     files.stop()
     await asyncio.gather(*(interface.stop() for interface in interfaces))

@@ -7,6 +7,8 @@ one that dies.
 from __future__ import annotations
 
 import asyncio
+import math
+import os
 import time
 from uuid import UUID
 
@@ -20,15 +22,24 @@ from cluster.gateway.node_client import NodeClient
 from cluster.gateway.rest.contents import write_json
 from cluster.gateway.webhooks.event import Ended, body_of, signed
 from cluster.gateway.webhooks.guard import NotAllowed
-from cluster.gateway.webhooks.sender import Gone, NotDelivered, Sender, addresses_of, new_transport
+from cluster.gateway.webhooks.receivers import Later, Receivers
+from cluster.gateway.webhooks.sender import (
+    Declined,
+    Gone,
+    NotDelivered,
+    Sender,
+    addresses_of,
+    new_transport,
+)
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import Keeper
 from taskq.client.leases.link import SessionLink
 from taskq.client.worker_session import completed, failed
-from taskq.commands import QueryStatus, TaskResult
+from taskq.commands import Nack, QueryStatus
 from taskq.errors import NotFound, TaskqError
-from taskq.limits import WEBHOOK_QUEUE
+from taskq.limits import GATEWAY_WORKER_MARK, RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
+from taskq.messages.flow import RetryAfter
 from taskq.results import ClaimedTask, TaskView
 
 log = structlog.get_logger(__name__)
@@ -41,6 +52,8 @@ LEASE_SECS = 30.0
 PAUSE_SECS = 1.0
 # The gateway has two seconds to stop: for what is under way, and then to release the rest.
 STOP_STEP_SECS = 0.9
+# With these, `Retry-After` speaks for the receiver as a whole.
+OVERLOADED = (429, 503)
 
 
 class WebhookDispatcher:
@@ -57,6 +70,10 @@ class WebhookDispatcher:
         self._client = NodeClient(context.broker, GATEWAY)
         name = f"webhooks@{context.settings.node_id}"
         link = SessionLink(self._client, name, settings.concurrency, HEARTBEAT_SECS, LEASE_SECS)
+        link.session.worker_id = GATEWAY_WORKER_MARK + os.urandom(16 - len(GATEWAY_WORKER_MARK))
+        # One receiver never has all of this node's places.
+        share = max(1, settings.concurrency * 3 // 4)
+        self._receivers = Receivers(min(RECEIVER_CONCURRENCY, share))
         holder = Holder(
             room=lambda: settings.concurrency - len(self._keeper.held),
             take=self._take,
@@ -108,15 +125,21 @@ class WebhookDispatcher:
             delivery_id = str(UUID(bytes=report.task_id))
             log.warning("a webhook may be delivered again", delivery=delivery_id, why=str(answer))
 
-    async def _attempt(self, task: ClaimedTask) -> TaskResult:
+    async def _attempt(self, task: ClaimedTask) -> Report:
         delivery_id = str(UUID(bytes=task.task_id))
         try:
-            ended = Ended.model_validate_json(task.payload)
-            body = body_of(ended, await self._completed_task(ended))
-            headers = self._headers | signed(self._keys, delivery_id, int(time.time()), body)
-            status = await self._sender.post(ended.url, headers, body)
+            status = await self._post(delivery_id, Ended.model_validate_json(task.payload))
+        except Later as later:
+            return Nack(task.task_id, task.token, math.ceil(later.secs * 1000))
         except ValidationError:
             return failed(task, "ValueError: the payload is not a webhook event", retry=False)
+        except Declined as error:
+            text = f"{NotDelivered.__name__}: {error}"
+            if error.retry_secs is None:
+                return failed(task, text)
+            # A receiver that always asks for a second must not use up the retries in a moment.
+            secs = max(error.retry_secs, 2 ** min(task.attempt - 1, 11))
+            return RetryAfter(task.task_id, task.token, text, math.ceil(secs * 1000))
         except Exception as error:
             if not isinstance(error, NotAllowed | Gone | NotDelivered | TaskqError):
                 log.exception("a webhook failed with an internal error", delivery=delivery_id)
@@ -124,6 +147,23 @@ class WebhookDispatcher:
             retry = not isinstance(error, Gone)
             return failed(task, f"{type(error).__name__}: {error}", retry=retry)
         return completed(task, write_json({"status": status}))
+
+    async def _post(self, delivery_id: str, ended: Ended) -> int:
+        async with self._receivers.turn(self._sender.origin_of(ended.url)) as receiver:
+            body = body_of(ended, await self._completed_task(ended))
+            headers = self._headers | signed(self._keys, delivery_id, int(time.time()), body)
+            try:
+                status = await self._sender.post(ended.url, headers, body)
+            except Declined as error:
+                receiver.responded()
+                if error.retry_secs and error.status in OVERLOADED:
+                    receiver.pause(error.retry_secs)
+                raise
+            except NotDelivered:
+                receiver.was_silent()
+                raise
+            receiver.responded()
+            return status
 
     async def _completed_task(self, ended: Ended) -> TaskView | None:
         if ended.state != "completed":

@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from ipaddress import ip_address
 
 import httpx
@@ -22,10 +25,21 @@ Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 
 # Addresses of one host that an attempt tries. They share its time.
 ADDRESS_COUNT_MAX = 4
+# A longer `Retry-After` counts as this. Seconds.
+RETRY_SECS_MAX = 86_400.0
 
 
 class NotDelivered(Exception):
     """The receiver has not taken it; a later attempt may succeed."""
+
+
+class Declined(NotDelivered):
+    """The receiver has responded with an error. `retry_secs`: what its `Retry-After` asks for."""
+
+    def __init__(self, text: str, status: int, retry_secs: float | None) -> None:
+        super().__init__(text)
+        self.status = status
+        self.retry_secs = retry_secs
 
 
 class Gone(Exception):
@@ -46,6 +60,27 @@ def new_transport() -> httpx.AsyncBaseTransport:
     return httpx.AsyncHTTPTransport(verify=ssl.create_default_context(), limits=limits)
 
 
+def retry_secs_of(headers: Mapping[str, str], unix_secs: float) -> float | None:
+    """What `Retry-After` asks for; None if it is missing or invalid. A date is by the receiver's
+    clock, so it is compared with the response's `Date` if there is one."""
+    text = headers.get("retry-after", "").strip()
+    if text.isascii() and text.isdigit():
+        return min(float(text), RETRY_SECS_MAX)
+    until = _unix_secs_of(text)
+    if until is None:
+        return None
+    now = _unix_secs_of(headers.get("date", "")) or unix_secs
+    return min(max(until - now, 0.0), RETRY_SECS_MAX)
+
+
+def _unix_secs_of(date: str) -> float | None:
+    try:
+        moment = parsedate_to_datetime(date)
+        return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+    except (ValueError, OverflowError):
+        return None
+
+
 class Sender:
     """See the module."""
 
@@ -57,13 +92,17 @@ class Sender:
         self._resolve = resolve
         self._transport = transport
 
+    def origin_of(self, url: str) -> Origin:
+        """Where a URL leads. Raises NotAllowed."""
+        return self._guard.destination(url).origin
+
     async def post(self, url: str, headers: Mapping[str, str], body: bytes) -> int:
         """The status, 200 to 299. Raises NotAllowed, Gone or NotDelivered."""
         destination = self._guard.destination(url)
         origin = destination.origin
         try:
             async with asyncio.timeout(self._secs):
-                status = await self._to_any_address(destination, headers, body)
+                response = await self._to_any_address(destination, headers, body)
         except (TimeoutError, httpx.TimeoutException):
             raise NotDelivered(f"{origin} did not answer within {self._secs:g} s") from None
         except httpx.ProtocolError:
@@ -71,14 +110,17 @@ class Sender:
             raise NotDelivered(f"{origin} sent an invalid HTTP response") from None
         except (OSError, httpx.TransportError) as error:
             raise NotDelivered(f"{origin}: {str(error) or 'the connection broke'}") from None
+        status = response.status_code
         if httpx.codes.is_success(status):
             return status
         said = f"{origin} answered {status} {httpx.codes.get_reason_phrase(status)}".rstrip()
-        raise Gone(said) if status == httpx.codes.GONE else NotDelivered(said)
+        if status == httpx.codes.GONE:
+            raise Gone(said)
+        raise Declined(said, status, retry_secs_of(response.headers, time.time()))
 
     async def _to_any_address(
         self, destination: Destination, headers: Mapping[str, str], body: bytes
-    ) -> int:
+    ) -> httpx.Response:
         origin = destination.origin
         addresses = await self._resolve(origin)
         for address in addresses:
@@ -102,5 +144,5 @@ class Sender:
                 failure = error
             else:
                 await response.aclose()
-                return response.status_code
+                return response
         raise failure

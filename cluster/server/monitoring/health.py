@@ -7,6 +7,7 @@ Looks at the node twice a second, because one look does not show a stall.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol
 
 from cluster.server.monitoring.readiness import Readiness
@@ -31,8 +32,8 @@ class Health:
     """See the module. `live`, `started_up` and `ready` return an empty string for yes, else the
     reason.
 
-    The node sets `started` when its ports are open, and `stopping`. `stall_limit_secs`: see
-    `StallDetector`."""
+    The node sets `started` when its ports are open, `stopping` and `gateway_trouble`.
+    `stall_limit_secs`: see `StallDetector`."""
 
     def __init__(self, replica: Monitored, stall_limit_secs: float) -> None:
         self._replica = replica
@@ -43,6 +44,7 @@ class Health:
         self._missing = "opening the data folder"
         self.started = False
         self.stopping = False
+        self.gateway_trouble: Callable[[], str] = lambda: "this node runs no gateway"
 
     def watch(self) -> None:
         """Looks now, and twice a second from now on."""
@@ -84,3 +86,8 @@ class Health:
             return "stopping"
         self._look()
         return f"starting: {self._missing}" if self._missing else self._readiness.lacking()
+
+    def gateway_ready(self) -> str:
+        """Whether REST and gRPC requests sent here would be served. `ready` does not ask the
+        gateway: a fault that all gateways share must not cut off the node's own clients."""
+        return self.ready() or self.gateway_trouble()

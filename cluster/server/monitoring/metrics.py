@@ -16,6 +16,7 @@ from cluster.server.monitoring.health import Health
 from cluster.server.monitoring.http_port import Page, PageMaker, probe
 from cluster.server.monitoring.node_metrics import NodeMetrics
 from cluster.server.monitoring.task_metrics import TaskMetrics
+from cluster.server.monitoring.webhook_backlog import WebhookBacklog
 from cluster.server.requests.replica import ReplicaPort
 
 
@@ -30,6 +31,7 @@ class Metrics:
         self._tasks = TaskMetrics(replica)
         self.registry.register(NodeMetrics(replica, server, free_size))
         self.registry.register(self._tasks)
+        self.registry.register(WebhookBacklog(replica))
         ProcessCollector(registry=self.registry)
         GCCollector(registry=self.registry)
         self._turn = asyncio.Lock()
@@ -50,4 +52,5 @@ def probes(health: Health) -> dict[str, PageMaker]:
         "/livez": probe(health.live),
         "/readyz": probe(health.ready),
         "/startupz": probe(health.started_up),
+        "/gatewayz": probe(health.gateway_ready),
     }

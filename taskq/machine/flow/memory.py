@@ -63,7 +63,11 @@ class Flow:
         self.reservations: Ranking[Line] = Ranking()
         self.waits = Waits(self.records, self.lines, self.follow_privilege)
         self.readied: set[str] = set()  # queues in which more may start since this entry
-        self.notices: list[bytes] = []  # for webhooks, of tasks that ended in this entry
+        self.notices: list[tuple[str, bytes]] = []  # URL and notice of tasks that this entry ended
+        # Deliveries beyond their bound that the node has yet to report, and the last one's
+        # receiver. Not part of the state: `apply` never depends on them.
+        self.overflow_count = 0
+        self.overflow_receiver = ""
         self._load()
 
     def _load(self) -> None:

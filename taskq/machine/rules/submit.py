@@ -101,10 +101,17 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
 def why_full(state: State, count: int, size: int) -> Refusal | None:
     """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts."""
     settings = state.settings
-    if state.counters.by_state.waiting + count > settings.queue_depth_threshold:
+    excess = state.counters.by_state.waiting + count - settings.queue_depth_threshold
+    if excess > 0 and excess > _waiting_deliveries(state):
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     if state.counters.waiting_size + size > settings.queue_bytes_threshold:
         text = f"{state.counters.waiting_size} bytes are waiting (queue_bytes_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     return None
+
+
+def _waiting_deliveries(state: State) -> int:
+    """From feature level 3 on, webhooks have bounds of their own and take no place from tasks."""
+    queue = state.queues.find(WEBHOOK_QUEUE)
+    return queue.by_state.waiting if queue is not None and state.runs(3) else 0
