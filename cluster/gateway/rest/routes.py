@@ -94,7 +94,7 @@ class _Answers:
 
     def __init__(self, context: Context) -> None:
         self._broker = context.broker
-        self._claims = Claims(context.broker, f"rest@{context.settings.node_id}")
+        self._claims = Claims(context.broker, context.settings.node_id)
         self._submits = Submits(context.broker)
         self._ways: dict[Way, Callable[..., Awaitable[Response]]] = {
             Way.PLAIN: self._plain,

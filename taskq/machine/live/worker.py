@@ -5,6 +5,9 @@
 
 A known worker may be *stopping*: an operator has asked it to finish, and its claims are refused.
 
+A *script* claims through REST and sends no heartbeats. From feature level 3 on it is alive while it
+holds a lease, and is forgotten like any worker after that. Before, it stays for two hours.
+
 Any claim, heartbeat or extension is a contact. Dead or deregistered workers are forgotten; what
 they held goes back. A claim or heartbeat of a dead worker makes it known again, without what it had
 registered: that is remembered beside the state (`lapsed`), for the leader to register it anew.
@@ -12,12 +15,19 @@ registered: that is remembered beside the state (`lapsed`), for the leader to re
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from typing import TYPE_CHECKING
 
 from taskq.commands import Heartbeat, RegisterWorker
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_INTERVAL_MS_DEFAULT, WORKER_COUNT_MAX
+from taskq.limits import (
+    DEAD_WORKER_INTERVALS,
+    GATEWAY_WORKER_MARK,
+    HEARTBEAT_INTERVAL_MS_DEFAULT,
+    SCRIPT_INTERVAL_MS,
+    SCRIPT_NAME_PREFIX,
+    WORKER_COUNT_MAX,
+)
 from taskq.machine.live.serving import Serving
 from taskq.machine.records import keys
 from taskq.machine.records.deadline_heap import DeadlineHeap
@@ -40,7 +50,7 @@ class Worker:
     __slots__ = (
         *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
         *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
-        *("claims", "holding", "leased"),
+        *("claims", "holding", "leased", "is_script"),
     )
 
     def __init__(self, worker_id: bytes, elapsed: int, wall: int) -> None:
@@ -56,6 +66,7 @@ class Worker:
         # It deregistered while it held more than one entry may release; `Advance` does the rest.
         self.leaving = False
         self.stopping = False
+        self.is_script = False
         self.claims: dict[int, Claim] = {}
         self.holding: dict[int, Claim] = {}
         self.leased = 0
@@ -85,7 +96,8 @@ class Worker:
         """The worker's record."""
         fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
         usage = self.cpu_permille, self.memory_size
-        newer = [True] if self.stopping else []  # from feature level 3 on
+        # From feature level 3 on.
+        newer = [self.stopping, self.is_script] if self.stopping or self.is_script else []
         return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
 
     def decode(self, record: bytes) -> Worker:
@@ -94,7 +106,7 @@ class Worker:
         self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
         self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
         self.registered_wall, self.leaving = fields[7:9]
-        self.stopping = any(fields[9:])
+        self.stopping, self.is_script = fields[9:] or (False, False)
         return self
 
 
@@ -132,6 +144,12 @@ class Workers:
     def ids(self) -> list[bytes]:
         """All ids, sorted. Not to be changed."""
         return self._ids
+
+    def gateway_ids(self) -> list[bytes]:
+        """The ids of those that are parts of gateways. Users are told only of the others."""
+        last = GATEWAY_WORKER_MARK.ljust(16, b"\xff")
+        ids = self._ids
+        return ids[bisect_left(ids, GATEWAY_WORKER_MARK) : bisect_right(ids, last)]
 
     def contact(self, state: State, worker_id: bytes) -> Worker | Refusal:
         """The worker, made known if it is not, seen now. The caller calls `changed`.
@@ -192,8 +210,9 @@ class Workers:
         if (worker.registered or worker.stopping) and not worker.leaving:
             if len(self.lapsed) >= LAPSED_COUNT_MAX:
                 del self.lapsed[next(iter(self.lapsed))]
+            interval_ms = SCRIPT_INTERVAL_MS if worker.is_script else worker.interval_ms
             self.lapsed[worker.id] = [
-                RegisterWorker(worker.id, worker.name, worker.concurrency, worker.interval_ms)
+                RegisterWorker(worker.id, worker.name, worker.concurrency, interval_ms)
             ]
             if worker.stopping:
                 self.lapsed[worker.id].append(StopWorker(worker.id))
@@ -216,6 +235,13 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
     worker.name = command.name
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
+    worker.is_script = (
+        state.runs(3)
+        and worker.interval_ms == SCRIPT_INTERVAL_MS
+        and worker.name.startswith(SCRIPT_NAME_PREFIX)
+    )
+    if worker.is_script:
+        worker.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
     state.workers.lapsed.pop(worker.id, None)
     state.workers.sooner(worker)
     state.workers.changed(worker)

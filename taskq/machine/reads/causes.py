@@ -140,10 +140,14 @@ class _Look:
             found = self._queues[queue.name] = self._of_queue(queue)
         return found
 
+    def _unheard_gateways(self) -> int:
+        workers = self.state.workers
+        return sum(not workers.serving.queues_of(one) for one in workers.gateway_ids())
+
     def _of_queue(self, queue: Queue) -> Cause:
         workers = self.state.workers
         serving = workers.serving.workers_of(queue.name)
-        unheard = len(workers) > len(workers.serving)
+        unheard = len(workers) - len(workers.serving) > self._unheard_gateways()
         busy = None
         if len(serving) <= self._workers_left:
             self._workers_left -= len(serving)

@@ -300,7 +300,9 @@ def list_workers(state: State, command: ListWorkers, limit: Limit | None = None)
     known = state.workers.ids()
     start, stop = _workers_of(state, limit)
     start = max(start, bisect_right(known, command.after or b""))
-    ids = known[start : min(start + command.limit + 1, stop)]
+    hidden = set(state.workers.gateway_ids())
+    ids = known[start : min(start + command.limit + 1 + len(hidden), stop)]
+    ids = [one for one in ids if one not in hidden]
     views = []
     for worker_id in ids[: command.limit]:
         worker = state.workers.find(worker_id)
@@ -348,7 +350,8 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
     counts = counters.states
     states = {s.name.lower(): counts[s.value] for s in TaskState}
     sizes = (counters.waiting_size, counters.finished_size, counters.dead_size)
-    known = (len(state.queues), len(state.workers), state.elapsed, state.wall)
+    workers = len(state.workers) - len(state.workers.gateway_ids())
+    known = (len(state.queues), workers, state.elapsed, state.wall)
     durations = (list(counters.durations), counters.duration_sum_ms)
     return Stats(states, counters.totals(), *durations, *sizes, *known, "", "", 0, 0)
 

@@ -61,6 +61,10 @@ def _expire_workers(state: State, limit: int) -> int:
         worker = state.workers.first_dead(state.elapsed)
         if worker is None:
             break
+        if worker.is_script and worker.leased and not worker.leaving:
+            state.workers.touch(state, worker.id)  # its leases end by their own time
+            done += 1
+            continue
         # Oldest first, and not all: a worker may hold more than one entry should act upon.
         for lease in state.leases.oldest(worker, limit - done):
             if worker.leaving:
