@@ -68,13 +68,7 @@ class Broker:
         """Calls and streams that wait now."""
         return self._waiting.count
 
-    async def call(
-        self,
-        caller: Caller,
-        command: Any,
-        secs: float = TIMEOUT_SECS,
-        late: None = None,
-    ) -> Any:
+    async def call(self, caller: Caller, command: Any, secs: float = TIMEOUT_SECS) -> Any:
         """The reply to a command of the registry.
 
         Repeats by itself within `secs` seconds, to which the time is added that the command itself
@@ -92,9 +86,6 @@ class Broker:
             self._claiming[name] -= 1
             if not self._claiming[name]:
                 del self._claiming[name]
-
-    def releaser(self, _: Caller) -> None:
-        """Claims are released without it."""
 
     async def _call(self, caller: Caller, command: Any, secs: float) -> Any:
         if not getattr(command, "wait_ms", 0):
@@ -178,17 +169,13 @@ class Broker:
 
     # --- streams ----------------------------------------------------------------------------------
 
-    def stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """A place among the waiting calls, for a stream. Enter it after the key was checked.
-        Raises Unavailable with TOO_MANY_REQUESTS."""
-        return self._place(caller, self._waiting)
-
     def event_stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """As `stream`, for a stream of events."""
+        """A place among the waiting calls. Enter it after the key was checked. Raises Unavailable
+        with TOO_MANY_REQUESTS."""
         return self._place(caller, self._event_streams, self._waiting)
 
     def worker_stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """As `stream`, for one that has a connection of its own (`open`)."""
+        """As `event_stream`, for a stream that has a connection of its own (`open`)."""
         return self._place(caller, self._workers, self._waiting)
 
     @contextmanager

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Callable
 from typing import Any
 
 import h11
@@ -38,10 +39,12 @@ class _Flow(FlowControl):
 
 
 class HttpConnection(H11Protocol):
-    """See the module. `count_max` and `timeout_secs` are set by the port before the first one."""
+    """See the module. `count_max`, `timeout_secs` and `waiting_count` are set by the port before
+    the first one. Calls that wait have a bound of their own, so their connections do not count."""
 
     count_max = 1000
     timeout_secs = 30.0
+    waiting_count: Callable[[], int]
 
     def __init__(self, *given: Any, **named: Any) -> None:
         super().__init__(*given, **named)
@@ -51,7 +54,7 @@ class HttpConnection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self.flow = self._flow = _Flow(transport)
-        if len(self.connections) > self.count_max:
+        if len(self.connections) - self.waiting_count() > self.count_max:
             text = (
                 f"the port has reached its limit of {self.count_max} connections"
                 " (api.max_connections)"

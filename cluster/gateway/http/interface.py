@@ -27,7 +27,13 @@ class HttpInterface:
         application = Application(routes, admission, settings.api, keys)
         listeners = [socket.socket(fileno=number) for number in settings.rest]
         self._files = context.files
-        self._port = HttpPort(application, settings.api, listeners, context.certificates)
+        self._port = HttpPort(
+            application,
+            settings.api,
+            listeners,
+            context.certificates,
+            lambda: context.broker.waiting_count,
+        )
 
     async def start(self) -> None:
         """Serves from now on."""

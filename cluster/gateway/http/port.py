@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+from collections.abc import Callable
 from email.utils import formatdate
 from functools import partial
 from typing import Any, cast
@@ -54,6 +55,7 @@ class HttpPort:
         api: Api,
         listeners: list[socket.socket],
         certificates: PortCertificates | None,
+        waiting_count: Callable[[], int] = lambda: 0,
     ) -> None:
         self._listeners = listeners
         self._certificates = certificates
@@ -65,7 +67,11 @@ class HttpPort:
         kind = type(
             "Connection",
             (HttpConnection,),
-            {"count_max": api.max_connections, "timeout_secs": api.request_timeout_secs},
+            {
+                "count_max": api.max_connections,
+                "timeout_secs": api.request_timeout_secs,
+                "waiting_count": staticmethod(waiting_count),
+            },
         )
         config = uvicorn.Config(
             application,

@@ -53,7 +53,7 @@ from taskq.commands import ClaimTask, SubmitTask
 from taskq.errors import ErrorCode
 from taskq.messages.maps import Pair, SetKey
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
-from taskq.results import BatchReply, Done
+from taskq.results import BatchReply, Claimed, Done
 
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
 
@@ -177,11 +177,21 @@ class _Answers:
         if not registered:
             fixed |= {"worker_id": bytes(16), "claim_number": 1, "lowest_unanswered": 1}
         command: ClaimTask = read_command(ClaimTask, given, fixed)
-        if registered:
-            reply = await self._call(request, caller, command)
-        else:
-            reply = await _unless_gone(request, self._claims.claim(caller, command))
-        return await _response(request, route, reply)
+        claim = self._broker.call if registered else self._claims.claim
+        reply: Claimed | None = None
+
+        async def answer() -> Response:
+            nonlocal reply
+            reply = await claim(caller, command)
+            return await _response(request, route, reply)
+
+        try:
+            response: Response = await _unless_gone(request, answer())
+        except BaseException:
+            if reply is not None:
+                self._broker.release(caller, reply)
+            raise
+        return response
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         call = self._broker.call(caller, command)
@@ -196,7 +206,7 @@ async def _unless_gone(request: Request, call: Any) -> Any:
     gone = asyncio.ensure_future(_hung_up(request))
     try:
         await asyncio.wait({answer, gone}, return_when=asyncio.FIRST_COMPLETED)
-        if not answer.done():
+        if gone.done():
             raise ClientDisconnect
         return answer.result()
     finally:
