@@ -205,9 +205,9 @@ webhooks:
   # Time-out for one delivery attempt, from the DNS lookup to the response. Allowed: a
   # number from 0.1 to 300 (seconds).
   #timeout_secs: 10
-  # Maximum number of concurrent webhook requests from this node. Allowed: an integer from 1
-  # to 1000.
-  #concurrency: 16
+  # Maximum number of concurrent webhook requests from this node, to all receivers. Allowed:
+  # an integer from 1 to 1000.
+  #concurrency: 128
 
 # Metrics, health probes and logging.
 monitoring:
@@ -223,7 +223,8 @@ monitoring:
   # Minimum level of logged messages. Allowed: debug, info, warning or error.
   #log_level: info
   # /livez fails if disk writes or applied entries make no progress for this long while work
-  # waits. Allowed: a number from 1 to 86400 (seconds).
+  # waits. A gateway that is frozen for this long is restarted. Allowed: a number from 1 to
+  # 86400 (seconds).
   #stall_limit_secs: 30
   # Log one JSON object per line instead of plain text. Allowed: true or false.
   #json_logging: true
