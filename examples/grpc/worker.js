@@ -12,6 +12,11 @@ stream.write({ credits: 4 });
 
 stream.on("data", (event) => {
   if (event.event === "begun") console.log("Worker for texts.");
+  if (event.event === "answer" && event.answer.refusal?.code === "RESULT_TOO_LARGE") {
+    // The task is still ours, so report it as failed instead.
+    const { task_id, token, refusal } = event.answer;
+    stream.write({ result: { task_id, token, ok: false, error: refusal.message, retry: false } });
+  }
   if (event.event !== "task") return;
   const { task_id, token, name, payload } = event.task;
   const run = functions[name];

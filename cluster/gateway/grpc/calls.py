@@ -12,12 +12,13 @@ from cluster.gateway.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of, message_of
 from cluster.gateway.grpc.replies import MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
-from cluster.gateway.grpc.requests import first_message
+from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import Context, abort, node_stops
 from cluster.gateway.ids import with_ids
-from taskq.commands import ClaimTask, Nack
+from taskq.commands import ClaimTask
 from taskq.errors import OutcomeUnknown, TaskqError
+from taskq.limits import KIB
 from taskq.messages.maps import GetKeys
 from taskq.registry import Message, Sort
 from taskq.results import BatchReply, Claimed
@@ -28,6 +29,8 @@ TIMEOUT_SECS_MIN = 0.01
 # The gateway gives up a little before the client does, by this share of the time and at most so
 # many seconds. The client then learns whether its call was carried out.
 EARLY_SHARE, EARLY_SECS_MAX = 0.1, 0.25
+# A call with a larger message keeps its turn on the connection until it is answered.
+LARGE_SIZE = 256 * KIB
 # Workers whose claims are known to overflow a message.
 CLAIM_SIZES_KEPT = 1000
 
@@ -60,15 +63,21 @@ class Calls:
     async def _handle(self, row: Message, _requests: Any, context: Context) -> bytes:
         try:
             caller = await self._callers.admit(context)
-            command = await self._read(row, context)
+            async with self._callers.connection_of(context).turns:
+                command, is_large = await self._read(row, context)
+                if is_large and not getattr(command, "wait_ms", 0):
+                    return await self._until_stop(caller, row, command, context)
             return await self._until_stop(caller, row, command, context)
         except TaskqError as error:
             await abort(context, error)
 
-    async def _read(self, row: Message, context: Context) -> Any:
-        request = await first_message(context, class_of(name_of(row.shape)), self._request_secs)
+    async def _read(self, row: Message, context: Context) -> tuple[Any, bool]:
+        """The command of a call, and whether its message is large."""
+        data = await first_message(context, self._request_secs)
+        request, is_large = decode(class_of(name_of(row.shape)), data), len(data) > LARGE_SIZE
+        del data
         traced = context_of(context.invocation_metadata() or ())
-        return carrying(with_ids(command_of(row.shape, request)), traced)
+        return carrying(with_ids(command_of(row.shape, request)), traced), is_large
 
     async def _until_stop(
         self, caller: Caller, row: Message, command: Any, context: Context
@@ -110,10 +119,7 @@ class Calls:
         sizes, worker_id = self._claim_sizes, command.worker_id
         if worker_id in sizes:
             command = command._replace(max_tasks=min(command.max_tasks, sizes[worker_id]))
-        release = self._broker.releaser(caller)
-        reply: Claimed = await self._broker.call(
-            caller, command, _secs_for(command, context), release
-        )
+        reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context))
         message = message_of(reply)
         data: bytes = message.SerializeToString()
         if len(data) <= MESSAGE_SIZE_MAX:
@@ -123,15 +129,14 @@ class Calls:
         count = sizes[worker_id] = fitting_count(message)
         if len(sizes) > CLAIM_SIZES_KEPT:
             del sizes[next(iter(sizes))]
-        # Before the reply, so that the worker's next claim finds them in their places.
-        nacks = [Nack(task.task_id, task.token) for task in reply.tasks[count:]]
+        kept, rest = Claimed(reply.tasks[:count], count), Claimed(reply.tasks[count:], count)
         try:
-            sent = (self._broker.call(caller, nack) for nack in nacks)
-            await asyncio.gather(*sent, return_exceptions=True)  # otherwise the leases expire
+            # Before the reply, so that the worker's next claim finds them in their places.
+            await asyncio.shield(self._broker.release(caller, rest))
         except asyncio.CancelledError:
-            release(reply)
+            self._broker.release(caller, kept)
             raise
-        return bytes(message_of(Claimed(reply.tasks[:count], count)).SerializeToString())
+        return bytes(message_of(kept).SerializeToString())
 
 
 def _secs_for(command: Any, context: Context) -> float:

@@ -38,11 +38,10 @@ class Health:
     def methods(self) -> dict[str, tuple[Any, Any]]:
         """Name -> the class of the request, and the method."""
         request = health_pb2.HealthCheckRequest
-        return {
-            "Check": (request, self._check),
-            "Watch": (request, self._watch),
-            "List": (health_pb2.HealthListRequest, self._list),
-        }
+        methods = {"Check": (request, self._check), "Watch": (request, self._watch)}
+        if hasattr(health_pb2, "HealthListRequest"):  # older versions of the package lack it
+            methods["List"] = (health_pb2.HealthListRequest, self._list)
+        return methods
 
     async def _check(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
         if (request := await anext(requests, None)) is None:

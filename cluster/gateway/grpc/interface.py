@@ -18,7 +18,7 @@ from cluster.gateway.interface import Context
 from cluster.gateway.keys import KeyCheck
 from taskq.limits import FRAME_SIZE_MAX, KIB
 
-# Calls under way, those of all clients together. Each worker has one for its stream.
+# Calls under way, those of all clients together, beside those that wait (api.max_waiting_calls).
 CALL_COUNT_MAX = 4000
 # When the node stops: for the node's answers, for the calls to end, and for their last bytes.
 ANSWER_SECS, FINISH_SECS, DRAIN_SECS = 0.8, 1.0, 0.2
@@ -38,7 +38,7 @@ class GrpcInterface:
         self._context = context
         api, auth_enabled = context.settings.api, context.settings.auth_enabled
         self._server = grpc.aio.server(
-            maximum_concurrent_rpcs=CALL_COUNT_MAX,
+            maximum_concurrent_rpcs=CALL_COUNT_MAX + api.max_waiting_calls,
             options=[
                 ("grpc.max_receive_message_length", min(api.body_size_max, FRAME_SIZE_MAX)),
                 ("grpc.max_send_message_length", -1),

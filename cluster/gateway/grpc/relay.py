@@ -19,6 +19,7 @@ from typing import cast
 BACKLOG = 1024
 # How long the last bytes may wait for a side that does not read them. Seconds.
 LINGER_SECS = 5.0
+TURN_COUNT = 4
 _SCHEME = "unix-abstract:"
 
 
@@ -53,12 +54,14 @@ class Connection(_End):
 
     `address`: the client's "host:port". `is_trusted`: a call on it had a valid API key, or the node
     needs none. Each of `meters` is called with the size of everything that the client sends.
+    A call takes one of `turns` to read its message, which bounds the memory of a connection.
     """
 
     def __init__(self, relay: Relay, *, is_trusted: bool) -> None:
         self.address = ""
         self.is_trusted = is_trusted
         self.meters: set[Callable[[int], None]] = set()
+        self.turns = asyncio.Semaphore(TURN_COUNT)
         self._relay = relay
         self._name = ""
         self._early: list[bytes] | None = []  # received before the server was reached

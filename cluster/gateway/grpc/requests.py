@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import cache
-from typing import Any
+from typing import Any, cast
 
 import grpc
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -28,8 +28,8 @@ _VARINT_SIZE_MAX = 10
 _UNPACKED = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
 
 
-async def first_message(context: Context, kind: Any, secs: float) -> Any:
-    """The first message of a call, of the class `kind`. Raises RequestRefused."""
+async def first_message(context: Context, secs: float) -> bytes:
+    """The first message of a call. Raises RequestRefused."""
     try:
         async with asyncio.timeout(secs):
             data = await context.read()
@@ -38,7 +38,7 @@ async def first_message(context: Context, kind: Any, secs: float) -> Any:
         raise RequestRefused(ErrorCode.DEADLINE_EXCEEDED, text) from None
     if data is grpc.aio.EOF:
         raise InvalidRequest(ErrorCode.INVALID_REQUEST, "the call has no message")
-    return decode(kind, data)
+    return cast("bytes", data)
 
 
 def decode(kind: Any, data: bytes) -> Any:

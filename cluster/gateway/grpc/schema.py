@@ -92,7 +92,8 @@ WORK = (
     Shape(
         "WorkAnswer",
         "The answer to a result, a release or an extension: the state of the task after it, or\n"
-        "why it was refused. After a refusal with the code STALE_TOKEN the lease has ended.",
+        "why it was refused. After a refusal with the code STALE_TOKEN the lease has ended. After\n"
+        "any other the worker still holds the task, and must report it again.",
         (
             Field("task_id", 1, "string"),
             Field("token", 2, "int64"),
@@ -112,12 +113,14 @@ WORK = (
     ),
     Shape(
         "WorkEvent",
-        "A message to a worker. `begun` has the worker's id.",
+        "A message to a worker. `begun` has the worker's id. `stopping`: an operator has stopped\n"
+        "the worker; it gets no more tasks, and the stream ends when it has finished its own.",
         (
             Field("begun", 1, "string", oneof="event"),
             Field("task", 2, "ClaimedTask", oneof="event"),
             Field("stop", 3, "WorkStop", oneof="event"),
             Field("answer", 4, "WorkAnswer", oneof="event"),
+            Field("stopping", 5, "bool", oneof="event"),
         ),
     ),
 )

@@ -1,6 +1,8 @@
 """The stream of a worker: credits and results come up, tasks and requests to stop go down.
 
     begin --registered--> open --stream ends, or the node stops--> released, deregistered
+                           |                                           ^
+                           +--StopWorker--> stopping --no task held----+
 
 Towards the node the gateway is the worker, with one keeper for each stream. So a task keeps its
 lease while the stream is open, and is released when it breaks.
@@ -88,17 +90,21 @@ class Work:
         """One stream, from its first message to its end."""
         try:
             caller = await self._callers.admit(context)
-            first = await first_message(context, class_of("WorkRequest"), self._request_secs)
-            if not first.begin.queues:
-                text = "begin: the first message must name the worker's queues"
-                raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
-            client = NodeClient(self._broker, caller)
-            try:
-                await Stream(client, first.begin, context).run(self._stopping)
-            finally:
-                await client.close()
+            with self._broker.worker_stream(caller):
+                client = NodeClient(self._broker, caller)
+                try:
+                    await Stream(client, await self._begin(context), context).run(self._stopping)
+                finally:
+                    await client.close()
         except TaskqError as error:
             await abort(context, error)
+
+    async def _begin(self, context: Context) -> Any:
+        first = decode(class_of("WorkRequest"), await first_message(context, self._request_secs))
+        if not first.begin.queues:
+            text = "begin: the first message must name the worker's queues"
+            raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
+        return first.begin
 
 
 class Stream:
@@ -118,6 +124,7 @@ class Stream:
             stop=self._stop,
             answered=self._answered,
             failed=self._failed,
+            dismissed=self._dismissed,
             warn=lambda text: log.debug("a gRPC worker is waiting for the cluster", why=text),
         )
         self._keeper = Keeper(link, holder, begin.name, HEARTBEAT_SECS, SILENCE_SECS_MAX)
@@ -128,6 +135,7 @@ class Stream:
         self._unanswered: dict[int, int] = {}
         self._unanswered_size = 0
         self._may_read = asyncio.Event()
+        self._is_dismissed = asyncio.Event()
         self._credits = 0
         self._forwarded: set[asyncio.Future[Any]] = set()
         self._failure: asyncio.Future[TaskqError] = asyncio.Future()
@@ -152,7 +160,8 @@ class Stream:
             await self._keeper.register()
             self._put(begun=str(UUID(bytes=self._worker_id)))
             self._keeper.claim_from(self._queues)
-            tasks += map(asyncio.ensure_future, (self._read(), stopping.wait(), self._failure))
+            ends = (self._read(), self._finish_if_dismissed(), stopping.wait(), self._failure)
+            tasks += map(asyncio.ensure_future, ends)
             done, _ = await asyncio.wait([*tasks, writing], return_when=asyncio.FIRST_COMPLETED)
             if self._failure.done():
                 raise self._failure.result()
@@ -165,6 +174,16 @@ class Stream:
                 task.cancel()
             await self._keeper.close(END_SECS, END_SECS)
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _dismissed(self) -> None:
+        self._put(stopping=True)
+        self._is_dismissed.set()
+
+    async def _finish_if_dismissed(self) -> None:
+        """Returns when an operator has stopped the worker, and it has finished its tasks."""
+        await self._is_dismissed.wait()
+        await self._keeper.until(lambda: not self._keeper.held, None)
+        await self._events.join()
 
     def _failed(self, error: TaskqError) -> None:
         if isinstance(error, WorkerLost):

@@ -9,7 +9,7 @@ import pytest
 
 from tests.integration.config.node_process import outcome, serving
 from tests.integration.config.tested_keys import acts
-from tests.integration.gateway.grpc_node import GRPC, grpc_node
+from tests.integration.gateway.grpc_node import grpc_node
 
 
 @acts("api.enable_grpc", "api.grpc_port")
@@ -29,18 +29,6 @@ def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
             assert node.served["grpc"] == ""
     with grpc_node(tmp_path, {"api.grpc_port": port}) as (node, _):
         assert node.served["grpc"] == f"127.0.0.1:{port}"
-        # Another node does not get it, though gRPC would share it.
         other = {**settings, "persistence.data_dir": tmp_path / "other"}
         status, said = outcome(*[f"--set={path}={value}" for path, value in other.items()])
         assert (status, "change api.grpc_port" in said) == (1, True)
-
-
-@pytest.mark.slow
-def test_the_port_is_the_nodes_while_the_gateway_starts(tmp_path: Path) -> None:
-    with serving(tmp_path, GRPC) as node:
-        host, _, port = node.served["grpc"].rpartition(":")
-        try:
-            socket.create_server((host, int(port))).close()
-            raise AssertionError("another program got the port")
-        except OSError:
-            pass

@@ -14,5 +14,5 @@ def test_every_example_is_named_described_and_run() -> None:
     assert set(re.findall(r"^\| \[\w+\]\((\w+)\)", index, re.MULTILINE)) == folders
     assert {path.parent.name for path in EXAMPLES.glob("*/README.md")} == folders
     tests = {path.stem.removeprefix("test_") for path in Path(__file__).parent.glob("test_*.py")}
-    # tests/integration/gateway/test_grpc_nodejs.py runs the one for gRPC.
+    # tests/integration/gateway/grpc/test_nodejs.py runs the one for gRPC.
     assert tests - {"index"} == folders - {"grpc"}

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import signal
+import socket
+import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -20,9 +25,10 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 
 import taskq
 from cluster.gateway.grpc.messages import describe
+from taskq.limits import ERROR_SIZE_MAX, MIB
 from tests.integration.config.node_process import NodeProcess, serving
 from tests.integration.gateway.grpc_node import Worker, generate, grpc_node
-from tests.integration.gateway.rest_node import until
+from tests.integration.gateway.rest_node import gateway_of, until
 from tests.integration.gateway.test_callers import auth, lines
 from tests.integration.tls.files import Files
 
@@ -137,6 +143,8 @@ def test_health_and_reflection(node: tuple[NodeProcess, grpc.Channel]) -> None:
     assert first.status == first.SERVING
     database = ProtoReflectionDescriptorDatabase(channel)
     assert "taskq.v1.Taskq" in database.get_services()
+    for service in database.get_services():
+        assert database.FindFileContainingSymbol(service).service
     found = database.FindFileContainingSymbol("taskq.v1.Taskq")
     assert found == describe()
 
@@ -197,11 +205,17 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
         worker.hear("begun")
         worker.say(credits=1)
         worker.hear("task")
+        waiting = stub.QueryStatus.future(pb.QueryStatusRequest(task_id=task_id, wait_ms=60_000))
+        watch = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest())
+        assert next(watch).status == health_pb2.HealthCheckResponse.SERVING
         port = {"broker.port": node.served["broker"].rpartition(":")[2]}
         assert node.end(signal.SIGTERM) == 0
         with pytest.raises(grpc.RpcError) as caught:
             list(worker.events)
-        assert caught.value.code() is StatusCode.UNAVAILABLE
+        for ended in (caught.value, waiting):
+            assert ended.code() is StatusCode.UNAVAILABLE
+            assert dict(ended.trailing_metadata())["taskq-error"] == "UNAVAILABLE"
+        assert [one.status for one in watch] == [health_pb2.HealthCheckResponse.NOT_SERVING]
     with (
         serving(tmp_path, port) as node,
         taskq.Client(f"taskq://{node.served['broker']}") as client,
@@ -232,3 +246,136 @@ def test_flow_control_schedules_and_maps(pb: ModuleType, stub: Any) -> None:
 
     assert stub.AddToKey(pb.AddToKeyRequest(map="m", key="n", amount=-2)).sum == -2
     assert stub.GetKeys(pb.GetKeysRequest(map="m", keys=["n"])).pairs[0].value == b"-2"
+
+
+def test_large_tasks_reach_a_default_client_in_order(pb: ModuleType, stub: Any) -> None:
+    request = pb.SubmitTaskRequest(queue="large", payload=bytes(MIB), max_retries=0)
+    submitted = [stub.SubmitTask(request).task_id for _ in range(7)]
+    claim = {"worker_id": str(uuid4()), "queues": ["large"], "max_tasks": 10}
+    replies = [
+        stub.ClaimTask(pb.ClaimTaskRequest(claim_number=n, lowest_unanswered=1, **claim))
+        for n in (1, 1, 2, 3)
+    ]
+    assert replies[0].tasks == replies[1].tasks, "a repeat gets the same tasks"
+    assert [task.task_id for reply in replies[1:] for task in reply.tasks] == submitted
+
+
+def test_large_pages_are_shortened_and_lose_nothing(pb: ModuleType, stub: Any) -> None:
+    headers = {f"h{n}": "x" * 1000 for n in range(32)}
+    for _ in range(2):
+        tasks = [pb.SubmitTaskRequest(queue="wide", headers=headers)] * 75
+        stub.SubmitTasks(pb.SubmitTasksRequest(tasks=tasks))
+    first = stub.ListTasks(pb.ListTasksRequest(queue="wide", limit=200))
+    second = stub.ListTasks(pb.ListTasksRequest(queue="wide", limit=200, after=first.after))
+    assert len({task.task_id for task in (*first.tasks, *second.tasks)}) == 150
+    assert second.tasks
+
+    keys = ["a", "b", "absent", "c", "d"]
+    for key in "abcd":
+        stub.SetKey(pb.SetKeyRequest(map="wide", key=key, value=bytes(MIB - 1)))
+    found = stub.GetKeys(pb.GetKeysRequest(map="wide", keys=keys))
+    assert ([pair.key for pair in found.pairs], found.looked_at) == (["a", "b", "c"], 4)
+    page = stub.ListKeys(pb.ListKeysRequest(map="wide"))
+    assert ([pair.key for pair in page.pairs], page.after) == (["a", "b", "c"], "c")
+
+
+def test_a_refused_result_can_be_sent_again(pb: ModuleType, stub: Any) -> None:
+    _refused_then_failed(pb, stub, "refused", 0)
+
+
+@pytest.mark.slow
+def test_a_short_lease_is_kept_also_after_a_refused_result(pb: ModuleType, stub: Any) -> None:
+    _refused_then_failed(pb, stub, "short", 2.5)
+
+
+def _refused_then_failed(pb: ModuleType, stub: Any, queue: str, secs: float) -> None:
+    task_id = stub.SubmitTask(pb.SubmitTaskRequest(queue=queue, max_retries=0)).task_id
+    worker = Worker(pb, stub, queue, lease_ms=1500 if secs else 30_000)
+    worker.hear("begun")
+    worker.say(credits=1)
+    task = worker.hear("task")
+    worker.complete(task, bytes(MIB + 1))
+    assert worker.hear("answer").refusal.code == "RESULT_TOO_LARGE"
+    time.sleep(secs)
+    error = "x" * 4 * ERROR_SIZE_MAX
+    worker.say(result=pb.TaskResultRequest(task_id=task_id, token=task.token, error=error))
+    assert worker.hear("answer").state == pb.TASK_STATE_DEAD
+    worker.leave()
+    assert stub.QueryStatus(pb.QueryStatusRequest(task_id=task_id)).lease_expiries == 0
+
+
+def test_a_stopped_worker_finishes_and_its_stream_ends(pb: ModuleType, stub: Any) -> None:
+    stub.SubmitTask(pb.SubmitTaskRequest(queue="leaving"))
+    stopped, other = Worker(pb, stub, "leaving"), Worker(pb, stub, "leaving")
+    worker_id = stopped.hear("begun")
+    assert other.hear("begun") != worker_id
+    stopped.say(credits=2)
+    task = stopped.hear("task")
+    assert stub.StopWorker(pb.StopWorkerRequest(worker_id=worker_id)).leased == 1
+    stopped.hear("stopping")
+    later = stub.SubmitTask(pb.SubmitTaskRequest(queue="leaving")).task_id
+    stopped.complete(task)
+    assert stopped.hear("answer").state == pb.TASK_STATE_COMPLETED
+    assert (list(stopped.events), stopped.events.code()) == ([], StatusCode.OK)
+    other.say(credits=1)
+    assert other.hear("task").task_id == later
+    other.leave()
+    stopped.leave()
+
+
+def test_a_claim_whose_client_hangs_up_takes_nothing(pb: ModuleType, stub: Any) -> None:
+    def claim(wait_ms: int) -> Any:
+        numbers = {"worker_id": str(uuid4()), "claim_number": 1, "lowest_unanswered": 1}
+        return pb.ClaimTaskRequest(queues=["gone"], wait_ms=wait_ms, **numbers)
+
+    assert stub.ClaimTask.future(claim(60_000), timeout=0.2).code() is StatusCode.DEADLINE_EXCEEDED
+    task_id = stub.SubmitTask(pb.SubmitTaskRequest(queue="gone")).task_id
+    assert [task.task_id for task in stub.ClaimTask(claim(15_000)).tasks] == [task_id]
+
+
+@pytest.mark.skipif(shutil.which("grpcurl") is None, reason="there is no grpcurl")
+def test_grpcurl_finds_a_task_and_acts_on_it(node: tuple[NodeProcess, grpc.Channel]) -> None:
+    def grpcurl(method: str, **request: Any) -> Any:
+        words = ["grpcurl", "-plaintext", "-d", json.dumps(request), node[0].served["grpc"], method]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=20)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
+
+    def call(name: str, **request: Any) -> Any:
+        return grpcurl(f"taskq.v1.Taskq/{name}", **request)
+
+    assert grpcurl("grpc.health.v1.Health/Check") == {"status": "SERVING"}
+    terms = {"tags": "order_id:4711", "keep_args": "1"}
+    call("Enqueue", tasks=[{"queue": "orders", "name": "ship", "payload": "NDI=", "terms": terms}])
+    assert call("ActOnTasks", action="cancel", tag="order_id:4711")["done"] == "1"
+    (row,) = call("SearchTasks", tag="order_id:4711", state="TASK_STATE_CANCELLED")["tasks"]
+    assert (row["tags"], row["payload"]) == (["order_id:4711"], "NDI=")
+    assert call("CountTasks", queue="orders")["matched"] == "1"
+    (name,) = call("ListTaskNames", queue="orders")["names"]
+    assert (name["name"], name["cancelled"]) == ("ship", "1")
+
+
+@pytest.mark.slow
+def test_nobody_can_share_the_port_also_while_the_gateway_restarts(tmp_path: Path) -> None:
+    def is_free() -> bool:
+        with socket.socket() as other:
+            for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
+                other.setsockopt(socket.SOL_SOCKET, option, 1)
+            try:
+                other.bind((host, int(port)))
+            except OSError:
+                return False
+        return True
+
+    with grpc_node(tmp_path) as (node, _):
+        host, _, port = node.served["grpc"].rpartition(":")
+        assert not is_free()
+        gateway = gateway_of(node)
+        gateway.kill()
+        until(lambda: not gateway.is_running(), "the gateway has ended")
+        assert not is_free()
+        with grpc.insecure_channel(
+            node.served["grpc"], [("grpc.use_local_subchannel_pool", 1)]
+        ) as new:
+            answer = health_pb2_grpc.HealthStub(new).Check(health_pb2.HealthCheckRequest(), 20)
+        assert answer.status == answer.SERVING, "a client that connects meanwhile waits"

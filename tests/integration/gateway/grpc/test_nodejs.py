@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.gateway.grpc_node import PROTO, grpc_node
 
-EXAMPLE = Path(__file__).parents[3] / "examples" / "grpc"
+EXAMPLE = Path(__file__).parents[4] / "examples" / "grpc"
 
 pytestmark = [
     pytest.mark.slow,  # it installs two packages
