@@ -331,7 +331,7 @@ class Explained(NamedTuple):
 
 class TaskDetails(NamedTuple):
     """A task, and why it waits: one record each. `payload` is nil if none was requested, if it is
-    hidden, or if the task has ended and is not dead."""
+    hidden, or if the task has ended, is not dead and does not have `keep_args`."""
 
     tasks: Annotated[list[TaskView], ListOf(Record(TaskView), 1, 1), "the task"]
     causes: Annotated[list[Cause], ListOf(Record(Cause), 1, 1), "why it waits"]

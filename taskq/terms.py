@@ -23,6 +23,8 @@ JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 SUBMITTER = "submitted_by"
 # What terms cost beside their texts. For limits in bytes.
 _TERMS_SIZE = 64
+# What the two keys of a tag cost beside its text.
+_TAG_KEYS_SIZE = 80
 # The feature level of the first terms.
 _FIRST_LEVEL = 2
 
@@ -135,7 +137,15 @@ def terms_size(terms: Terms) -> int:
     """The bytes that a task is counted with for its terms."""
     values: Any = terms
     texts = "".join([values[at] for at in _SIZED])
-    return len(texts.encode()) + _TERMS_SIZE if texts else 0
+    size = len(texts.encode()) + _TERMS_SIZE if texts else 0
+    if terms.tags:
+        size += 2 * len(terms.tags.encode()) + _TAG_KEYS_SIZE * len(read_tags(terms.tags))
+    return size
+
+
+def controls_flow(terms: Terms) -> bool:
+    """Whether the terms do more than describe their task."""
+    return bool(terms.lane or terms.limits or terms.unique or terms.notify)
 
 
 def write_tokens(tokens: Iterable[int]) -> str:
@@ -171,6 +181,14 @@ def read_tags(text: str) -> list[str]:
     if "\\" not in text:
         return [tag for tag in text.split(",") if tag]
     return [_ESCAPED.sub(r"\1", tag) for tag in _written_tags(text)]
+
+
+def add_tags(text: str, more: str) -> str:
+    """The tags of `text`, followed by as many of `more` as a task has room for."""
+    tags = list(dict.fromkeys(read_tags(text) + read_tags(more)))[: limits.TAGS_PER_TASK_MAX]
+    while len(write_tags(tags)) > limits.TERM_SIZE_MAX:
+        tags.pop()
+    return write_tags(tags)
 
 
 def _checked_tags(text: str) -> str:

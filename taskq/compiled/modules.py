@@ -18,13 +18,13 @@ _PACKAGES = {
     "taskq.machine.flow.submits": "conflicts enqueue joined",
     "taskq.machine.live": "age moves names queue ready state ttl worker",
     "taskq.machine.records": (
-        "deadline_heap due entry id_records id_sets keys made_id record sorted_keys"
+        "deadline_heap due entry id_records id_sets keys made_id position record sorted_keys"
     ),
     "taskq.machine.rules": "advance claim ending outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
     "taskq.machine.store": (
-        "bundle bundles counters draft finished forgotten_ids late_writes leases state_counts task"
-        " task_index tasks young"
+        "bundle bundles counters draft finished forgotten_ids late_writes leases state_counts"
+        " tag_index task task_index tasks timeline young"
     ),
     "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive spread",

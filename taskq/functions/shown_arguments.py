@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.text.call import written_call
 
 # Longer ones are cut, and end in `...`: a screen or two.
 ARGS_LENGTH_MAX = 1_000
@@ -38,14 +39,7 @@ def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
         body = codec.decode(payload)
     except (ValueError, RecursionError):
         return None
-    if not isinstance(body, dict) or not body.keys() <= {"args", "kwargs"}:
-        return None
-    positional, named = body.get("args", []), body.get("kwargs", {})
-    if not isinstance(positional, list) or not isinstance(named, dict):
-        return None
-    return ", ".join(
-        [*map(repr, positional), *(f"{name}={value!r}" for name, value in named.items())]
-    )
+    return written_call(body)
 
 
 def _cut(text: str, *, whole: bool) -> str:

@@ -23,6 +23,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import format_of, unpack
 from taskq.machine.store.bundle import Bundle
 from taskq.machine.store.counters import Counters
+from taskq.machine.store.tag_index import tag_records
 from taskq.machine.store.task import (
     BY_ELAPSED,
     DEAD,
@@ -34,7 +35,7 @@ from taskq.machine.store.task import (
     SCHEDULED,
     Task,
 )
-from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD, has_payload_record
 from taskq.results import TaskState
 
 # Families whose records belong to tasks, and what to call them.
@@ -49,6 +50,7 @@ _OWNED = {
     keys.TTL: "TTL deadlines",
     keys.FINISHED: "ended tasks",
     keys.DEAD: "dead letters",
+    keys.TAGGED: "tags",
     keys.FORGOTTEN: "ids of removed tasks",
 }
 # State -> position in a queue's counts, where ready tasks stand by tier in the first three.
@@ -84,7 +86,7 @@ class Account:
             self._take_task(Task.decode(key[1:], record))
         elif family == keys.BUNDLE:
             self._take_bundle(key[1:], Bundle(record))
-        elif family in (keys.READY, keys.DUE_ELAPSED, keys.DUE_WALL):
+        elif family in (keys.READY, keys.DUE_ELAPSED, keys.DUE_WALL, keys.TAGGED):
             self._left[family] -= hash(key + record)
         elif family in (keys.WAITING, keys.TTL):
             self._left[family] -= hash(key)
@@ -151,12 +153,13 @@ class Account:
         if task.line or task.terms is not None:
             for _, tally in self._tallies:
                 tally.take_task(task)
+            left[keys.TAGGED] += sum(hash(key + value) for key, value in tag_records(task))
         if state not in ENDED_STATES:
             counts = self._counted.setdefault(task.queue, [0] * 7)
             tier = (task.priority < TIER_HIGH_MIN) + (task.priority < TIER_NORMAL_MIN)
             counts[tier if state == READY else _POSITION[state]] += 1
-            if task.payload_size > CONTENT_SIZE_IN_HEAD:
-                left[keys.PAYLOAD] += hash(keys.PAYLOAD + task_id) * task.payload_size
+        if has_payload_record(task):
+            left[keys.PAYLOAD] += hash(keys.PAYLOAD + task_id) * task.payload_size
         if task.history_size:
             left[keys.ATTEMPT] += hash(task_id) * task.history_size
         if state in ENDED_STATES:

@@ -108,8 +108,8 @@ class Feature(NamedTuple):
     families: tuple[bytes, ...] = ()
     tally: Callable[[], Tally] | None = None
 
-    # It hears of the moves of tasks with terms. While this is true it hears of all tasks, and at
-    # other times it may. Only its commands and moves may make it true.
+    # It hears of the moves of tasks whose terms control the flow. While this is true it hears of
+    # all tasks, and at other times it may. Only its commands and moves may make it true.
     watches_all: Callable[[State], bool] | None = None
     # Moves, told before the task is saved. `submitted`: it has no state yet. `started`, `stopped`:
     # a run, which has the task's token. `ended`: it is in a final state. `removed`: it is deleted.

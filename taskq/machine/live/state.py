@@ -25,6 +25,7 @@ from taskq.machine.store.finished import Finished
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
 from taskq.machine.store.tasks import TaskStore
+from taskq.terms import controls_flow
 
 # The due indices whose `low` is stored, in the order of the record; append only.
 _INDEXED = (keys.DUE_ELAPSED, keys.DUE_WALL, keys.TTL, keys.DEAD, keys.FORGET_DUE)
@@ -94,7 +95,7 @@ class State:
             for name in Feature._fields
         }
         self.lines: Lines = self.hooks["lines"][0]
-        self.watches_all = self._is_watched()  # whether moves of tasks without terms are told
+        self.watches_all = self._is_watched()  # whether the moves of all tasks are told
         self.names: TaskNames | None = None
         self.follow_level()
         self.begin(self.elapsed, self.wall)
@@ -117,7 +118,7 @@ class State:
 
     def tell(self, move: Move, task: Task) -> None:
         """Tells the features of a task's move. Most tasks concern none of them."""
-        if task.terms is not None or self.watches_all:
+        if self.watches_all or (task.terms is not None and controls_flow(task.terms)):
             self.watches_all = True  # until the entry ends
             for hook in self.hooks[move]:
                 hook(self, task)

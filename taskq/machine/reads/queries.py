@@ -92,15 +92,21 @@ def describe_task(
     if task is None or not covers(limit, task.queue):
         return no_task(command.task_id)
     hidden = HIDE_ARGS_HEADER in task.headers
-    payload = None
-    if command.payload_size_max and not hidden and task.state not in ENDED_STATES:
-        payload = state.tasks.payload_of(task)[: command.payload_size_max]
+    payload = shown_payload(state, task) if command.payload_size_max else None
+    payload = payload and payload[: command.payload_size_max]
     causes = causes_of(state, [task], limit, _AHEAD_COUNT_MAX)
     terms = task.terms or NO_TERMS
     if hidden and terms.unique:  # it may be made of the arguments
         terms = terms._replace(unique="(hidden)")
     view = _view(state, task, None)
     return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms))
+
+
+def shown_payload(state: State, task: Task) -> bytes | None:
+    """The payload of a task; None if it is hidden, or was deleted when the task ended."""
+    if HIDE_ARGS_HEADER in task.headers or (task.state in ENDED_STATES and not task.keeps_payload):
+        return None
+    return state.tasks.payload_of(task)
 
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:
@@ -132,7 +138,8 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
     )
 
 
-def _attempts(state: State, task: Task) -> list[Attempt]:
+def ended_attempts(state: State, task: Task) -> list[Attempt]:
+    """The last runs of a task that have ended without completing it."""
     attempts = []
     if task.attempt > 1 or task.state not in (COMPLETED, LEASED):
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
@@ -140,6 +147,11 @@ def _attempts(state: State, task: Task) -> list[Attempt]:
             if record is not None:
                 worker, started, ended, outcome, error = unpack(record)
                 attempts.append(Attempt(number, worker.hex(), started, ended, outcome, error))
+    return attempts
+
+
+def _attempts(state: State, task: Task) -> list[Attempt]:
+    attempts = ended_attempts(state, task)
     if task.state == COMPLETED and task.outcome == DID_COMPLETE:
         times = (task.started_wall, task.ended_wall)
         attempts.append(Attempt(task.attempt, task.worker.hex(), *times, "completed", ""))

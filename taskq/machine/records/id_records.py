@@ -1,4 +1,7 @@
-"""Records that hold task ids, one behind the other. A record without ids is deleted."""
+"""Records that hold task ids, one behind the other. A record without ids is deleted.
+
+With another `size` the same functions work for longer items that end in an id.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ MOMENT_SIZE: Final = 6
 RECORD_COUNT_MAX = 2_048
 
 
-def split_ids(record: bytes) -> tuple[bytes, ...]:
+def split_ids(record: bytes, size: int = ID_SIZE) -> tuple[bytes, ...]:
     """The ids of a record."""
-    return unpack_struct("16s" * (len(record) // ID_SIZE), record)
+    return unpack_struct(("16s" if size == ID_SIZE else f"{size}s") * (len(record) // size), record)
 
 
 def by_moment(ids: list[bytes]) -> dict[bytes, list[bytes]]:
@@ -41,10 +44,10 @@ def position_of(record: bytes, task_id: bytes, start: int) -> int:
     return at
 
 
-def append(view: View, key: bytes, ids: bytes) -> bytes:
+def append(view: View, key: bytes, ids: bytes, size: int = ID_SIZE) -> bytes:
     """Puts as many ids into a record as it takes. Returns those that are left."""
     record = view.get(key)
-    room = RECORD_COUNT_MAX * ID_SIZE
+    room = RECORD_COUNT_MAX * size
     if record is None:
         view.create(key, ids[:room])
     else:
@@ -54,14 +57,14 @@ def append(view: View, key: bytes, ids: bytes) -> bytes:
     return ids[room:]
 
 
-def take(view: View, key: bytes, ids: Sequence[bytes]) -> Sequence[bytes]:
+def take(view: View, key: bytes, ids: Sequence[bytes], size: int = ID_SIZE) -> Sequence[bytes]:
     """Takes ids out of a record. Returns those that are not in it."""
     record = view.get(key)
     if record is None:
         return ids
     if _take_first(view, key, record, b"".join(ids)):
         return ()
-    there, wanted = split_ids(record), frozenset(ids)
+    there, wanted = split_ids(record, size), frozenset(ids)
     kept = [task_id for task_id in there if task_id not in wanted]
     if len(kept) == len(there):
         return ids

@@ -7,6 +7,8 @@ millisecond; if that is full, too, an id has a key of its own. Any other id has 
 would find no neighbours.
 
 An id stands in one place only. The caller never adds an id that the set has.
+
+Sets of positions (`position.py`) are kept in the same way. All of them begin with a time.
 """
 
 from __future__ import annotations
@@ -14,9 +16,11 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
+from typing import Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE, append, split_ids, take, take_first
+from taskq.machine.records.position import POSITION_SIZE
 from taskq.machine.records.view import View
 
 SET_SIZE = 9  # bytes of a set's name
@@ -32,6 +36,17 @@ _SCAN_COUNTS = (8, 16, 32, 64)
 # UUIDv7 under `_NO_TIME`.
 Places = dict[bytes, bytes]
 _NO_TIME = b""
+
+
+class Layout(NamedTuple):
+    """A kind of set: the family of its keys, and the bytes of an item."""
+
+    family: bytes
+    size: int
+
+
+IDS: Final = Layout(keys.LISTED, ID_SIZE)
+POSITIONS: Final = Layout(keys.LISTED_BY_TIME, POSITION_SIZE)
 
 
 def _quarter(task_id: bytes) -> bytes:
@@ -53,14 +68,12 @@ def _part_of_ms(task_id: bytes) -> bytes:
 _SHARED = (_quarter, _sixteen_ms, _part_of_ms)
 
 
-def by_place(ids: list[bytes]) -> Places:
+def by_place(ids: list[bytes], layout: Layout = IDS) -> Places:
     """The ids, given in order, as `add` and `remove` want them."""
-    joined = b"".join(ids)
     found: Places = {}
-    if joined[_VERSION_AT::ID_SIZE].translate(None, _UUID_7):
+    if layout is IDS and b"".join(ids)[_VERSION_AT::ID_SIZE].translate(None, _UUID_7):
         found[_NO_TIME] = b"".join([one for one in ids if one[_VERSION_AT] not in _UUID_7])
         ids = [one for one in ids if one[_VERSION_AT] in _UUID_7]
-        joined = b"".join(ids)
     for place, some in _cut(ids, _quarter):
         if len(some) <= _FEW:
             found[place] = b"".join(some)
@@ -81,34 +94,34 @@ def _cut(
         start = end
 
 
-def add(view: View, name: bytes, places: Places) -> None:
+def add(view: View, name: bytes, places: Places, layout: Layout = IDS) -> None:
     """Adds ids to the set `name`, which has none of them."""
-    prefix = keys.LISTED + name
+    prefix, size = layout.family + name, layout.size
     for place, ids in places.items():
         left = ids
         if place != _NO_TIME:
-            left = append(view, prefix + place, ids)
+            left = append(view, prefix + place, ids, size)
             for place_of in _SHARED[1:]:
                 if left:
-                    parts = _cut(sorted(split_ids(left)), place_of)
+                    parts = _cut(sorted(split_ids(left, size)), place_of)
                     left = b"".join(
-                        [append(view, prefix + at, b"".join(some)) for at, some in parts]
+                        [append(view, prefix + at, b"".join(some), size) for at, some in parts]
                     )
-        for task_id in split_ids(left):
+        for task_id in split_ids(left, size):
             view.create(prefix + task_id, b"")
 
 
-def remove(view: View, name: bytes, places: Places) -> None:
+def remove(view: View, name: bytes, places: Places, layout: Layout = IDS) -> None:
     """Removes ids from the set `name`."""
-    prefix = keys.LISTED + name
+    prefix, size = layout.family + name, layout.size
     for place, ids in places.items():
         if place != _NO_TIME and take_first(view, prefix + place, ids):
             continue
-        left: Sequence[bytes] = split_ids(ids)
+        left: Sequence[bytes] = split_ids(ids, size)
         if place != _NO_TIME:
             for place_of in _SHARED:
                 parts = _cut(sorted(left), place_of)
-                left = [one for at, some in parts for one in take(view, prefix + at, some)]
+                left = [one for at, some in parts for one in take(view, prefix + at, some, size)]
         for task_id in left:
             view.delete(prefix + task_id)
 
@@ -142,10 +155,10 @@ def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
         yield heappop(known)
 
 
-def ids_before(view: View, name: bytes, before: bytes) -> Iterator[bytes]:
+def ids_before(view: View, name: bytes, before: bytes, layout: Layout = IDS) -> Iterator[bytes]:
     """The ids of the set `name` that are less than `before` (empty: all), the greatest first. Reads
     as it is asked, and the view must not change meanwhile."""
-    prefix = keys.LISTED + name
+    prefix = layout.family + name
     # Ids of records that were read, sorted, and the shared records that were read ahead.
     known: list[bytes] = []
     read: set[bytes] = set()
@@ -167,7 +180,7 @@ def ids_before(view: View, name: bytes, before: bytes) -> Iterator[bytes]:
                 known.append(place)
             elif place not in read:
                 read.add(place)
-                known += split_ids(record)
+                known += split_ids(record, layout.size)
         known.sort()
         if before:
             del known[bisect_left(known, before) :]

@@ -6,7 +6,7 @@ h                                  when the log's wall time moved last, and by h
 q <queue>                          queue: settings and counts
 t <id>                             task head                p <id>  payload      o <id>  result
 b <millisecond 6>                  heads of completed tasks, together (`bundle.py`)
-a <id> <attempt 4>                 one ended attempt        (p, o: only what is large)
+a <id> <attempt 4>                 one ended attempt        (p, o: what is large, or kept)
 r <queue> 00 <rank 8> <seq 8>      ready -> id              smallest key is claimed first
 s <due 8> <seq 8>                  due in cluster time -> id
 w <due 8> <seq 8>                  due in wall time -> id
@@ -18,6 +18,9 @@ f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id> 
 i <set 9> <place>                  ids of tasks by state, queue and name (`id_sets.py`)
 j <generation 8> <number 8>        ids of tasks that changed and are not in their sets yet
 l                                  up to which id older tasks are in those sets
+I <set 9> <place>                  positions of those tasks whose ids tell no time (`position.py`)
+L                                  up to which id older tasks are in `I` (`timeline.py`)
+G <tag> <queue> 00 <position>      a task with a tag (`tag_index.py`)
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
                                    or of a submit that joined a task -> that task's id
 Z <millisecond 6>                  ids of removed tasks that were in a bundle
@@ -60,6 +63,9 @@ MEMBERS: Final = b"e"
 LISTED: Final = b"i"
 NOTED: Final = b"j"
 INDEXED_TO: Final = b"l"
+LISTED_BY_TIME: Final = b"I"
+TIMELINE: Final = b"L"
+TAGGED: Final = b"G"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
 

@@ -8,6 +8,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.rules.dead_letter import redrive, remove_dead
+from taskq.machine.rules.removal import remove_ended
 from taskq.machine.rules.schedule import end_wait
 from taskq.machine.store.task import (
     COMPLETED,
@@ -103,9 +104,12 @@ def _redrive(state: State, task: Task) -> SkippedTask | None:
 def _delete(state: State, task: Task) -> SkippedTask | None:
     if task.state == LEASED:
         return _skip(task, SkipReason.RUNNING, "is running: cancel it first")
-    if task.state != DEAD:
+    if task.state < COMPLETED:
         return _wrong_state(task)
-    remove_dead(state, task)
+    if task.state == DEAD:
+        remove_dead(state, task)
+    else:
+        remove_ended(state, task)
     return None
 
 

@@ -1,7 +1,7 @@
 """How tasks end and how runs are remembered: the moves to final states, and attempts.
 
 A finished task keeps its head, result and attempts until retention drops them; its payload goes
-at once, but for dead tasks, which may be redriven.
+at once, unless the task has `keep_args`, or is dead and may be redriven.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def finish(state: State, task: Task, to: int, reason: str) -> None:
         state.counters.dead += 1
     else:
         state.finished.add(task.id)
-        state.tasks.delete_payload(task)
+        state.tasks.release_payload(task)
     state.ended.append(task.id)
     state.tell("ended", task)
 

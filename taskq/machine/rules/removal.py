@@ -14,8 +14,34 @@ from taskq.results import Done
 
 def remove_task(state: State, task: Task) -> None:
     """Deletes a task that has left its retention index. `forgotten_ids.save` must follow."""
-    known_until, counters = state.window_end(task.ended_ms), state.counters
-    state.tasks.delete(task, known_until if known_until > state.elapsed else 0)
+    state.tasks.delete(task, _known_until(state, task))
+    _count_out(state, task)
+
+
+def remove_ended(state: State, task: Task) -> None:
+    """Deletes a completed, cancelled or expired task before its retention is over."""
+    leave_finished(state, task)
+    state.tasks.delete_ended(task, _known_until(state, task))
+    _count_out(state, task)
+    state.tasks.forgotten_ids.save()
+
+
+def leave_finished(state: State, task: Task) -> None:
+    """Takes a completed, cancelled or expired task out of the order of retention."""
+    # The second time is that of a task which ended at feature level 1.
+    times = (age.age_time(state, task.ended_ms, task.ended_wall), task.ended_wall)
+    is_found = any(state.finished.remove(task.id, ended, age.now(state)) for ended in times)
+    assert is_found, "an ended task that retention does not know"
+
+
+def _known_until(state: State, task: Task) -> int:
+    """Until when the id of a deleted task is recognised; 0 if that time is over."""
+    until = state.window_end(task.ended_ms)
+    return until if until > state.elapsed else 0
+
+
+def _count_out(state: State, task: Task) -> None:
+    counters = state.counters
     counters.by_state.add(task.state, -1)
     if task.state == DEAD:
         counters.dead_size -= task.size
@@ -39,8 +65,7 @@ def retain(state: State, command: Retain) -> Done:
     _drop_dead(state, limit)
     tasks.forgotten_ids.save()
     tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(state.ask, "keeps_id"))
-    if tasks.index is not None:
-        tasks.index.build(limit)
+    tasks.index_older(limit)
     if state.names is not None:
         state.names.count_older(tasks, limit, state.wall)
     return Done()
@@ -93,7 +118,7 @@ def next_retention(state: State) -> tuple[int, bool]:
         state.counters.finished_size > settings.retention_size_max
         or state.counters.dead_size > settings.dead_size_max
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
-        or (state.tasks.index is not None and not state.tasks.index.complete)
+        or state.tasks.is_indexing
         or (state.names is not None and state.names.counted_to is not None)
     )
     return min(finished, dead), due_now

@@ -5,7 +5,7 @@
 
 Tasks that were submitted and run together differ in little more than their ids. So a group has one
 head, and a row has what differs from it. Tasks are in the order in which they ended. Retention
-removes them in that order, so they only leave at the front.
+removes them in that order, which is cheap. To remove any other task, its group is written anew.
 """
 
 from __future__ import annotations
@@ -37,6 +37,16 @@ class _Group:
 
     def task(self, task_id: bytes, row: int) -> Task:
         return self.fill(Task.decode(task_id, self._head), task_id, row)
+
+    def remove(self, row: int, count: int) -> None:
+        """Removes a row, and those of tasks that have left; `count` rows were in use."""
+        rows = self._rows = self._rows[-count * _ROW_COUNT :]
+        at = (count + row) * _ROW_COUNT
+        del rows[at : at + _ROW_COUNT]
+        head = Task.decode(b"", self._head)
+        head.content = b""  # it may be the result of that task
+        self._head = head.encode()
+        self.encoded = pack_array((self._head, rows))
 
     def fill(self, task: Task, task_id: bytes, row: int) -> Task:
         """Turns any task of this group into that of a row."""
@@ -79,12 +89,34 @@ class Bundle:
         at = position_of(self._ids, task_id, self._start)
         if at < 0:
             return None
+        number, row = self._row_at(at)
+        return self._group(number).task(task_id, row)
+
+    def _row_at(self, at: int) -> tuple[int, int]:
+        """The number of the group, and the row in it, of the id at a byte."""
         position = (at - self._start) // ID_SIZE
         number = 0
         while position >= self._counts[number]:
             position -= self._counts[number]
             number += 1
-        return self._group(number).task(task_id, position - self._counts[number])
+        return number, position - self._counts[number]
+
+    def remove(self, task_id: bytes) -> bool:
+        """Removes a task wherever it is, and all that the record has of it. Returns whether it was
+        here."""
+        at = position_of(self._ids, task_id, self._start)
+        if at < 0:
+            return False
+        number, row = self._row_at(at)
+        self._ids = self._ids[:at] + self._ids[at + ID_SIZE :]
+        if self._counts[number] == 1:
+            del self._counts[number], self._groups[number]
+        else:
+            group = self._group(number)
+            group.remove(row, self._counts[number])
+            self._groups[number] = group.encoded
+            self._counts[number] -= 1
+        return True
 
     def tasks(self) -> list[Task]:
         """All tasks, in the order in which they ended."""
@@ -167,7 +199,7 @@ def _are_alike(a: Task, b: Task) -> bool:
         and a.attempt == b.attempt and a.unknown_releases == b.unknown_releases
         and a.state == b.state and a.outcome == b.outcome and a.outcome_state == b.outcome_state
         and a.cancel_requested == b.cancel_requested and a.line == b.line
-        and (a.terms is b.terms or a.terms == b.terms)
+        and a.moved_wall == b.moved_wall and (a.terms is b.terms or a.terms == b.terms)
         and (a.headers is b.headers or list(a.headers.items()) == list(b.headers.items()))
     )
     # fmt: on

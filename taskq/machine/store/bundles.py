@@ -74,6 +74,16 @@ class Bundles:
         self._last.drop_first()
         self._changed[self._moment] = self._last
 
+    def remove(self, task_id: bytes) -> bool:
+        """Removes any task from its bundle. Returns false if it has a head of its own."""
+        if task_id in self.completed:
+            self.save()
+        bundle = self._bundle_of(task_id)
+        if not bundle.remove(task_id):
+            return False
+        self._changed[task_id[:MOMENT_SIZE]] = bundle
+        return True
+
     def save(self) -> None:
         """Writes what an entry has completed or removed."""
         if not self.completed and not self._changed:

@@ -4,6 +4,8 @@ One record for all that ended in an entry: f <ended wall 8> <number 8> -> their 
 is that of the first of them among all that ever ended, from 1. Records come at the end and leave at
 the front, from which single ids are taken, too. `low` is the place of the last record that has
 left: it is part of the state (`state.py` stores it), so that a restart does not walk deleted keys.
+
+A task that an operator deletes is looked up by the time at which it ended.
 """
 
 from __future__ import annotations
@@ -12,18 +14,20 @@ from collections import deque
 
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
-from taskq.machine.records.id_records import ID_SIZE, split_ids
-from taskq.machine.records.view import View
+from taskq.machine.records.id_records import ID_SIZE, position_of, split_ids
+from taskq.machine.records.view import View, pairs_of
 
 # Records read ahead; with a thousand ids each they have 16 KiB.
 REFILL_COUNT = 64
+# Records of one millisecond that are read at once. Seldom there is more than one.
+_MOMENT_COUNT = 4
 
 
 class Finished:
     """See the module. `_next` are the first records: (place, ids). `_edge`: the place up to which
     they were read; None: they are all there is."""
 
-    __slots__ = ("_cut", "_edge", "_ended", "_next", "_view", "count", "low")
+    __slots__ = ("_cut", "_edge", "_ended", "_next", "_thinned", "_view", "count", "low")
 
     def __init__(self, view: View, low: bytes, count: int) -> None:
         self._view = view
@@ -33,6 +37,7 @@ class Finished:
         self._next: deque[tuple[bytes, bytes]] = deque()
         self._cut = 0  # bytes of the first record that this entry has taken
         self._edge: bytes | None = low
+        self._thinned: dict[bytes, bytes] = {}  # records that `remove` has changed, by place
 
     def add(self, task_id: bytes) -> None:
         """A task ended."""
@@ -47,6 +52,7 @@ class Finished:
     def take(self, wall: int, until: int, limit: int) -> list[bytes]:
         """At most `limit` ids of tasks that ended not later than `until`, removed from here.
         `wall`: of the entry that is being applied."""
+        self._write_thinned()
         self._file(wall)
         taken: list[bytes] = []
         while len(taken) < limit and self.next() <= until:
@@ -61,6 +67,37 @@ class Finished:
                 self.low = place
         return taken
 
+    def remove(self, task_id: bytes, ended: int, wall: int) -> bool:
+        """Removes a task, if it ended at that time. `wall`: of the entry that is being applied."""
+        if self._ended or self._cut:
+            self.save(wall)
+        moment = keys.u64(ended)
+        for place, ids in self._thinned.items():
+            if place.startswith(moment) and self._thin(place, ids, task_id):
+                return True
+        for key, ids in pairs_of(self._view, keys.FINISHED + moment, None, _MOMENT_COUNT):
+            if key[1:] not in self._thinned and self._thin(key[1:], ids, task_id):
+                return True
+        return False
+
+    def _thin(self, place: bytes, ids: bytes, task_id: bytes) -> bool:
+        at = position_of(ids, task_id, 0)
+        if at >= 0:
+            self._thinned[place] = ids[:at] + ids[at + ID_SIZE :]
+        return at >= 0
+
+    def _write_thinned(self) -> None:
+        if not self._thinned:
+            return
+        for place, ids in self._thinned.items():
+            if ids:
+                self._view.put(keys.FINISHED + place, ids)
+            else:
+                self._view.delete(keys.FINISHED + place)
+        records = [(place, self._thinned.get(place, ids)) for place, ids in self._next]
+        self._next = deque([record for record in records if record[1]])
+        self._thinned = {}
+
     def upcoming(self, count: int) -> list[bytes]:
         """The ids that `take` gives next, as far as they are read already; at most so many."""
         found: list[bytes] = []
@@ -74,6 +111,7 @@ class Finished:
 
     def save(self, wall: int) -> None:
         """Writes what this entry has changed."""
+        self._write_thinned()
         self._file(wall)
         if self._cut:
             place, ids = self._next[0]

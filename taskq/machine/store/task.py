@@ -15,6 +15,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import (
     BACKOFF_MAX_MS_DEFAULT,
     BACKOFF_MS_DEFAULT,
+    HIDE_ARGS_HEADER,
     MAX_RETRIES_DEFAULT,
     PRIORITY_DEFAULT,
 )
@@ -151,9 +152,16 @@ class Task:
         return self.payload_size + self.head_size + self.history_size
 
     @property
+    def keeps_payload(self) -> bool:
+        """Whether the payload stays after the end. A hidden one does not: nobody could read it."""
+        terms = self.terms
+        return terms is not None and terms.keep_args and HIDE_ARGS_HEADER not in self.headers
+
+    @property
     def size_ended(self) -> int:
-        """Bytes that an ended task is counted with: its payload is gone."""
-        return max(self.result_size, 0) + self.head_size + self.history_size
+        """Bytes that an ended task is counted with."""
+        kept = self.payload_size if self.keeps_payload else 0
+        return kept + max(self.result_size, 0) + self.head_size + self.history_size
 
     def hold_ttl(self, elapsed: int) -> None:
         """Stops the clock of its TTL at `elapsed`."""

@@ -11,6 +11,8 @@ A running task counts as ready, as in its head: its lease tells the difference.
 
 The index came with feature level 2. Older tasks are added step by step (`build`), in the order
 of their ids; those behind `built_to` are in no set, and nothing is noted of them.
+
+From level 3 on, tasks can also be found in the order of time (`timeline.py`).
 """
 
 from __future__ import annotations
@@ -20,12 +22,13 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
 from heapq import merge
-from itertools import compress, filterfalse
+from itertools import compress, filterfalse, islice
 from typing import NamedTuple
 
 from taskq.machine.records import id_sets, keys
 from taskq.machine.records.id_records import ID_SIZE, split_ids
-from taskq.machine.records.id_sets import SET_SIZE, Places, by_place
+from taskq.machine.records.id_sets import IDS, POSITIONS, SET_SIZE, Layout, Places, by_place
+from taskq.machine.records.position import is_timely, position_of, timely_end, timely_position
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.bundles import Bundles
@@ -41,6 +44,7 @@ from taskq.machine.store.task import (
     SCHEDULED,
     Task,
 )
+from taskq.machine.store.timeline import Timeline
 
 # The feature level from which on a state has an index.
 SINCE_LEVEL = 2
@@ -52,6 +56,8 @@ _ALL = b"\xff" * (ID_SIZE + 1)
 # make one 256 KiB.
 _BUILD_COUNT = 500
 _BUILD_SIZE_MAX = 1 << 22
+# Tasks that one step adds to the timeline. Each may cost a random read.
+_TIMELINE_COUNT_MAX = 256
 
 # State -> what it is called in the index.
 _INDEXED_AS = (NEW, SCHEDULED, READY, READY, RETRYING, COMPLETED, DEAD, CANCELLED, EXPIRED)
@@ -99,31 +105,42 @@ def _set_name(state: int, queue: str | None, name: str | None) -> bytes:
 
 def sets_of(kind: Kind) -> tuple[bytes, ...]:
     """All sets that have a task of this kind: one for each question that could ask for it."""
+    return tuple([_set_name(kind[0], one.queue, one.name) for one in _questions_for(kind)])
+
+
+def _questions_for(kind: Kind) -> list[Wanted]:
     state, queue, name = kind
-    return (
-        _set_name(state, None, None),
-        _set_name(state, queue, None),
-        _set_name(state, None, name),
-        _set_name(state, queue, name),
-    )
+    return [
+        Wanted(state, None, None),
+        Wanted(state, queue, None),
+        Wanted(state, None, name),
+        Wanted(state, queue, name),
+    ]
 
 
 class Generation:
     """Tasks that were noted one after another. `kinds`: what they are now; `origins`: of those that
-    are in the sets; `noted`: how many notes the records have, also of tasks that are gone."""
+    are in the sets; `positions`: of those whose ids are not timely; `noted`: how many notes the
+    records have, also of tasks that are gone."""
 
-    __slots__ = ("kinds", "noted", "number", "origins", "records")
+    __slots__ = ("kinds", "noted", "number", "origins", "positions", "records")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.kinds: dict[bytes, Kind] = {}
         self.origins: dict[bytes, int] = {}
+        self.positions: dict[bytes, bytes] = {}
         self.records = 0
         self.noted = 0
 
     def key(self, record: int) -> bytes:
         """Where one of its records stands; they count from 1."""
         return keys.NOTED + keys.place(self.number, record)
+
+    def place(self, task: Task) -> None:
+        """Keeps the position of a task that is noted, unless its id tells it."""
+        if not is_timely(task.id, task.submitted_wall):
+            self.positions[task.id] = position_of(task.id, task.submitted_wall)
 
     @property
     def is_full(self) -> bool:
@@ -132,14 +149,15 @@ class Generation:
 
 
 class TaskIndex:
-    """See the module. `built_to`: tasks up to this id are in the index.
+    """See the module. `built_to`: tasks up to this id are in the index. `timeline`: None below
+    feature level 3.
 
     `submitted` and `completed` are called once for every task there is: each line of theirs counts.
     """
 
     __slots__ = (
         *("_changed", "_done", "_fresh", "_gone", "_kinds", "_last", "_now", "_usual", "_view"),
-        *("built_to", "complete"),
+        *("_gone_positions", "built_to", "complete", "timeline"),
     )
 
     def __init__(self, view: View, bundles: Bundles) -> None:
@@ -154,6 +172,8 @@ class TaskIndex:
         self._fresh: list[bytes] = []  # notes of this entry on new tasks
         self._changed: list[bytes] = []  # notes of this entry on tasks that are in the sets
         self._gone: dict[Kind, list[bytes]] = {}  # removed in this entry, as the sets have them
+        self._gone_positions: dict[Kind, list[bytes]] = {}  # the same for the timeline
+        self.timeline: Timeline | None = None
         self.built_to = b""
         self.complete = False  # whether all tasks are in the index: until then it answers nothing
         record = view.get(keys.INDEXED_TO)
@@ -192,6 +212,7 @@ class TaskIndex:
                 self._forget(task_id)  # it was removed and submitted again
                 if task_id in tasks:
                     generation.kinds[task_id] = kind_of(tasks[task_id])
+                    generation.place(tasks[task_id])
                     if origin != NEW:
                         generation.origins[task_id] = origin
 
@@ -206,20 +227,22 @@ class TaskIndex:
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
             self._fresh.append(task_id)
+            self._now.place(task)
 
     def completed(self, task: Task) -> None:
         """A running task is completed."""
-        task_id, kind = task.id, self._done
+        kind = self._done
         if task.name != kind.name or task.queue != kind.queue:
             kind = self._done = Kind(COMPLETED, task.queue, task.name)
-        self._move(task_id, READY, kind)
+        self._move(task, READY, kind)
 
     def moved(self, task: Task, origin: int, to: int) -> None:
         """A task goes from one state to another in any other way. Claims need not be told."""
-        self._move(task.id, _INDEXED_AS[origin], Kind(_INDEXED_AS[to], task.queue, task.name))
+        self._move(task, _INDEXED_AS[origin], Kind(_INDEXED_AS[to], task.queue, task.name))
 
-    def _move(self, task_id: bytes, origin: int, kind: Kind) -> None:
+    def _move(self, task: Task, origin: int, kind: Kind) -> None:
         """Notes what a task is now; `origin`: what it was before."""
+        task_id = task.id
         if task_id in self._kinds:
             self._kinds[task_id] = kind
         elif task_id in self._last.kinds:
@@ -227,6 +250,7 @@ class TaskIndex:
         elif task_id <= self.built_to:
             self._kinds[task_id] = kind
             self._now.origins[task_id] = origin
+            self._now.place(task)
             self._changed.append(task_id + bytes((origin,)))
 
     def removed(self, task: Task) -> None:
@@ -240,8 +264,13 @@ class TaskIndex:
             # The same id may be submitted again in this entry: its last note counts.
             note = task.id + bytes((origin,))
             self._changed = [one for one in self._changed if one != note]
-        if origin != NEW:
-            self._gone.setdefault(_shared_kind(origin, task.queue, task.name), []).append(task.id)
+        if origin == NEW:
+            return
+        kind, timeline = _shared_kind(origin, task.queue, task.name), self.timeline
+        self._gone.setdefault(kind, []).append(task.id)
+        if not is_timely(task.id, task.submitted_wall) and timeline and timeline.covers(task.id):
+            position = position_of(task.id, task.submitted_wall)
+            self._gone_positions.setdefault(kind, []).append(position)
 
     def _forget(self, task_id: bytes) -> int | None:
         """Nothing is noted of a task any more; its origin, if anything was."""
@@ -249,13 +278,16 @@ class TaskIndex:
         if task_id not in generation.kinds:
             return None
         del generation.kinds[task_id]
+        if generation.positions:
+            generation.positions.pop(task_id, None)
         return generation.origins.pop(task_id, NEW)
 
     def save(self) -> None:
         """Writes what this entry has changed."""
         if self._gone:
-            self._change(id_sets.remove, self._gone)
-            self._gone = {}
+            self._change(id_sets.remove, self._gone, IDS)
+            self._change(id_sets.remove, self._gone_positions, POSITIONS)
+            self._gone, self._gone_positions = {}, {}
         if self._fresh or self._changed:
             now = self._now
             now.records += 1
@@ -285,26 +317,35 @@ class TaskIndex:
             if kind is not known:
                 known, ids = kind, added.setdefault(kind, [])
             ids.append(task_id)
-        self._change(id_sets.remove, gone)
-        self._change(id_sets.add, added)
+        self._change(id_sets.remove, gone, IDS)
+        self._change(id_sets.add, added, IDS)
+        timeline = self.timeline
+        if timeline is not None:
+            positions = generation.positions
+            self._change(id_sets.remove, _positions_of(gone, positions, timeline), POSITIONS)
+            self._change(id_sets.add, _positions_of(added, positions, timeline), POSITIONS)
+            timeline.save(list(filterfalse(positions.__contains__, kinds)))
         for record in range(1, generation.records + 1):
             self._view.delete(generation.key(record))
 
     def _change(
-        self, act: Callable[[View, bytes, Places], None], kinds: dict[Kind, list[bytes]]
+        self,
+        act: Callable[[View, bytes, Places, Layout], None],
+        kinds: dict[Kind, list[bytes]],
+        layout: Layout,
     ) -> None:
         """Adds tasks to all sets of their kind, or removes them; each record is written once.
         Sorted, because after a restart memory has another order."""
         sets: dict[bytes, Places] = {}
         for kind, ids in sorted(kinds.items()):
             ids.sort()
-            places = by_place(ids)
+            places = by_place(ids, layout)
             for name in sets_of(kind):
                 known = sets.setdefault(name, {})
                 for place, some in places.items():
                     known[place] = known[place] + some if place in known else some
         for name, places in sets.items():
-            act(self._view, name, places)
+            act(self._view, name, places, layout)
 
     def build(self, limit: int) -> None:
         """Adds at most `limit` tasks that were there before the index."""
@@ -327,33 +368,90 @@ class TaskIndex:
                 break
             if not limit:
                 break
-        self._change(id_sets.add, added)
+        self._change(id_sets.add, added, IDS)
         self._view.put(keys.INDEXED_TO, pack(self.built_to))
+
+    def build_timeline(self, limit: int, load: Callable[[bytes], Task | None]) -> None:
+        """Adds at most `limit` tasks that the sets had before there was a timeline."""
+        timeline = self.timeline
+        if timeline is None or timeline.built_to is None or not self.complete:
+            return
+        count = min(limit, _TIMELINE_COUNT_MAX)
+        sets = [
+            id_sets.ids_after(self._view, one, timeline.built_to) for one in _sets_for(EVERYTHING)
+        ]
+        ids = list(islice(merge(*sets), count + 1))
+        added: dict[Kind, list[bytes]] = {}
+        timely: list[bytes] = []
+        size = done = 0
+        while done < min(count, len(ids)) and size < _BUILD_SIZE_MAX:
+            timeline.built_to = task_id = ids[done]
+            task, done = load(task_id), done + 1
+            if task is None or (origin := self._filed_as(task)) == NEW:
+                continue  # this entry has removed it
+            size += task.head_size
+            if is_timely(task_id, task.submitted_wall):
+                timely.append(task_id)
+            else:
+                kind = Kind(origin, task.queue, task.name)
+                added.setdefault(kind, []).append(position_of(task_id, task.submitted_wall))
+        if done == len(ids):
+            timeline.built_to = None
+        self._change(id_sets.add, added, POSITIONS)
+        timeline.save(timely)
+
+    def _filed_as(self, task: Task) -> int:
+        """The state under which the sets have a task; NEW if they do not have it."""
+        for generation in (self._now, self._last):
+            if task.id in generation.kinds:
+                return generation.origins.get(task.id, NEW)
+        return _INDEXED_AS[task.state]
 
     # --- questions --------------------------------------------------------------------------------
 
     def find(self, wanted: Wanted, after: bytes) -> Iterator[bytes]:
         """Ids greater than `after`, in order, of all tasks that are wanted, and maybe of a few
         others. Running tasks are among the ready ones. Between entries, once it is `complete`."""
-        noted = self._noted(wanted)
+        noted = self._noted(wanted.fits)
         sets = [id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted)]
         return merge(noted[bisect_right(noted, after) :], self._not_noted(merge(*sets)))
 
     def find_back(self, wanted: Wanted, before: bytes) -> Iterator[bytes]:
         """As `find`: ids less than `before` (empty: all), the greatest first."""
-        noted = self._noted(wanted)
+        noted = self._noted(wanted.fits)
         if before:
             del noted[bisect_left(noted, before) :]
         sets = [id_sets.ids_before(self._view, name, before) for name in _sets_for(wanted)]
         return merge(reversed(noted), self._not_noted(merge(*sets, reverse=True)), reverse=True)
 
-    def _noted(self, wanted: Wanted) -> list[bytes]:
+    def find_newest(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
+        """As `find_back` for several sets, each of one state, with positions in place of ids. The
+        timeline must be built. An id that is not timely may also come up at the position that it
+        would have if it were."""
+        timeline = self.timeline
+        assert timeline is not None, "no timeline"
+        names = [name for one in wanted for name in _sets_for(one)]
+        asked = set(wanted)
+        noted = self._noted(lambda kind: not asked.isdisjoint(_questions_for(kind)))
+        placed = self._last.positions | self._now.positions
+        timely = list(filterfalse(placed.__contains__, noted))
+        others = sorted(filter(None, map(placed.get, noted)))
+        if before:
+            del timely[bisect_left(timely, timely_end(before)) :]
+            del others[bisect_left(others, before) :]
+        ids = merge(*[timeline.ids_before(name, before) for name in names], reverse=True)
+        ids = merge(reversed(timely), self._not_noted(ids), reverse=True)
+        filed = merge(*[timeline.positions_before(name, before) for name in names], reverse=True)
+        filed = (one for one in filed if one[-ID_SIZE:] not in placed)
+        return merge(map(timely_position, ids), reversed(others), filed, reverse=True)
+
+    def _noted(self, fits: Callable[[Kind], bool]) -> list[bytes]:
         """The ids of the noted tasks that are wanted, sorted. It reads two generations, however
         many tasks there are."""
         found: list[bytes] = []
         for kinds in (self._last.kinds, self._now.kinds):
             # There are few kinds: each is looked at once.
-            fitting = set(filter(wanted.fits, set(kinds.values())))
+            fitting = set(filter(fits, set(kinds.values())))
             if fitting:
                 found += compress(kinds, map(fitting.__contains__, kinds.values()))
         found.sort()
@@ -362,6 +460,18 @@ class TaskIndex:
     def _not_noted(self, ids: Iterator[bytes]) -> Iterator[bytes]:
         rest = filterfalse(self._last.kinds.__contains__, ids)
         return filterfalse(self._now.kinds.__contains__, rest)
+
+
+def _positions_of(
+    kinds: dict[Kind, list[bytes]], positions: dict[bytes, bytes], timeline: Timeline
+) -> dict[Kind, list[bytes]]:
+    """Of ids by their kind, the positions that belong into the timeline."""
+    if not positions:
+        return {}
+    return {
+        kind: [positions[one] for one in ids if one in positions and timeline.covers(one)]
+        for kind, ids in kinds.items()
+    }
 
 
 def _sets_for(wanted: Wanted) -> list[bytes]:

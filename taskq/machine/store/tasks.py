@@ -3,12 +3,14 @@
     in memory   young (`young.py`), running (`leases.py`), or completed by the present entry
     on disk     in a head of its own (`task.py`), or in a bundle (`bundles.py`)
 
-A large payload or result has a record of its own. A caller that changes a task must save it.
+A large payload or result has a record of its own, and so has a payload that is kept after the end
+of its task. A caller that changes a task must save it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from heapq import merge
 from typing import TYPE_CHECKING, Final
 
 from taskq.limits import ATTEMPT_HISTORY_MAX, KIB
@@ -16,6 +18,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.due import DueIndex
 from taskq.machine.records.record import pack_raw, unpack_raw
 from taskq.machine.records.view import View, pairs_of
+from taskq.machine.store import tag_index, timeline
 from taskq.machine.store.bundles import Bundles
 from taskq.machine.store.forgotten_ids import ForgottenIds
 from taskq.machine.store.late_writes import LateWrites
@@ -23,6 +26,7 @@ from taskq.machine.store.leases import Leases
 from taskq.machine.store.task import COMPLETED, DEAD, HEADS_AT_ONCE, LEASED, READY, Task, read_heads
 from taskq.machine.store.task_index import SINCE_LEVEL, Kind, TaskIndex, Wanted
 from taskq.machine.store.young import YoungTasks
+from taskq.terms import NO_TERMS, Terms
 
 if TYPE_CHECKING:
     from taskq.machine.live.worker import Workers
@@ -32,6 +36,13 @@ CONTENT_SIZE_IN_HEAD: Final[int] = KIB
 
 # Returns the ids that a caller will load next, at most so many.
 Upcoming = Callable[[int], list[bytes]]
+
+
+def has_payload_record(task: Task) -> bool:
+    """Whether the payload of a task is in a record of its own."""
+    if task.state >= COMPLETED and task.state != DEAD:
+        return task.payload_size > 0 and task.keeps_payload
+    return task.payload_size > CONTENT_SIZE_IN_HEAD
 
 
 class TaskStore:
@@ -46,13 +57,39 @@ class TaskStore:
         self.leases = Leases(self._late, workers)
         self.forgotten_ids = ForgottenIds(view, forget_due)
         self.index: TaskIndex | None = None
+        self._is_loaded = False
 
     def follow_level(self, level: int) -> None:
-        """Begins what a feature level brings."""
+        """Begins what a feature level brings. The first call loads it."""
         self._late.follow_level(level)
         self.forgotten_ids.follow_level(level)
         if self.index is None and level >= SINCE_LEVEL:
             self.index = TaskIndex(self._view, self._bundles)
+        if self.index is not None and self.index.timeline is None and level >= timeline.SINCE_LEVEL:
+            self.index.timeline = timeline.Timeline(self._view)
+            if self._is_loaded:
+                self.index.build_timeline(0, self.load)
+        self._is_loaded = True
+
+    @property
+    def is_indexing(self) -> bool:
+        """Whether `index_older` has work to do."""
+        index = self.index
+        if index is None:
+            return False
+        return not index.complete or (index.timeline is not None and not self.knows_order)
+
+    @property
+    def knows_order(self) -> bool:
+        """Whether `find_newest` can answer."""
+        index = self.index
+        return index is not None and index.timeline is not None and index.timeline.built_to is None
+
+    def index_older(self, limit: int) -> None:
+        """Indexes at most `limit` more tasks from before the feature level was raised."""
+        if self.index is not None:
+            self.index.build(limit)
+            self.index.build_timeline(limit, self.load)
 
     def load(self, task_id: bytes) -> Task | None:
         """The task as it is now, or None."""
@@ -112,6 +149,26 @@ class TaskStore:
         for key, _ in pairs_of(self._view, keys.TASK, keys.TASK + after, count):
             yield key[1:]
 
+    def find_back(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
+        """As `TaskIndex.find_back` for several sets. Until all tasks are indexed, it reads all."""
+        index = self.index
+        if index is not None and index.complete:
+            yield from merge(*[index.find_back(one, before) for one in wanted], reverse=True)
+            return
+        edge = keys.TASK + before if before else None
+        while found := self._view.scan_back(keys.TASK, edge, HEADS_AT_ONCE):
+            yield from [key[1:] for key, _ in found]
+            edge = found[-1][0]
+
+    def find_newest(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
+        """See `TaskIndex`. Only if the store `knows_order`."""
+        assert self.index is not None, "no index"
+        return self.index.find_newest(wanted, before)
+
+    def tagged(self, tag: str, queue: str | None, before: bytes) -> Iterator[tuple[bytes, str]]:
+        """See `tag_index.py`."""
+        return tag_index.tagged(self._view, tag, queue, before)
+
     def scan(self, after: bytes | None, count: int, *, back: bool) -> Iterator[tuple[Task, int]]:
         """Until all tasks are indexed: at most `count` of them, each with the bytes read for it."""
         scan = self._view.scan_back if back else self._view.scan
@@ -128,9 +185,10 @@ class TaskStore:
         return not wanted.fits(Kind(LEASED, lease.task.queue, lease.task.name))
 
     def payload_of(self, task: Task) -> bytes:
-        """The payload of a task that has not ended, or is dead."""
-        is_large = task.payload_size > CONTENT_SIZE_IN_HEAD
-        return self._large(keys.PAYLOAD + task.id) if is_large else task.content
+        """The payload of a task that has not ended, is dead, or `keeps_payload`."""
+        if has_payload_record(task):
+            return self._large(keys.PAYLOAD + task.id)
+        return task.content if task.payload_size else b""
 
     def result_of(self, task: Task) -> bytes:
         """The result of a task that has one."""
@@ -151,6 +209,8 @@ class TaskStore:
         self._young.create_head(task)
         if is_large:
             self._view.create(keys.PAYLOAD + task.id, pack_raw(payload))
+        if task.terms is not None:
+            tag_index.add_tags(self._view, task)
 
     def save(self, task: Task) -> None:
         """Saves a task that has changed. Of a running one only `cancel_requested` may change."""
@@ -177,18 +237,35 @@ class TaskStore:
             self._view.put(keys.PAYLOAD + task.id, pack_raw(payload))
             task.content = b""
         else:
-            self.delete_payload(task)
+            self._delete_payload(task)
             task.content = payload
         task.payload_size = len(payload)
 
-    def delete_payload(self, task: Task) -> None:
-        """Deletes the payload; `payload_size` stays. The caller saves the task."""
+    def replace_terms(self, task: Task, terms: Terms) -> None:
+        """Gives a waiting task other terms. The caller saves the task."""
+        has_other_tags = terms.tags != (task.terms or NO_TERMS).tags
+        if has_other_tags:
+            tag_index.remove_tags(self._view, task)
+        task.terms = terms
+        if has_other_tags:
+            tag_index.add_tags(self._view, task)
+
+    def release_payload(self, task: Task) -> None:
+        """A task has ended, and is not dead: its payload is deleted, or moved out of the way of the
+        result if it is kept. `payload_size` stays. The caller saves the task."""
+        if not task.keeps_payload:
+            self._delete_payload(task)
+        elif task.content:
+            self._view.create(keys.PAYLOAD + task.id, pack_raw(task.content))
+            task.content = b""
+
+    def _delete_payload(self, task: Task) -> None:
         if task.payload_size > CONTENT_SIZE_IN_HEAD:
             self._view.delete(keys.PAYLOAD + task.id)
         task.content = b""
 
     def add_result(self, task: Task, result: bytes) -> None:
-        """Gives a task whose payload is deleted its result. The caller saves the task."""
+        """Gives a task whose payload is released its result. The caller saves the task."""
         if len(result) > CONTENT_SIZE_IN_HEAD:
             self._view.create(keys.RESULT + task.id, pack_raw(result))
         else:
@@ -201,17 +278,26 @@ class TaskStore:
     def delete(self, task: Task, known_until: int) -> None:
         """Deletes a dead task, or one from `load_oldest`, with all its records. Its id stays known
         until `known_until`, unless that is 0. `forgotten_ids.save` must end the command."""
+        is_bundled = task.state == COMPLETED and task.id not in self._ahead
+        if is_bundled:
+            self._bundles.drop_first()
+        self._delete(task, known_until, is_bundled)
+
+    def delete_ended(self, task: Task, known_until: int) -> None:
+        """As `delete`, for any task from `load` that has ended, before its turn in retention."""
+        self._delete(task, known_until, task.state == COMPLETED and self._bundles.remove(task.id))
+
+    def _delete(self, task: Task, known_until: int, is_bundled: bool) -> None:
         view, task_id = self._view, task.id
         if self.index is not None:
             self.index.removed(task)
-        is_bundled = task.state == COMPLETED and task_id not in self._ahead
-        if is_bundled:
-            self._bundles.drop_first()
-        else:
+        if not is_bundled:
             self._ahead.pop(task_id, None)
             view.delete(keys.TASK + task_id)
-        if task.state == DEAD:
-            self.delete_payload(task)
+        if has_payload_record(task):
+            view.delete(keys.PAYLOAD + task_id)
+        if task.terms is not None:
+            tag_index.remove_tags(view, task)
         if task.result_size > CONTENT_SIZE_IN_HEAD:
             view.delete(keys.RESULT + task_id)
         if task.attempt > 1 or task.state != COMPLETED:

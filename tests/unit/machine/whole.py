@@ -8,11 +8,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.limits import ATTEMPT_HISTORY_MAX, HIDE_ARGS_HEADER, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.account import Account
 from taskq.machine.features import FEATURES
 from taskq.machine.live.level import load_level
 from taskq.machine.records import keys
+from taskq.machine.records.position import is_timely, position_of
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import MemoryView
 from taskq.machine.store.bundle import Bundle
@@ -30,10 +31,13 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.task_index import sets_of
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
+from taskq.terms import read_tags
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
-FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijlAB" + b"".join(one for of in FEATURES for one in of.families)
+FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijlABGIL" + b"".join(
+    one for of in FEATURES for one in of.families
+)
 CLOCK_FAMILIES = (None, keys.DUE_ELAPSED, keys.DUE_WALL)
 SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED, keys.INDEXED_TO)
 
@@ -52,6 +56,7 @@ def check_whole(view: MemoryView) -> None:
     _check_attempts(families, tasks)
     _check_forgotten(families, tasks)
     _check_index(families, tasks)
+    _check_tags(families, tasks)
     _check_queues(families, tasks)
     _check_names(families, tasks)
     if families[keys.CLOCKS]:
@@ -157,11 +162,17 @@ def _indices_of(task: Task) -> Iterator[tuple[bytes, bytes | None]]:
         yield keys.TTL + keys.u64(task.ttl_deadline) + task.id, b""
     else:
         assert task.state != READY or task.ttl_left == -1, "a ready task whose TTL stands"
-    if task.state not in ENDED and task.payload_size > CONTENT_SIZE_IN_HEAD:
+    if _kept_size(task) or (task.state not in ENDED and task.payload_size > CONTENT_SIZE_IN_HEAD):
         yield keys.PAYLOAD + task.id, None
     if task.result_size > CONTENT_SIZE_IN_HEAD:
         assert task.state == COMPLETED
         yield keys.RESULT + task.id, None
+
+
+def _kept_size(task: Task) -> int:
+    """The bytes of the payload that an ended task has kept."""
+    keeps = task.terms is not None and task.terms.keep_args and HIDE_ARGS_HEADER not in task.headers
+    return task.payload_size if keeps and task.state in ENDED else 0
 
 
 def _check_sizes(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
@@ -269,6 +280,42 @@ def _check_index(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -
     ]
     assert len(found) == len(set(found)), "an id that is twice in a set"
     assert set(found) == expected
+    _check_timeline(families, tasks, expected)
+
+
+def _check_timeline(
+    families: dict[bytes, dict[bytes, bytes]], tasks: list[Task], listed: set[tuple[bytes, bytes]]
+) -> None:
+    """The twin of a set has those of its tasks up to `built_to` whose ids are not timely."""
+    if not families[keys.TIMELINE]:
+        assert not families[keys.LISTED_BY_TIME]
+        return
+    built_to, least, greatest = unpack(families[keys.TIMELINE][keys.TIMELINE])
+    walls = {task.id: task.submitted_wall for task in tasks}
+    expected = []
+    for name, task_id in listed:
+        if built_to is None or task_id <= built_to:
+            if is_timely(task_id, walls[task_id]):
+                assert least <= task_id <= greatest
+            else:
+                expected.append((name, position_of(task_id, walls[task_id])))
+    found = [
+        (key[1:10], record[at : at + 22] or key[10:])
+        for key, record in families[keys.LISTED_BY_TIME].items()
+        for at in range(0, len(record) or 1, 22)
+    ]
+    assert sorted(found) == sorted(expected)
+
+
+def _check_tags(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
+    """Each tag of a task has a key with its queue, and one without."""
+    expected = {}
+    for task in tasks:
+        end, queue = b"\0" + position_of(task.id, task.submitted_wall), task.queue.encode()
+        for tag in map(str.encode, read_tags(task.terms.tags if task.terms else "")):
+            start = keys.TAGGED + len(tag).to_bytes(2) + tag
+            expected |= {start + end: queue, start + queue + end: b""}
+    assert families[keys.TAGGED] == expected
 
 
 def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
@@ -319,7 +366,7 @@ def _check_counts(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
         head_size = len(task.encode()) - len(task.reason.encode()) - len(task.content)
         assert task.head_size >= head_size + 100, "a head larger than it is counted"
         if task.state in ENDED:
-            sizes["finished"] += kept + max(task.result_size, 0)
+            sizes["finished"] += kept + max(task.result_size, 0) + _kept_size(task)
         elif task.state == DEAD:
             sizes["dead"] += kept + task.payload_size
         elif task.state != LEASED:

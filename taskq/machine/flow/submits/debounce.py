@@ -2,7 +2,7 @@
 
 The task takes over the arguments and options of the submit, as if it were new: it has all retries,
 a whole TTL and no backoff. It passes nothing that holds either of them back: it starts at the later
-of both times, and counts against the limits of both.
+of both times, and counts against the limits of both. It is found by the tags of both.
 
 If one task cannot stand for both, the submit makes its own. That waits behind the other if the
 other is blocked, and else replaces it.
@@ -31,7 +31,7 @@ from taskq.machine.store.task import (
     Task,
     shown,
 )
-from taskq.terms import NO_TERMS, Terms, limit_names, terms_size
+from taskq.terms import NO_TERMS, Terms, add_tags, limit_names, terms_size
 
 # A clock, and a time of it.
 Due = tuple[int, int]
@@ -91,8 +91,20 @@ def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
     if own.lane in ("", old.lane):
         concurrency = min(filter(None, (old.lane_concurrency, own.lane_concurrency)), default=0)
         terms = terms._replace(lane=old.lane, lane_concurrency=concurrency)
-    terms = terms._replace(notify=notify)
-    new.terms, new.head_size = terms, new.head_size - terms_size(own) + terms_size(terms)
+    _set_terms(new, terms._replace(notify=notify))
+
+
+def _take_on_tags(new: Task, task: Task) -> None:
+    """Adds the tags of a waiting task to those of a submit, and its wish to keep the arguments."""
+    old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
+    if old.tags or old.keep_args:
+        tags = add_tags(own.tags, old.tags)
+        _set_terms(new, own._replace(tags=tags, keep_args=own.keep_args or old.keep_args))
+
+
+def _set_terms(new: Task, terms: Terms) -> None:
+    new.head_size += terms_size(terms) - terms_size(new.terms or NO_TERMS)
+    new.terms = terms
 
 
 def _due_of_both(state: State, hold: Hold, task: Task, terms: Terms) -> Due:
@@ -123,10 +135,13 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
         return refusal
     clock, due = _due_of_both(state, hold, task, new.terms)
     _take_on_terms(state, new, task, new.terms.notify or (task.terms or NO_TERMS).notify)
-    if line_name(new) != line_name(task):
+    _take_on_tags(new, task)
+    has_other_line = line_name(new) != line_name(task)
+    state.tasks.replace_terms(task, new.terms)
+    if has_other_line:
         _change_line(state, task, new)
     _take_content(state, task, draft, new.head_size)
-    task.terms, task.timeout_ms, task.max_retries = new.terms, new.timeout_ms, new.max_retries
+    task.timeout_ms, task.max_retries = new.timeout_ms, new.max_retries
     task.backoff_ms, task.backoff_max_ms = new.backoff_ms, new.backoff_max_ms
     task.keep_result = task.keep_result or new.keep_result
     task.retries = task.expiries = task.unknown_releases = 0
@@ -144,7 +159,8 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
 
 
 def _change_line(state: State, task: Task, new: Task) -> None:
-    """Gives a waiting task another priority, lane or limits. A ready one is scheduled again."""
+    """A waiting task has got another lane or limits, or gets another priority. A ready one is
+    scheduled again."""
     if task.state == READY:
         leave_waiting(state, task)
         wait_until(state, task, SCHEDULED, NO_DUE, 0)
@@ -152,7 +168,6 @@ def _change_line(state: State, task: Task, new: Task) -> None:
         quit_line(state, task)
     if task.priority != new.priority:
         task.priority, task.place = new.priority, b""
-    task.terms = new.terms
     if task.terms is not None and (task.terms.lane or task.terms.limits):
         join_line(state, task)
 

@@ -1,18 +1,16 @@
-"""Bounded pages of the tasks that match a filter: as rows, as a count, and as ids for an action."""
+"""Answers `SearchTasks` and `CountTasks`."""
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import NamedTuple
+from operator import attrgetter
 
-from taskq.limits import HIDE_ARGS_HEADER, LIST_SCAN_MAX
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import HIDE_ARGS_HEADER, MIB
 from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
-from taskq.machine.reads.causes import due_wall_ms, last_error
-from taskq.machine.reads.failures import split_error
-from taskq.machine.reads.name_ranges import covers
-from taskq.machine.store.task import DEAD, ENDED_STATES, LEASED, READY, RETRYING, Task
-from taskq.machine.store.task_index import Kind, Wanted
+from taskq.machine.reads.causes import due_wall_ms
+from taskq.machine.reads.search.walk import Walk, tags_of
+from taskq.machine.store.task import LEASED, Task
 from taskq.messages.search import (
     CountPage,
     CountTasks,
@@ -22,79 +20,69 @@ from taskq.messages.search import (
     TaskRow,
     filter_of,
 )
-from taskq.terms import NO_TERMS, read_tags
+
+# A page ends with the row that exceeds so many bytes.
+_PAGE_SIZE_MAX = 2 * MIB
+_BAD_CURSOR = refuse(ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor for this search")
 
 
-class Matches(NamedTuple):
-    """A page of ids, the newest first. `after` and `seen` are as in a `SearchPage`."""
+def search_tasks(
+    state: State, command: SearchTasks, limit: Limit | None = None
+) -> SearchPage | Refusal:
+    """A page of the tasks that match. Refused: INVALID_REQUEST."""
+    walk = Walk(state, filter_of(command), limit)
+    if not walk.plan.can_follow(command.after):
+        return _BAD_CURSOR
+    rows: list[TaskRow] = []
+    size = 0
 
-    task_ids: list[bytes]
-    after: bytes | None
-    seen: int
+    def take(task: Task) -> bool:
+        nonlocal size
+        row = _row(state, walk, task, command.payload_size_max)
+        rows.append(row)
+        size += task.head_size + len(row.payload or b"") + len(row.reason.encode())
+        return len(rows) == command.limit or size > _PAGE_SIZE_MAX
 
-
-def matching_ids(
-    state: State, wanted: Filter, limit: Limit | None, after: bytes | None, as_of: int, count: int
-) -> Matches:
-    """At most `count` tasks that match, and that did so at the wall time `as_of` (0: now).
-
-    It is a question: call it between entries, never from a command."""
-    index, ids, seen = state.tasks.index, [], 0
-    asked = Wanted(READY if wanted.state == LEASED else wanted.state, wanted.queue, wanted.name)
-    found = () if index is None else index.find_back(asked, after or b"")
-    for task_id in islice(found, LIST_SCAN_MAX):
-        task, seen = state.tasks.load(task_id), seen + 1
-        if task is not None and covers(limit, task.queue) and matches(state, task, wanted, as_of):
-            ids.append(task_id)
-        if len(ids) == count or seen == LIST_SCAN_MAX:
-            return Matches(ids, task_id, seen)
-    return Matches(ids, None, seen)
+    walk.run(command.after or b"", take)
+    # The clocks of clients differ a little, and so the order of their ids and that of the submits.
+    rows.sort(key=attrgetter("submitted_wall_ms"), reverse=True)
+    total = walk.plan.total
+    return SearchPage(rows, walk.after, walk.seen, total, walk.partly_searched, state.wall)
 
 
-def matches(state: State, task: Task, wanted: Filter, as_of: int) -> bool:
-    """Whether a task matches, and did so at the wall time `as_of` (0: now)."""
-    reason = _reason(state, task)
-    error, message = split_error(reason) if task.state in (DEAD, RETRYING) else (None, None)
-    texts = reason + (_payload(state, task) or b"").decode(errors="replace")
-    return (
-        Wanted(wanted.state, wanted.queue, wanted.name).fits(
-            Kind(task.state, task.queue, task.name)
-        )
-        and wanted.tag in (None, *read_tags((task.terms or NO_TERMS).tags))
-        and wanted.since_wall_ms <= task.submitted_wall <= (as_of or task.submitted_wall)
-        and not 0 < wanted.until_wall_ms <= task.submitted_wall
-        and wanted.error in (None, error)
-        and wanted.message in (None, message)
-        and (wanted.text or "").casefold() in texts.casefold()
-    )
+def count_tasks(
+    state: State, command: CountTasks, limit: Limit | None = None
+) -> CountPage | Refusal:
+    """A part of the count of the tasks that match. Refused: INVALID_REQUEST."""
+    wanted = filter_of(command)._replace(text=command.text or None)
+    walk = Walk(state, wanted, limit)
+    plan, after = walk.plan, command.after or b""
+    if not plan.can_follow(command.after):
+        return _BAD_CURSOR
+    count = plan.known_count
+    if (
+        count is not None
+        and not after
+        and wanted == Filter(wanted.queue, wanted.state, wanted.name)
+    ):
+        return CountPage(count, None, count, count, 0, state.wall)
+    if plan.by_tag and wanted == Filter(queue=wanted.queue, tag=wanted.tag):
+        walk.count_tagged(after)
+        return CountPage(walk.seen, walk.after, walk.seen, plan.total, 0, state.wall)
+    matched = 0
+
+    def take(_: Task) -> bool:
+        nonlocal matched
+        matched += 1
+        return False
+
+    walk.run(after, take)
+    return CountPage(matched, walk.after, walk.seen, plan.total, walk.partly_searched, state.wall)
 
 
-def search_tasks(state: State, command: SearchTasks, limit: Limit | None = None) -> SearchPage:
-    """A page of the tasks that match."""
-    found = matching_ids(state, filter_of(command), limit, command.after, 0, command.limit)
-    tasks = filter(None, map(state.tasks.load, found.task_ids))
-    rows = [_row(state, task, command.payload_size_max) for task in tasks]
-    return SearchPage(rows, found.after, found.seen, None, 0, state.wall)
-
-
-def count_tasks(state: State, command: CountTasks, limit: Limit | None = None) -> CountPage:
-    """A part of the count of the tasks that match."""
-    found = matching_ids(state, filter_of(command), limit, command.after, 0, LIST_SCAN_MAX)
-    return CountPage(len(found.task_ids), found.after, found.seen, None, 0, state.wall)
-
-
-def _reason(state: State, task: Task) -> str:
-    return last_error(state, task)[1] if task.state == RETRYING else task.reason
-
-
-def _payload(state: State, task: Task) -> bytes | None:
-    if HIDE_ARGS_HEADER in task.headers or task.state in ENDED_STATES:
-        return None
-    return state.tasks.payload_of(task)
-
-
-def _row(state: State, task: Task, size_max: int) -> TaskRow:
-    payload = _payload(state, task) if size_max else None
+def _row(state: State, walk: Walk, task: Task, payload_size_max: int) -> TaskRow:
+    payload = walk.payload_of(task) if payload_size_max else None
+    # In the order of `TaskRow`: with keywords it costs a third more.
     return TaskRow(
         task.id,
         task.state,
@@ -102,7 +90,7 @@ def _row(state: State, task: Task, size_max: int) -> TaskRow:
         task.name,
         task.priority,
         task.headers,
-        read_tags((task.terms or NO_TERMS).tags),
+        tags_of(task),
         task.payload_size,
         task.submitted_wall,
         due_wall_ms(state, task),
@@ -113,7 +101,7 @@ def _row(state: State, task: Task, size_max: int) -> TaskRow:
         task.max_retries,
         task.worker.hex(),
         task.cancel_requested and task.state == LEASED,
-        _reason(state, task),
-        payload and payload[:size_max],
+        walk.reason_of(task),
+        payload and payload[:payload_size_max],
         HIDE_ARGS_HEADER in task.headers,
     )

@@ -137,6 +137,10 @@ class World:
         task = list(c.SubmitTask(self.new_id(), queue, "f", **fields))
         return task if terms is None else [*task, terms]
 
+    def tags(self, *tags):
+        """Terms, at the levels that have them."""
+        return {"tags": ",".join(tags)} if self._level > 2 else {}
+
     def claim(self, queue, count=1, worker=WORKER):
         self._claims += 1
         return c.ClaimTask(worker, self._claims, self._claims, [queue], count)
@@ -187,7 +191,9 @@ class World:
         self.do(*[flow.PutLimit(name, concurrency=5) for name in [*names["limit"], "all"]])
         self.do(*[flow.WeighLane(name, 2) for name in names["lane"]])
         self.do(*[flow.BlockTasks(name) for name in names["block"]])
-        lanes = [{"lane": name, "unique": name} for name in names["lane"]]
+        lanes = [
+            {"lane": name, "unique": name, **self.tags("common", name)} for name in names["lane"]
+        ]
         self._submit("in lane", [self.task("lanes", terms) for terms in lanes])
         self._submit("limited", [self.task("limits", {"limits": one}) for one in names["limit"]])
         self._submit("in queue", [self.task(one, {"limits": "all"}) for one in names["queue"]])

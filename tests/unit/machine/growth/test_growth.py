@@ -14,9 +14,9 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, flow, maps, schedules
+from taskq.messages import actions, flow, maps, schedules, search
 from taskq.results import TaskState
-from tests.unit.machine.growth.states import DAY, WORKER, Cost, World, counted, uuid4, uuid7
+from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
 
 pytestmark = pytest.mark.pure
 
@@ -24,6 +24,18 @@ SMALL, LARGE = 20, 2_000
 TENANT = Scope("tenant.*")
 STATES = [None, *(state.value for state in TaskState)]
 LAST_ID = b"\xff" * 16
+# A name -> what makes a filter for a world.
+FILTERS = {
+    "all": lambda w: {},
+    "running": lambda w: {"state": TaskState.LEASED.value},
+    "name": lambda w: {"name": "f", "state": TaskState.COMPLETED.value},
+    "rare tag": lambda w: {"tag": w.one("lane")},
+    "common tag": lambda w: {"tag": "common"},
+    "tag and state": lambda w: {"tag": "common", "state": TaskState.DEAD.value},
+    "time": lambda w: {"since_wall_ms": WALL, "until_wall_ms": WALL + 10},
+    "failure": lambda w: {"error": "OSError"},
+    "text": lambda w: {"text": "nowhere"},
+}
 
 # A name -> what makes the request of a world; or that, and the scope of a limited key.
 # The rows run in this order on the same world.
@@ -56,6 +68,16 @@ ROWS = {
     "ListDead limited": lambda w: (c.ListDead(limit=5), TENANT),
     "ListFailures": lambda w: c.ListFailures(),
     "ListFailures dead": lambda w: c.ListFailures(after=b"d"),
+    **{
+        f"{shape.__name__} {name} {scope and scope.pattern}": lambda w, one=one, scope=scope: (
+            one(w),
+            scope,
+        )
+        for shape in (search.SearchTasks, search.CountTasks)
+        for name, fields in FILTERS.items()
+        for one in [lambda w, shape=shape, fields=fields: shape(**fields(w))]
+        for scope in (None, TENANT)
+    },
     "ListQueues": lambda w: c.ListQueues(w.one("queue").encode(), 5),
     "ListQueues limited": lambda w: (c.ListQueues(limit=5), TENANT),
     "ListWorkers": lambda w: c.ListWorkers(limit=5),
@@ -85,6 +107,7 @@ ROWS = {
     "SubmitTask new queue": lambda w: c.SubmitTask(*w.task(w.new_name())),
     "SubmitTasks": lambda w: c.SubmitTasks([w.task("ready"), w.task("later", delay_ms=DAY)]),
     "Enqueue lane": lambda w: flow.Enqueue([w.task("lanes", {"lane": w.new_name()})]),
+    "Enqueue tags": lambda w: flow.Enqueue([w.task("ready", w.tags("common"))]),
     "Enqueue limit": lambda w: flow.Enqueue([w.task("limits", {"limits": "all"})]),
     "Enqueue unique": lambda w: flow.Enqueue([w.task("lanes", {"unique": w.one("lane")})]),
     "Enqueue debounce": lambda w: flow.Enqueue(
@@ -170,6 +193,8 @@ ROWS = {
 PIECES = {
     "LIST_SCAN_MAX": 8,
     "_PASSED_COUNT": 1,
+    "_READ_STEPS": 1,
+    "_SORTED_SHARE": 1,
     "FAILURE_SCAN_MAX": 8,
     "HEADS_AT_ONCE": 8,
     "_FIND_SCAN_COUNT": 8,

@@ -1,0 +1,148 @@
+"""Which tasks a search has to examine, and in which order. The index rules out the others.
+
+a tag                    its keys, unless it has many tasks and the rest of the filter few
+the state `leased`       the leases, if they are few enough to be sorted
+anything else            the sets of the states, queues and names that the filter allows
+
+All of these give positions (`records/position.py`). Below feature level 3, and until older tasks
+are indexed after the upgrade, the sets give ids. The order is then that of the ids.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import islice, repeat, takewhile
+
+from taskq.limits import LIST_SCAN_MAX
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.reads.name_ranges import asked_queue
+from taskq.machine.reads.search.census import Counts, census, queues_with_tasks
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.records.position import EARLY_MS, LATE_MS, POSITION_SIZE, position_of, start_of
+from taskq.machine.store.task import DEAD, EXPIRED, LEASED, READY, RETRYING, SCHEDULED
+from taskq.machine.store.task_index import Wanted
+from taskq.messages.search import Filter
+
+# Sets or queues that are read side by side. A key with more queues passes the tasks of all.
+_MERGED_COUNT_MAX = 200
+# A tag with many tasks is not used if the rest of the filter leaves less than this part of all.
+_NARROW_SHARE = 8
+# Leases are sorted if they are at most so many times the tasks that a page examines.
+_SORTED_SHARE = 4
+
+# A position or an id, and the queue of its task if the index tells it.
+Candidate = tuple[bytes, str | None]
+
+
+class Plan:
+    """See the module. `states`: those that the filter allows. `known_count`: how many tasks have
+    such a state, the queue and the name, if the state knows it. `total`: about how many tasks the
+    search examines. `by_tag`: the candidates are the tasks with the tag."""
+
+    def __init__(self, state: State, wanted: Filter, limit: Limit | None) -> None:
+        self._state = state
+        self._wanted = wanted
+        self._limit = limit
+        self._queue = asked_queue(wanted.queue, limit)
+        self.states = _states_of(wanted)
+        self._census = census(state, self._queue, wanted.name, limit)
+        self.total = self.known_count = _count(self._census, self.states)
+        self._queues = self._queues_to_read()
+        self._sets_have_order = state.tasks.knows_order
+        self.by_tag = wanted.tag is not None and self._prefers_tag(wanted.tag)
+
+    def _queues_to_read(self) -> list[str | None]:
+        """None stands for all."""
+        if self._queue is not None or self._limit is None:
+            return [self._queue]
+        queues = queues_with_tasks(self._state, self._limit)
+        return [None] if queues is None or len(queues) > _MERGED_COUNT_MAX else [*queues]
+
+    def _prefers_tag(self, tag: str) -> bool:
+        """Also sets `total` if it does."""
+        if self._limit is not None and self._queues == [None]:
+            self.total = None  # it would count the tasks of others
+            return True
+        most = LIST_SCAN_MAX // 2
+        count = sum(1 for _ in islice(self._tagged(tag, b""), most))
+        if count == most and self._sets_have_order and self.known_count is not None:
+            in_all = _count(census(self._state, self._queue, None, self._limit), _ALL_STATES)
+            if self.known_count * _NARROW_SHARE < (in_all or 0):
+                return False
+        self.total = count if count < most else None
+        return True
+
+    def can_follow(self, after: bytes | None) -> bool:
+        """Whether a search can go on from a cursor."""
+        if after is None:
+            return True
+        if len(after) == POSITION_SIZE:
+            return self.by_tag or self._sets_have_order
+        return len(after) == ID_SIZE and self._wanted.tag is None
+
+    def candidates(self, after: bytes) -> Iterator[Candidate]:
+        """The tasks that may match, the newest first; those behind `after`, unless it is empty."""
+        wanted = self._wanted
+        if not self.states or self.known_count == 0:
+            return iter(())
+        if not self.by_tag and (len(after) == ID_SIZE or not self._sets_have_order):
+            return zip(self._by_id(after), repeat(None))
+        before = after
+        if wanted.until_wall_ms:
+            end = start_of(wanted.until_wall_ms + LATE_MS)
+            before = min(after or end, end)
+        found: Iterator[Candidate]
+        if self.by_tag:
+            found = self._tagged(wanted.tag or "", before)
+        else:
+            found = zip(self._by_time(before), repeat(None))
+        first = start_of(wanted.since_wall_ms - EARLY_MS)
+        return takewhile(lambda candidate: candidate[0] >= first, found)
+
+    def _tagged(self, tag: str, before: bytes) -> Iterator[Candidate]:
+        found = [self._state.tasks.tagged(tag, queue, before) for queue in self._queues]
+        return merge(*found, reverse=True)
+
+    def _by_time(self, before: bytes) -> Iterable[bytes]:
+        leases = self._state.leases
+        if self.states != (LEASED,) or len(leases.by_task) > _SORTED_SHARE * LIST_SCAN_MAX:
+            return self._state.tasks.find_newest(self._sets(), before)
+        tasks = map(leases.task_of, leases.by_task.values())
+        own = (one for one in tasks if self._is_in_sight(one.queue))
+        positions = [position_of(task.id, task.submitted_wall) for task in own]
+        return sorted((one for one in positions if not before or one < before), reverse=True)
+
+    def _is_in_sight(self, queue: str) -> bool:
+        return self._queue in (None, queue) and (self._limit is None or self._limit.covers(queue))
+
+    def _by_id(self, before: bytes) -> Iterable[bytes]:
+        if self.states == (LEASED,):
+            return self._state.leases.task_ids().descending(before or None)
+        return self._state.tasks.find_back(self._sets(), before)
+
+    def _sets(self) -> list[Wanted]:
+        """The sets to read. Running tasks are in those of the ready ones."""
+        name, counts = self._wanted.name, self._census
+
+        def sets_of(queue: str | None) -> set[Wanted]:
+            known = None if counts is None else counts.get(queue)
+            states = [one for one in self.states if known is None or known[one]]
+            return {Wanted(READY if one == LEASED else one, queue, name) for one in states}
+
+        sets = [one for queue in self._queues for one in sets_of(queue)]
+        return sets if len(sets) <= _MERGED_COUNT_MAX else [*sets_of(None)]
+
+
+_ALL_STATES = tuple(range(SCHEDULED, EXPIRED + 1))
+
+
+def _states_of(wanted: Filter) -> tuple[int, ...]:
+    by_failure = wanted.error is not None or wanted.message is not None
+    states = (RETRYING, DEAD) if by_failure else _ALL_STATES
+    return tuple(one for one in states if wanted.state in (None, one))
+
+
+def _count(counts: dict[str | None, Counts] | None, states: tuple[int, ...]) -> int | None:
+    return None if counts is None else sum(of[one] for of in counts.values() for one in states)
