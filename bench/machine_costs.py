@@ -106,7 +106,7 @@ class Load:
     def __init__(self, *, single: bool) -> None:
         self._single = single
         self._elapsed = 1
-        self._token = self._claim = 0
+        self._token = self._claim = self._wall = 0
 
     def entries(self, cycles: int) -> Iterator[Step]:
         """(step, entry) of `cycles` whole life cycles."""
@@ -138,9 +138,11 @@ class Load:
         return outcomes if self._single else [commands.TaskResults(part) for part in _cut(outcomes)]
 
     def entry(self, made: list[Any]) -> bytes:
-        """An entry with these commands, a moment after the last."""
+        """An entry with these commands, a moment after the last. Its wall time is that of the
+        clock, as in the ids: tasks whose ids tell another time cost more."""
         self._elapsed += STEP_MS
-        return encode_entry(self._elapsed, 1_700_000_000_000 + self._elapsed, made)
+        self._wall = max(self._wall, time.time_ns() // 1_000_000)
+        return encode_entry(self._elapsed, self._wall, made)
 
 
 def _cut(many: list[Any]) -> list[list[Any]]:

@@ -71,7 +71,7 @@ _SHARED = (_quarter, _sixteen_ms, _part_of_ms)
 def by_place(ids: list[bytes], layout: Layout = IDS) -> Places:
     """The ids, given in order, as `add` and `remove` want them."""
     found: Places = {}
-    if layout is IDS and b"".join(ids)[_VERSION_AT::ID_SIZE].translate(None, _UUID_7):
+    if layout.size == ID_SIZE and b"".join(ids)[_VERSION_AT::ID_SIZE].translate(None, _UUID_7):
         found[_NO_TIME] = b"".join([one for one in ids if one[_VERSION_AT] not in _UUID_7])
         ids = [one for one in ids if one[_VERSION_AT] in _UUID_7]
     for place, some in _cut(ids, _quarter):

@@ -442,8 +442,8 @@ class TaskIndex:
         ids = merge(*[timeline.ids_before(name, before) for name in names], reverse=True)
         ids = merge(reversed(timely), self._not_noted(ids), reverse=True)
         filed = merge(*[timeline.positions_before(name, before) for name in names], reverse=True)
-        filed = (one for one in filed if one[-ID_SIZE:] not in placed)
-        return merge(map(timely_position, ids), reversed(others), filed, reverse=True)
+        rest = filter(lambda one: one[-ID_SIZE:] not in placed, filed)
+        return merge(map(timely_position, ids), reversed(others), rest, reverse=True)
 
     def _noted(self, fits: Callable[[Kind], bool]) -> list[bytes]:
         """The ids of the noted tasks that are wanted, sorted. It reads two generations, however

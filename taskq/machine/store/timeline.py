@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import takewhile
-from typing import Final
+from typing import Any, Final
 
 from taskq.machine.records import id_sets, keys
 from taskq.machine.records.id_sets import POSITIONS
@@ -33,7 +33,7 @@ class Timeline:
     def __init__(self, view: View) -> None:
         self._view = view
         record = view.get(keys.TIMELINE)
-        fields = [b"", b"", b""] if record is None else unpack(record)
+        fields: list[Any] = [b"", b"", b""] if record is None else unpack(record)
         self.built_to: bytes | None = fields[0]
         self._least: bytes = fields[1]
         self._greatest: bytes = fields[2]
@@ -45,9 +45,9 @@ class Timeline:
     def save(self, timely: list[bytes]) -> None:
         """Writes the record. `timely`: ids that were added to the sets."""
         if timely:
-            least = min(timely)
+            least, greatest = min(timely), max(timely)
             self._least = min(self._least or least, least)
-            self._greatest = max(self._greatest, max(timely))  # noqa: PLW3301
+            self._greatest = max(self._greatest, greatest)
         self._view.put(keys.TIMELINE, pack(self.built_to, self._least, self._greatest))
 
     def ids_before(self, name: bytes, before: bytes) -> Iterator[bytes]:
