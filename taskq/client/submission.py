@@ -21,6 +21,7 @@ _row = MESSAGE_OF[SubmitTask]
 # The very objects of the defaults, which need no check. The first four fields are not options.
 _DEFAULTS = SubmitTask(None, "")[4:]
 # Option -> its default, its name on the wire, its conversion, and its position if it is not a term.
+_ALIASES = frozenset(name for name, one in OPTIONS.items() if one.alias_of)
 _POSITIONS = {name: at for at, name in enumerate(SubmitTask._fields)}
 _WIRE = {
     name: (one.default, one.wire, one.convert, _POSITIONS.get(one.wire))
@@ -101,7 +102,7 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
     payload = payload if type(payload) is bytes else as_bytes(payload, "payload")
     fields = [None, queue, name, payload, *_DEFAULTS]
     terms: dict[str, str] = {}
-    if "at" in options:
+    if not _ALIASES.isdisjoint(options):
         options = without_aliases(options, OPTIONS)
     for option, value in options.items():
         if option not in _WIRE:

@@ -19,7 +19,7 @@ from cluster.config.webhooks import key_of
 from cluster.gateway.broker import GATEWAY
 from cluster.gateway.interface import Context
 from cluster.gateway.node_client import NodeClient
-from cluster.gateway.rest.contents import write_json
+from cluster.gateway.rest.json_text import write_json
 from cluster.gateway.webhooks.event import Ended, body_of, signed
 from cluster.gateway.webhooks.guard import NotAllowed
 from cluster.gateway.webhooks.receivers import Later, Receivers

@@ -13,6 +13,7 @@ from hmac import compare_digest
 from cluster.config.groups import ApiKey, Auth
 from cluster.server.access.cursors import Cursors
 from cluster.server.access.scope import LIMITED_CODES, Scope
+from cluster.server.access.tenants import Tenants
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.registry import MESSAGES
 from taskq.roles import ROLES, may_send
@@ -56,6 +57,7 @@ class Access:
         self._enabled = enabled
         self._keys = tuple(keys)
         self.cursors = Cursors(key.hash for key in keys)
+        self._tenants = Tenants(_patterns_of(keys))
         self._codes = {role: codes_of(role) for role in ROLES}
 
     @classmethod
@@ -82,14 +84,19 @@ class Access:
         codes = self._codes[found.role]
         if found.queues == EVERY_QUEUE:
             return Grant(codes, None, found)
-        return Grant(codes & LIMITED_CODES, Scope(found.queues), found)
+        return Grant(codes & LIMITED_CODES, Scope(found.queues, self._tenants), found)
 
     def replace(self, keys: Sequence[ApiKey]) -> None:
         """Replaces the valid keys. Open sessions go on until the caller asks `still` about them."""
         self._keys = tuple(keys)
         self.cursors.renew(key.hash for key in keys)
+        self._tenants.renew(_patterns_of(keys))
 
     def still(self, grant: Grant) -> bool:
         """Whether the same grant would be given now."""
         key = grant.key
         return key is None or any(key.grants_as(known) for known in self._keys)
+
+
+def _patterns_of(keys: Sequence[ApiKey]) -> set[str]:
+    return {key.queues for key in keys} - {EVERY_QUEUE}

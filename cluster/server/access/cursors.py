@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import Any
 
 from taskq import commands
-from taskq.errors import ErrorCode, refuse
+from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.feature import Limit
 from taskq.machine.machine import Machine
 from taskq.messages.search import CountTasks, SearchTasks
@@ -27,6 +27,7 @@ SEALED = frozenset(
     {commands.ListTasks, commands.ListDead, commands.ListFailures, SearchTasks, CountTasks}
 )
 _MARK_SIZE = 16
+_DIGEST_SIZE = 32
 
 
 class Cursors:
@@ -50,10 +51,12 @@ class Cursors:
                 return refuse(ErrorCode.INVALID_REQUEST, text)
             question = question._replace(after=place)
         page = machine.ask(question, limit)
+        if isinstance(page, Refusal):
+            return page
         return page if page.after is None else page._replace(after=self.seal(page.after))
 
     def seal(self, place: bytes) -> bytes:
-        """The cursor for a place of at most 32 bytes. The same place gives the same cursor."""
+        """The cursor for a place. The same place gives the same cursor."""
         mark = self._digest(b"mark", place)[:_MARK_SIZE]
         return mark + self._hidden(mark, place)
 
@@ -68,6 +71,8 @@ class Cursors:
     def _hidden(self, mark: bytes, data: bytes) -> bytes:
         """Hides data. The same call with hidden data shows it again."""
         mask = self._digest(b"mask", mark)
+        while len(mask) < len(data):
+            mask += self._digest(b"more", mask[-_DIGEST_SIZE:])
         return bytes(one ^ other for one, other in zip(data, mask, strict=False))
 
     def _digest(self, use: bytes, data: bytes) -> bytes:

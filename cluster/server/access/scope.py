@@ -19,6 +19,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any
 
+from cluster.server.access.tenants import MAKE_TASKS, Tenants
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, record_in
 from taskq.machine.machine import Machine
@@ -34,12 +35,14 @@ class Scope:
     """The queues whose names match a pattern, and the workers of the keys with that pattern.
 
     A pattern may have `*`, `?` and `[...]`; case counts. `only`: the queue, if the pattern is the
-    name of a single one. `mark`: what the ids of its workers begin with."""
+    name of a single one. `mark`: what the ids of its workers begin with. `tenants` is set
+    on the node that the client is connected to."""
 
-    __slots__ = ("covers", "mark", "only", "pattern")
+    __slots__ = ("covers", "mark", "only", "pattern", "tenants")
 
-    def __init__(self, pattern: str) -> None:
+    def __init__(self, pattern: str, tenants: Tenants | None = None) -> None:
         self.pattern = pattern
+        self.tenants = tenants
         self.only = None if set(pattern) & set("*?[") else pattern
         self.covers: Callable[[str], bool] = partial(fnmatchcase, pat=pattern)
         self.mark = sha256(pattern.encode()).digest()[:_MARK_SIZE]
@@ -98,7 +101,10 @@ def limit(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, An
 
     def handle_limited(session: Any, tag: Any) -> None:
         request = tag.request
-        command = request.command
+        command, tenants = request.command, scope.tenants
+        if type(command) in MAKE_TASKS and tenants and (refusal := tenants.refusal_of(command)):
+            session.deliver(tag, refusal)
+            return
         if type(command) in _OF_WORKERS:
             command = command._replace(worker_id=scope.known_as(command.worker_id))
         handle(session, tag._replace(request=request._replace(command=command, scope=scope)))

@@ -133,6 +133,13 @@ class _Look:
         position = bisect_left(places, task.place)
         return position, position == len(places)
 
+    def held_back(self, task: Task) -> Cause | None:
+        """What a feature says of a ready task. The note of a limit may name another's task."""
+        cause: Cause | None = self.state.ask("cause", task)
+        if cause is None or cause.code != WaitCode.LIMIT_CLOSED:
+            return cause
+        return cause if covers(self.limit, cause.held_by) else cause._replace(note="")
+
     def of_queue(self, queue: Queue) -> Cause:
         """Why a ready task of this queue is not running, whichever it is."""
         found = self._queues.get(queue.name)
@@ -173,7 +180,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
     if task.state == READY:
         cause = look.of_queue(state.queues.by_name[task.queue])
         if cause.code != WaitCode.PAUSED:
-            cause = state.ask("cause", task) or cause
+            cause = look.held_back(task) or cause
         if cause.code == WaitCode.QUEUED:
             ahead, more = look.ahead(task)
             cause = cause._replace(ahead=ahead, more_ahead=more)
@@ -232,7 +239,7 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
     if first is None:
         return cause
     if not queue.paused and not look.state.lines.startable_count(look.state, queue):
-        cause = look.state.ask("cause", first) or cause
+        cause = look.held_back(first) or cause
     return cause._replace(since_wall_ms=first.submitted_wall, ready=queue.ready)
 
 

@@ -74,9 +74,10 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
         for place, task in zip(places, tasks, strict=True):
             after = after[:1] + place
             page.count += 1
-            if task is None or task.state != wanted or queue not in (None, task.queue):
+            if task is None or not covers(limit, task.queue):
                 continue
-            if covers(limit, task.queue):
+            page.seen += 1
+            if task.state == wanted and queue in (None, task.queue):
                 page.add(task)
         if page.size > _SIZE_MAX:
             return page.end(after)
@@ -108,6 +109,7 @@ class _Page:
 
     def __init__(self, state: State, since_wall_ms: int) -> None:
         self.count = self.size = 0
+        self.seen = 0  # of `count`, those that the asker may know of
         self._state = state
         self._since = since_wall_ms
         self._groups: dict[tuple[str, str, str], FailureGroup] = {}
@@ -135,4 +137,4 @@ class _Page:
 
     def end(self, after: bytes | None) -> FailurePage:
         """The page; `after` as in its cursor."""
-        return FailurePage(list(self._groups.values()), after, self.count)
+        return FailurePage(list(self._groups.values()), after, self.seen)

@@ -40,7 +40,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.store.task import COMPLETED, DID_COMPLETE, ENDED_STATES, LEASED, Task, no_task
-from taskq.machine.store.task_index import EVERYTHING, Kind, Wanted
+from taskq.machine.store.task_index import Kind, Wanted
 from taskq.results import (
     Attempt,
     FoundTasks,
@@ -195,7 +195,8 @@ def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> 
     first = int.from_bytes(command.first)
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
     ids: list[bytes] = []
-    for count, task_id in enumerate(state.tasks.find(EVERYTHING, after, _FIND_SCAN_COUNT), 1):
+    wanted = Wanted(None, asked_queue(None, limit), None)
+    for count, task_id in enumerate(state.tasks.find(wanted, after, _FIND_SCAN_COUNT), 1):
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:

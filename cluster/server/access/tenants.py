@@ -1,0 +1,80 @@
+"""What a limited key may not name in a new task, although the task's queue is its own.
+
+Ids and limits are shared by the whole cluster. The node that the client is connected to checks
+them, because it has the patterns of all keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from typing import Any
+
+from taskq.commands import SubmitTask, SubmitTasks
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import is_keyed
+from taskq.limits import BATCH_COUNT_MAX, LIMITS_PER_TASK_MAX
+from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
+from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.schedules import TriggerSchedule
+from taskq.terms import limit_names
+
+MAKE_TASKS = frozenset({SubmitTask, SubmitTasks, Enqueue, TriggerSchedule, *WITH_TIMINGS})
+# The members of a batch are plain lists.
+_ID, _QUEUE = SubmitTask._fields.index("id"), SubmitTask._fields.index("queue")
+_NAMED_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
+_KNOWN_COUNT_MAX = 1_024
+
+
+class Tenants:
+    """See the module. `patterns`: those of the limited keys."""
+
+    def __init__(self, patterns: Iterable[str] = ()) -> None:
+        self.renew(patterns)
+
+    def renew(self, patterns: Iterable[str]) -> None:
+        """The API keys were replaced."""
+        self._patterns = frozenset(patterns)
+        self._owners = lru_cache(_KNOWN_COUNT_MAX)(self._find_owners)
+
+    def refusal_of(self, command: Any) -> Refusal | None:
+        """Why a command of `MAKE_TASKS` is refused as a whole, or None."""
+        if type(command) is SubmitTask and not is_keyed(command.id):
+            return None  # the usual case
+        if any(map(is_keyed, _ids_in(command))):
+            text = "id: ids of this form are reserved for idempotency keys"
+            return refuse(ErrorCode.PERMISSION_DENIED, text)
+        named = {
+            (queue, name)
+            for queue, terms in _terms_in(command)
+            for name in limit_names(terms.get("limits", ""))
+        }
+        if len(named) > _NAMED_COUNT_MAX:
+            return refuse(ErrorCode.INVALID_REQUEST, "limits: too many for one request")
+        for queue, name in sorted(named):
+            if self._is_of_others(name, queue):
+                text = f"limits: {name[:200]} belongs to the keys of other queues"
+                return refuse(ErrorCode.PERMISSION_DENIED, text)
+        return None
+
+    def _is_of_others(self, name: str, queue: str) -> bool:
+        owners = self._owners(name)
+        return bool(owners) and not any(fnmatchcase(queue, pattern) for pattern in owners)
+
+    def _find_owners(self, name: str) -> list[str]:
+        """A limit belongs to the patterns that match its name. If none does, all may use it."""
+        return [pattern for pattern in self._patterns if fnmatchcase(name, pattern)]
+
+
+def _ids_in(command: Any) -> list[bytes | None]:
+    if type(command) in (SubmitTasks, Enqueue):
+        return [fields[_ID] for fields in command.tasks]
+    return [getattr(command, "id", None)]
+
+
+def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
+    if type(command) is Enqueue:
+        yield from ((fields[_QUEUE], terms_in(fields)) for fields in command.tasks)
+    elif type(command) in WITH_TIMINGS:
+        yield from ((put.queue, put.terms) for put in puts_in(command))
