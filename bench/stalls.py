@@ -173,6 +173,10 @@ def views(task_id: bytes) -> Iterator[str]:
         if name == "queue":
             for queue in ("later", "broken", "load"):
                 yield from (f"queue?queue={queue}&state={one.name.lower()}" for one in TaskState)
+        elif name == "search":
+            yield from ("search?q=4711", f"search?q={task_id.hex()[:8]}")
+        elif name == "failures":
+            yield from ("failures", "failures?queue=broken")
         else:
             yield f"task?id={UUID(bytes=task_id)}" if name == "task" else name
 

@@ -1,65 +1,95 @@
-"""What people do from the page: pause and resume queues, cancel tasks, try dead ones again, delete
-them, and steer schedules, limits, lanes and blocks.
+"""What people do from the page: act on tasks, pause and resume queues, stop workers, and
+steer schedules, limits, lanes and blocks.
 
 The node writes a line of the audit log for each command of an admin. It writes none for what
 programs do all day, such as a cancellation: the line for one from the page is written here.
 
-An action on a group of failures goes through the dead tasks in pieces. Each answer says where to
-go on, so that the page can show how far it is, and stops when it is closed.
+An action on many tasks goes through them in pieces. Each answer says where to go on, so that the
+page can show how far it is, and stops when it is closed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
 import structlog
 
 from cluster.gateway.http.problem import Problem, problem_from
-from cluster.gateway.ids import with_ids
-from cluster.gateway.page.asking import Asker, cursor_of, task_id_of
-from cluster.gateway.rest.documents import read_command
+from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
+from cluster.gateway.page.filters import filter_from
+from cluster.gateway.page.groups import select_group
 from taskq.commands import (
     CancelTask,
     DeleteDead,
-    ListDead,
     PauseQueue,
     RedriveDead,
     ResumeQueue,
 )
-from taskq.errors import ErrorCode, TaskqError
-from taskq.machine.reads.failures import split_error
+from taskq.errors import ErrorCode, Refusal, TaskqError, as_exception
+from taskq.limits import WALL_MS_MAX
+from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
 from taskq.registry import MESSAGE_OF, Role
-from taskq.results import TaskState, TaskView
+from taskq.results import TaskState
 
 audit = structlog.get_logger("audit")
 
-# Dead tasks that one request looks at, and acts on.
-PIECE_COUNT = 500
+# Why tasks were skipped, in words that follow their count.
+_REASONS: dict[str, str] = {
+    SkipReason.NOT_FOUND: "no longer kept",
+    SkipReason.WRONG_STATE: "not in a state that allows the action",
+    SkipReason.RUNNING: "still running",
+    SkipReason.CHANGED: "changed after the question was asked",
+    SkipReason.KEY_HELD: "another task holds the same unique key",
+    SkipReason.NO_ARGUMENTS: "the arguments were not kept",
+}
+_REASON_OF_CODE: dict[str, str] = {
+    ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND,
+    ErrorCode.WRONG_STATE: SkipReason.WRONG_STATE,
+    ErrorCode.ALREADY_EXISTS: SkipReason.KEY_HELD,
+}
 
 Asked = Mapping[str, Any]
 Action = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
 
 
-async def pause(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """No task of `queue` is handed out from now on."""
-    await asker.act(PauseQueue(_text(asked, "queue")))
-    return {}
+async def on_tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
+    """Carries out `action` on `task_ids`, or on one page of the tasks that matched `filter` at the
+    time `as_of`."""
+    given = {"action": asked.get("action")}
+    if "task_ids" in asked:
+        command = command_of(ActOnTasks, {**given, "task_ids": asked["task_ids"]})
+    else:
+        wanted, as_of = asked.get("filter"), asked.get("as_of")
+        if not isinstance(wanted, dict) or type(as_of) is not int or not 0 < as_of <= WALL_MS_MAX:
+            text = "expected: task_ids, or filter and as_of"
+            raise Problem(400, ErrorCode.INVALID_REQUEST, text)
+        page = {"as_of_wall_ms": as_of, "after": cursor_of(asked.get("after"))}
+        command = command_of(ActOnTasks, given, **filter_from(wanted)._asdict(), **page)
+    acted: Acted = await asker.act(command)
+    reasons = [(one.reason, one.message) for one in acted.skipped]
+    return {
+        "done": acted.done,
+        "asked": acted.stopping,
+        "skipped": _skipped(reasons, single=len(command.task_ids) == 1),
+        "after": cursor_text(acted.after),
+    }
 
 
-async def resume(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Tasks of `queue` are handed out again."""
-    await asker.act(ResumeQueue(_text(asked, "queue")))
+async def stop_worker(asker: Asker, asked: Asked) -> dict[str, Any]:
+    """Asks the worker `worker_id` to finish its tasks and to exit."""
+    await asker.act(StopWorker(id_of(_text(asked, "worker_id"), "worker")))
     return {}
 
 
 async def cancel(asker: Asker, asked: Asked) -> dict[str, Any]:
     """Cancels `task`, or asks its worker to stop."""
     task_id = _text(asked, "task")
-    reply = await _audited(asker, CancelTask(task_id_of(task_id)), {"task_id": task_id})
+    reply = await _audited(asker, CancelTask(id_of(task_id)), {"task_id": task_id})
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
@@ -77,28 +107,23 @@ def _sending(shape: type) -> Action:
     """An action that is one command, with the fields that it has in REST."""
 
     async def act(asker: Asker, asked: Asked) -> dict[str, Any]:
-        await _audited(asker, _command(shape, asked), asked)
+        await _audited(asker, command_of(shape, asked), asked)
         return {}
 
     return act
 
 
-def _command(shape: type, asked: Asked) -> Any:
-    try:
-        return with_ids(read_command(shape, asked, {}))
-    except ValueError as error:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
-
-
 async def trigger_schedule(asker: Asker, asked: Asked) -> dict[str, Any]:
     """Submits the task of the schedule `name`. `made` is false if another has its unique key."""
-    command = _command(TriggerSchedule, asked)
+    command = command_of(TriggerSchedule, asked)
     return {"made": (await _audited(asker, command, asked)).task_id == command.id}
 
 
 ACTIONS: dict[str, Action] = {
-    "pause": pause,
-    "resume": resume,
+    "tasks": on_tasks,
+    "stop_worker": stop_worker,
+    "pause": _sending(PauseQueue),
+    "resume": _sending(ResumeQueue),
     "cancel": cancel,
     "redrive": redrive,
     "delete": delete,
@@ -136,37 +161,23 @@ async def _on_dead(
 ) -> dict[str, Any]:
     after = None
     if "task" in asked:
-        chosen = [task_id_of(_text(asked, "task"))]
+        chosen = [id_of(_text(asked, "task"))]
     else:
-        chosen, after = await _piece(asker, asked)
+        chosen, _, after = await select_group(asker, asked)
     answers = (await asker.act(command(chosen))).answers if chosen else []
-    refused = [answer.message for accepted, answer in answers if not accepted]
-    return {"done": len(chosen) - len(refused), "refused": refused[:1], "after": after}
+    refusals = [Refusal(*fields) for accepted, fields in answers if not accepted]
+    if refusals and "task" in asked:
+        raise as_exception(refusals[0])
+    reasons = [(_REASON_OF_CODE.get(one.code, one.code), one.message) for one in refusals]
+    skipped = _skipped(reasons, single=False)
+    return {"done": len(chosen) - len(refusals), "skipped": skipped, "after": after}
 
 
-async def _piece(asker: Asker, asked: Asked) -> tuple[list[bytes], str | None]:
-    """Ids of the next dead tasks of a group, and where to go on; None at the end.
-
-    `until` is when the person asked for it: tasks that died later are left alone. Else one that
-    fails again at once would be tried for ever."""
-    queue = asked.get("queue") or None
-    group = asked.get("group")
-    until = asked.get("until")
-    after = asked.get("after")
-    if (
-        not isinstance(group, list)
-        or len(group) != 3
-        or type(until) is not int
-        or not isinstance(queue, str | None)
-        or not isinstance(after, str | None)
-    ):
-        text = "expected: task, or group (name, error, message) and until"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text)
-    page = await asker.ask(ListDead(queue, cursor_of(after), PIECE_COUNT))
-    views: list[TaskView] = [one for one in page.tasks if one.ended_wall_ms <= until]
-    chosen = [one.task_id for one in views if [one.name, *split_error(one.reason)] == group]
-    over = page.after is None or len(views) < len(page.tasks)
-    return chosen, None if over else page.after.hex()
+def _skipped(reasons: Sequence[tuple[str, str]], *, single: bool) -> list[tuple[str, int]]:
+    """How many tasks were skipped for each reason. A single task gets the node's own message, and
+    so do reasons of later versions."""
+    texts = (text if single else _REASONS.get(reason, text) for reason, text in reasons)
+    return list(Counter(texts).items())
 
 
 def _text(asked: Asked, name: str) -> str:

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 
 from cluster.gateway.broker import Broker, Caller
 from cluster.gateway.http.problem import Problem
+from cluster.gateway.ids import with_ids
 from cluster.gateway.page.shared import Shared
-from taskq.commands import GetCluster, GetHistory, Ping
+from cluster.gateway.rest.documents import read_command
+from taskq.commands import GetCluster, GetHistory, ListDead, Ping
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, RequestRefused
 from taskq.results import ClusterStatus, History, PingReply
+
+T = TypeVar("T")
 
 # The query of a view's address.
 Asked = Mapping[str, str]
 
 # Rows of a list that are shown at once.
 PAGE_COUNT = 50
+# Pages of the node that are joined to fill one of a view.
+JOINED_COUNT = 5
 # The node gives up a question after this time, and then says what it knows by itself. Seconds.
 VIEW_TIMEOUT_SECS = 1.5
 ACTION_TIMEOUT_SECS = 20.0
@@ -57,9 +63,11 @@ class Asker:
         found: History = await self._shared.take(name, lambda: self.ask(command), PAST_SECS)
         return found
 
-    async def now_and_then(self, name: Hashable, make: Callable[[], Awaitable[Any]]) -> Any:
-        """What costs the node more than other questions: made anew only every 10 s."""
-        return await self._shared.take((self.caller.key, name, self.stale), make, COSTLY_SECS)
+    async def now_and_then(
+        self, name: Hashable, make: Callable[[], Awaitable[Any]], age_secs: float = COSTLY_SECS
+    ) -> Any:
+        """What costs the node more than other questions: made anew only after `age_secs`."""
+        return await self._shared.take((self.caller.key, name, self.stale), make, age_secs)
 
     async def ask(self, command: Any) -> Any:
         """The reply to a question. Raises what `Broker.call` raises."""
@@ -74,24 +82,71 @@ class Asker:
                 self.stale = True
         return await self._broker.call(self.caller, command._replace(stale=True), VIEW_TIMEOUT_SECS)
 
+    async def filled(self, question: Any) -> tuple[list[Any], bytes | None]:
+        """The rows and the cursor of a listing. The node's pages may be short or empty before the
+        end, so a few are joined, up to the question's `limit`."""
+        rows: list[Any] = []
+        after = None
+        for _ in range(JOINED_COUNT):
+            found, after = await self.ask(question)
+            rows += found
+            if after is None or len(found) >= question.limit:
+                break
+            question = question._replace(after=after, limit=question.limit - len(found))
+        return rows, after
+
     async def act(self, command: Any) -> Any:
-        """The reply to a command that changes something."""
+        """The leader's reply to a command, or to a question that an action relies on."""
         return await self._broker.call(self.caller, command, ACTION_TIMEOUT_SECS)
 
 
-def cursor_of(text: str | None) -> bytes | None:
+def command_of(shape: type, given: Mapping[str, Any], **fixed: Any) -> Any:
+    """A message made of fields as REST names them, and of `fixed` ones. Raises Problem."""
+    try:
+        return with_ids(read_command(shape, given, fixed))
+    except ValueError as error:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+
+
+def queue_of(asked: Mapping[str, Any]) -> str | None:
+    """The `queue` of a request; None for all queues. Raises Problem if the name is invalid."""
+    question: ListDead = command_of(ListDead, {"queue": asked.get("queue") or None})
+    return question.queue
+
+
+def number_of(text: str | None, default: int) -> int:
+    """A positive number of a query, or the default."""
+    if text is None or not text.isdecimal() or len(text) > 15:
+        return default
+    return int(text) or default
+
+
+def page_of(rows: Sequence[T], asked: Asked) -> tuple[Sequence[T], dict[str, int]]:
+    """The rows of the numbered `page`, and where that is among all."""
+    last = max(1, -(-len(rows) // PAGE_COUNT))
+    number = min(number_of(asked.get("page"), 1), last)
+    shown = rows[(number - 1) * PAGE_COUNT : number * PAGE_COUNT]
+    return shown, {"count": len(rows), "page": number, "last_page": last}
+
+
+def cursor_text(after: bytes | None) -> str | None:
+    """A cursor as the browser gets it."""
+    return None if after is None else after.hex()
+
+
+def cursor_of(text: Any) -> bytes | None:
     """Where a listing goes on, as it was told before."""
     if not text:
         return None
     try:
         return bytes.fromhex(text)
-    except ValueError:
+    except (TypeError, ValueError):
         raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None
 
 
-def task_id_of(text: str) -> bytes:
-    """The id of a task. Raises Problem if the text is not one."""
+def id_of(text: str, what: str = "task") -> bytes:
+    """The id of a task or a worker. Raises Problem if the text is not one."""
     try:
         return UUID(text).bytes
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "invalid task id") from None
+        raise Problem(400, ErrorCode.INVALID_REQUEST, f"invalid {what} id") from None

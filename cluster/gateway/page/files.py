@@ -52,7 +52,8 @@ class Files:
     """See the module. `version` is in the address of each file but the page itself."""
 
     def __init__(self, folder: Path = FOLDER) -> None:
-        found = {path.name: path.read_bytes() for path in sorted(folder.iterdir())}
+        paths = sorted(path for path in folder.rglob("*") if path.suffix in TYPES)
+        found = {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
         digest = sha256()
         for name, content in found.items():
             digest.update(f"{name} {len(content)} ".encode() + content)

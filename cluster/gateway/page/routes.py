@@ -17,6 +17,7 @@ from cluster.gateway.login_secrets import read_secrets
 from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.asking import Asker
 from cluster.gateway.page.files import Files
+from cluster.gateway.page.scans import SCANS
 from cluster.gateway.page.session import Sessions, key_of
 from cluster.gateway.page.shared import Shared
 from cluster.gateway.page.survey import Survey, survey
@@ -35,8 +36,9 @@ def page_routes(context: Context) -> list[BaseRoute]:
         Route("/", Resource({"GET": page.index})),
         Route("/page/session", Resource({"POST": page.log_in, "DELETE": page.log_out})),
         Route("/page/view/{view}", Resource({"GET": page.look})),
+        Route("/page/scan/{scan}", Resource({"GET": page.scan})),
         Route("/page/act/{act}", Resource({"POST": page.act})),
-        Route("/page/{version}/{name}", Resource({"GET": page.file})),
+        Route("/page/{version}/{name:path}", Resource({"GET": page.file})),
     ]
 
 
@@ -104,6 +106,15 @@ class Page:
 
         found = await self._shared.take((caller.key,), make)
         return found, found.stale
+
+    async def scan(self, request: Request) -> Response:
+        """One page of a search or a count."""
+        caller = self._sessions.caller(request)
+        scan = SCANS.get(request.path_params["scan"])
+        if scan is None:
+            raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such search")
+        found = await scan(Asker(self._broker, caller, self._shared), dict(request.query_params))
+        return JSONResponse(found, headers=NOT_KEPT)
 
     async def act(self, request: Request) -> Response:
         """Carries out what somebody has confirmed."""

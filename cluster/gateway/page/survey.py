@@ -20,6 +20,8 @@ from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitC
 NAMED_COUNT = 5
 # As far as plots go back.
 PAST_HOURS = 6
+# For so long the headline mentions failed runs, also if their tasks are gone or have recovered.
+FAILED_MINUTES = 5
 
 GOOD, WARN, BAD = "good", "warn", "bad"
 
@@ -27,7 +29,8 @@ GOOD, WARN, BAD = "good", "warn", "bad"
 @dataclass(frozen=True, slots=True)
 class Survey:
     """See the module. `stuck` are the queues whose tasks need attention: name -> why. `stale`:
-    nobody leads, and the node that was asked says what it knows. `past`: all queues together."""
+    nobody leads, and the node that was asked says what it knows. `past`: all queues together.
+    `complete`: every queue that may be stuck was examined."""
 
     status: ClusterStatus
     stats: Stats
@@ -36,6 +39,7 @@ class Survey:
     stale: bool
     rights: tuple[str, str]
     past: History
+    complete: bool
 
     def head(self) -> dict[str, Any]:
         """What stands above every view."""
@@ -47,7 +51,9 @@ class Survey:
             "elapsed": stats.elapsed_ms,
             "totals": stats.totals,
             "states": stats.states,
-            "completed": self.past.series[0].completed[-1] if self.past.times else 0,
+            "completed": self._lately("completed", 1),
+            "failed": self._lately("failed", FAILED_MINUTES),
+            "failed_minutes": FAILED_MINUTES,
             "queues": stats.queues,
             "workers": stats.workers,
             "node": status.node_id,
@@ -62,7 +68,18 @@ class Survey:
                 for name, cause in list(self.stuck.items())[:NAMED_COUNT]
             ],
             "need_count": len(self.stuck),
+            "needs_complete": self.complete,
+            "feature_level": status.level,
         }
+
+    def _lately(self, name: str, minutes: int) -> int:
+        """The sum of a series of the history, over the last steps that are recent."""
+        past = self.past
+        if not past.times:
+            return 0
+        since = self.stats.wall_ms - (minutes + 1) * past.step_ms
+        steps = list(zip(past.times, getattr(past.series[0], name), strict=True))[-minutes:]
+        return sum(value for ended, value in steps if ended > since)
 
 
 def level_of(cause: Cause) -> str:
@@ -84,10 +101,12 @@ async def survey(asker: Asker) -> Survey:
     status = await asker.cluster()
     stats: Stats = await asker.ask(GetStats())
     queues = await _queues(asker)
-    causes = await causes_of(asker, _suspects(queues))
+    suspects = _suspects(queues)
+    causes = await causes_of(asker, suspects[:EXPLAIN_COUNT_MAX])
     past = await asker.history([], stats.wall_ms, PAST_HOURS)
     stuck = {name: cause for name, cause in causes.items() if level_of(cause) != GOOD}
-    return Survey(status, stats, queues, stuck, asker.stale, await asker.rights(), past)
+    complete = len(causes) == len(suspects)
+    return Survey(status, stats, queues, stuck, asker.stale, await asker.rights(), past, complete)
 
 
 async def _queues(asker: Asker) -> list[QueueView]:
@@ -106,7 +125,7 @@ def _suspects(queues: Sequence[QueueView]) -> list[str]:
     """Queues with ready tasks of which none runs, those with most tasks first."""
     still = [one for one in queues if ready(one) and (one.paused or not one.leased)]
     still.sort(key=ready, reverse=True)
-    return [one.name for one in still[:EXPLAIN_COUNT_MAX]]
+    return [one.name for one in still]
 
 
 async def causes_of(asker: Asker, names: Sequence[str]) -> dict[str, Cause]:

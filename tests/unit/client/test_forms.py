@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from cluster.gateway.page.views import _attempt, _brief
+from cluster.gateway.page.rows import brief
+from cluster.gateway.page.views.task import attempt
 from cluster.gateway.rest.documents import write_reply
 from taskq.cli.tasks.task import task_document
 from taskq.client.views import task_status
@@ -63,7 +64,7 @@ def test_on_the_command_line() -> None:
 
 
 def test_on_the_page() -> None:
-    assert _brief(VIEW) == {
+    assert brief(VIEW) == {
         "id": ID,
         "state": "retrying",
         "queue": "mail",
@@ -74,4 +75,4 @@ def test_on_the_page() -> None:
         "ended": 0,
         "error": "KeyError",
     }
-    assert _attempt(RUN) == SHARED_RUN | {"started": NOON + 250, "ended": NOON + 1_000}
+    assert attempt(RUN) == SHARED_RUN | {"started": NOON + 250, "ended": NOON + 1_000}

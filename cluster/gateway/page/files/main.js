@@ -1,63 +1,73 @@
 // The page: which view the address names, asking for it again and again, and what stands above it.
+//
+// A view has `title(page)` and `draw(page)`. It may also have:
+//   tab             the tab that it belongs to, if that has another name
+//   source          the view that the node is asked for, if that has another name
+//   acts, above     what is drawn beside the title and below it, also while there are no data
+//   open, close     make and end `page.local`, which lasts as long as the address
+//   refresh         called after each look
+//   changed         called after an action
 
-import { logIn, logOut, look } from "./ask.js";
-import { cluster } from "./cluster.js";
-import { confirmed } from "./dialog.js";
-import { h, patch } from "./dom.js";
-import { failures } from "./failures.js";
-import { limits } from "./limits.js";
-import { overview } from "./overview.js";
-import { queue, queueAt, queues } from "./queues.js";
-import { schedules } from "./schedules.js";
-import { task } from "./task.js";
-import { workers } from "./workers.js";
-import { counted, duration, rate } from "./words.js";
+import { at, current, go } from "./parts/address.js";
+import { logIn, logOut, look } from "./parts/ask.js";
+import { confirmed } from "./parts/dialog.js";
+import { h, own, patch, plain } from "./parts/dom.js";
+import { headline, learn, needy } from "./parts/headline.js";
+import { empty } from "./parts/pieces.js";
+import { duration } from "./parts/words.js";
+import { cluster } from "./views/cluster.js";
+import { failures } from "./views/failures.js";
+import { limits } from "./views/limits.js";
+import { names } from "./views/names.js";
+import { overview } from "./views/overview.js";
+import { queue } from "./views/queue.js";
+import { queues } from "./views/queues.js";
+import { schedules } from "./views/schedules.js";
+import { search } from "./views/search.js";
+import { task } from "./views/task.js";
+import { tasks } from "./views/tasks.js";
+import { workers } from "./views/workers.js";
 
 const EVERY_MS = 2_000;
 const HIDDEN_MS = 30_000;
-// Looks that the curves keep: two hours.
-const LOOKS_MAX = 3_600;
 const SAID_MS = 10_000;
-const ID = /^[0-9a-f]{8}-?([0-9a-f]{4}-?){3}[0-9a-f]{12}$/i;
+// The feature level that brought searches and actions on many tasks.
+const SEARCH_LEVEL = 3;
 
-const VIEWS = { overview, queues, queue, failures, task, schedules, limits, workers, cluster };
-const TABS = [["", "Overview"], ["queues", "Queues"], ["failures", "Failures"], ["schedules", "Schedules"], ["limits", "Limits"], ["workers", "Workers"], ["cluster", "Cluster"]];
+const VIEWS = { overview, tasks, search, queues, queue, names, failures, task, schedules, limits, workers, cluster };
+const TABS = [["", "Overview"], ["tasks", "Tasks"], ["queues", "Queues"], ["names", "Names"], ["failures", "Failures"], ["schedules", "Schedules"], ["limits", "Limits"], ["workers", "Workers"], ["cluster", "Cluster"]];
+// What a key may do -> the roles that allow it, beside admin. "act": on queues; "rule": on all queues at once.
+const ROLES = { produce: ["producer"], act: [], rule: [] };
+
+const noCurves = () => ({ submitted: [], completed: [], waiting: [], running: [] });
 
 const page = {
-  view: "overview", asked: {}, data: null, head: null, // what is shown
-  curves: { submitted: [], completed: [], waiting: [], running: [] },
-  trouble: null, seenAt: 0, said: "", login: null,
-  // What the key allows; the node refuses the rest anyway. Without keys everybody may do everything.
-  // "produce": what producers may; "act": on queues; "rule": on all queues at once.
-  may: (what) => ["", "admin", ...(what === "produce" ? ["producer"] : [])].includes(page.head.role) && (what !== "rule" || ["", "*"].includes(page.head.scope)),
-  at, go: (address) => { location.hash = address; },
-  confirm: (ask, act) => confirmed(ask, act, (said) => { say(said); askNow(); }),
+  view: "overview", asked: {}, data: null, head: null, local: null, // what is shown
+  curves: noCurves(),
+  trouble: null, seenAt: 0, said: null, login: null,
+  restricted: () => !["", "*"].includes(page.head.scope),
+  // The node refuses the rest anyway. Without keys everybody may do everything.
+  may: (what) => ["", "admin", ...ROLES[what]].includes(page.head.role) && !(what === "rule" && page.restricted()),
+  canSearch: () => page.head.feature_level >= SEARCH_LEVEL,
+  confirm: (question, act) => confirmed(question, act, acted),
+  draw,
 };
 const root = document.getElementById("app");
 // These files are in a folder that is named by their content.
 const VERSION = import.meta.url.split("/").at(-2);
 let timer = 0, round = 0;
 
-// The address of a view: "#/queues?find=mail".
-function at(path, asked = {}) {
-  const query = new URLSearchParams(Object.entries(asked).filter(([, value]) => value));
-  return `#/${path}${query.size ? `?${query}` : ""}`;
-}
-
 function route() {
-  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
-  const [first, ...rest] = path.split("/");
-  const asked = Object.fromEntries(new URLSearchParams(query));
-  const name = rest.length ? decodeURIComponent(rest.join("/")) : "";
+  const [first, name, asked] = current();
   if (first === "queues" && name) return ["queue", { ...asked, queue: name }];
   if (first === "tasks" && name) return ["task", { id: name }];
-  return [VIEWS[first] && first !== "queue" && first !== "task" ? first : "overview", asked];
+  return [first === "search" || TABS.some(([path]) => path && path === first) ? first : "overview", asked];
 }
 
 function moved() {
+  VIEWS[page.view].close?.(page);
   [page.view, page.asked] = route();
-  page.data = null;
-  page.trouble = null;
+  Object.assign(page, { data: null, trouble: null, local: VIEWS[page.view].open?.() });
   draw();
   askNow();
 }
@@ -69,16 +79,19 @@ function askNow() {
 
 async function ask(mine) {
   const began = performance.now();
+  const view = VIEWS[page.view];
   try {
-    const { head, ...data } = await look(page.view, page.asked);
+    const { head, ...data } = await (view.source ? look(view.source, {}) : look(page.view, page.asked));
     if (mine !== round) return;
-    if (page.head && head.leader && page.head.leader !== head.leader) say(`${head.leader} is now the leader.`);
-    learn(head);
+    if (page.head && head.leader && page.head.leader !== head.leader && !page.said?.details?.length) say({ text: `${head.leader} is now the leader.` });
+    learn(page, head);
     Object.assign(page, { head, data, trouble: null, login: null, seenAt: Date.now() });
+    view.refresh?.(page);
   } catch (error) {
     if (mine !== round) return;
-    if (error.status === 401) page.login ??= { said: "" };
+    if (error.status === 401) forget("");
     else page.trouble = error;
+    if (error.status === 404) page.data = null;
   }
   draw();
   if (page.login) return;
@@ -86,90 +99,88 @@ async function ask(mine) {
   timer = setTimeout(() => ask(++round), Math.max(EVERY_MS / 4, pause - (performance.now() - began)));
 }
 
-// What happened a second since the last look.
-function learn(head) {
-  const before = page.head;
-  const ms = before ? head.elapsed - before.elapsed : 0;
-  if (ms <= 0) return;
-  const speed = (name) => Math.max(0, (1000 * ((head.totals[name] ?? 0) - (before.totals[name] ?? 0))) / ms);
-  const { ready = 0, scheduled = 0, retrying = 0, leased: running = 0 } = head.states;
-  const waiting = ready + scheduled + retrying;
-  const found = { submitted: speed("submitted"), completed: speed("completed"), waiting, running };
-  for (const [name, points] of Object.entries(page.curves)) {
-    points.push([head.now, found[name]]);
-    if (points.length > LOOKS_MAX) points.shift();
-  }
+// The next key must not see what this one has seen.
+function forget(said) {
+  round += 1;
+  clearTimeout(timer);
+  VIEWS[page.view].close?.(page);
+  document.querySelector("dialog")?.close();
+  Object.assign(page, { login: page.login ?? { said }, head: null, data: null, said: null, curves: noCurves(), local: VIEWS[page.view].open?.() });
 }
 
-function say(text) {
-  page.said = text;
+function acted(result) {
+  if (page.login) return;
+  say(typeof result === "string" ? { text: result, level: "good" } : result);
+  VIEWS[page.view].changed?.(page);
+  askNow();
+}
+
+// A result with skipped tasks or an error stays until it is closed.
+function say(said) {
+  page.said = said;
   draw();
-  setTimeout(() => { if (page.said === text) { page.said = ""; draw(); } }, SAID_MS);
+  if (said && !said.details?.length && said.level !== "bad") setTimeout(() => page.said === said && say(null), SAID_MS);
 }
 
-// How things are, and how many queues need attention.
-function sentence(head) {
-  if (!head.leader) return "No leader: tasks are waiting";
-  const recent = page.curves.completed.slice(-5);
-  // At the first look: that of the last minute.
-  const speed = recent.length ? recent.reduce((sum, [, value]) => sum + value, 0) / recent.length : head.completed / 60;
-  const { ready = 0, leased = 0 } = head.states;
-  const does = speed >= 0.1 ? `${rate(speed)} tasks/s`
-    : leased ? `${counted(leased, "task")} running` : ready ? `${counted(ready, "task")} waiting` : "Idle";
-  const needy = [head.need_count > 0 && counted(head.need_count, "queue"), head.level !== "good" && "the cluster"].filter(Boolean);
-  const several = needy.length > 1 || head.need_count > 1;
-  const needs = needy.length ? `${needy.join(" and ")} ${several ? "need" : "needs"} attention` : "no problems";
-  return `${does.slice(0, 1).toUpperCase()}${does.slice(1)}, ${needs}`;
-}
-
-// The queues that need attention, to go there.
-function needy(head) {
-  const { needs, need_count: all } = head;
-  if (!needs.length) return null;
-  const links = needs.map(({ queue: name }, index) => [index ? ", " : ": ", h("a", { class: "link", href: queueAt(name) }, name)]);
-  return [links, all > needs.length && ` and ${all - needs.length} more`];
+function result() {
+  const { text, details = [], level = "" } = page.said ?? {};
+  return h("div", { key: "said", role: "status", class: page.said ? `notice said ${level}` : "unseen" }, page.said && [
+    h("div", {}, h("p", {}, text), details.length > 0 && h("ul", { tabindex: 0 }, details.map((one) => h("li", {}, one)))),
+    h("button", { type: "button", "aria-label": "Close this message", onclick: () => say(null) }, "✕"),
+  ]);
 }
 
 function trouble() {
   const { trouble: error, head, seenAt } = page;
   if (!error) return null;
-  if (error.status) return h("p", { class: "notice bad", role: "alert" }, error.message);
-  const seen = head ? ` The data shown is ${duration(Date.now() - seenAt)} old.` : "";
-  return h("p", { class: "notice bad" }, `${head?.node ?? "This node"} is not responding. Retrying.${seen}`);
+  const seen = page.data ? ` The data shown is ${duration(Date.now() - seenAt)} old.` : "";
+  if (error.status) return h("p", { key: "trouble", class: "notice bad" }, h("span", { role: "alert" }, error.message), seen);
+  return h("p", { key: "trouble", class: "notice bad" }, `${head?.node ?? "This node"} is not responding. Retrying.${seen}`);
+}
+
+function header() {
+  const tab = VIEWS[page.view].tab ?? page.view;
+  const find = (event) => {
+    event.preventDefault();
+    const q = event.target.elements.q.value.trim();
+    if (q && page.view === "search" && q === page.asked.q) moved();
+    else if (q) go(at("search", { q }));
+  };
+  const leave = () => logOut().then(() => forget("You are logged out."), (error) => say({ text: error.message, level: "bad" })).then(draw);
+  return h("header", { key: "header" }, h("b", {}, "taskq"),
+    h("nav", { "aria-label": "Views" }, TABS.map(([path, text]) => h("a", { href: at(path), "aria-current": path === tab && "page" }, text))),
+    h("form", { role: "search", onsubmit: find }, h("input", {
+      type: "search", id: "search", name: "q", value: page.view === "search" ? page.asked.q : "", dir: "auto", maxlength: 500, autocomplete: "off", spellcheck: "false",
+      "aria-label": "Find a task by its id, a tag or any text", "aria-keyshortcuts": "/", placeholder: "Search tags, ids, text",
+    })),
+    page.head?.login && h("button", { type: "button", onclick: leave }, "Log out"));
 }
 
 function draw() {
-  const { head, data, view } = page;
-  if (page.login) return patch(root, [h("main", { key: "login", class: "login" }, login())]);
-  const shown = VIEWS[view];
-  const title = data || view !== "task" ? shown.title(page) : page.asked.id;
-  document.title = `${title ?? "Overview"} · taskq`;
-  const tab = { queue: "queues", task: "", overview: "" }[view] ?? view;
+  const { head, data } = page;
+  if (page.login) {
+    document.title = "Log in · taskq";
+    return patch(root, [h("main", { key: "login", class: "login" }, login())]);
+  }
+  const view = VIEWS[page.view];
+  const title = view.title(page);
+  document.title = plain(`${title ?? "Overview"} · taskq`);
   patch(root, [
     h("a", { class: "skip", href: "#title", onclick: (event) => { event.preventDefault(); document.getElementById("title").focus(); } }, "Skip to content"),
-    h("header", {}, h("b", {}, "taskq"),
-      h("nav", { "aria-label": "Views" }, TABS.map(([path, text]) => h("a", { href: `#/${path}`, "aria-current": view !== "task" && path === tab && "page" }, text))),
-      h("form", { role: "search", onsubmit: search }, h("input", { type: "search", name: "id", "aria-label": "Find a task by its id, or a queue", placeholder: "Task id or queue" })),
-      head?.login && h("button", { type: "button", onclick: async () => { await logOut(); page.login = { said: "You are logged out." }; draw(); } }, "Log out")),
+    header(),
     h("main", { key: "view" },
-      h("div", { class: "top" },
-        h("h1", { id: "title", tabindex: -1 }, title ?? (head ? sentence(head) : "Loading…")),
-        h("p", { class: head?.level === "good" ? "soft" : "warn" }, head && title && [sentence(head), needy(head), ". "], head?.cluster,
-          head && !["", "*"].includes(head.scope) && ` Your key is restricted to the queues ${head.scope}.`),
-        data && shown.acts && h("div", { class: "acts" }, shown.acts(page))),
-      h("p", { key: "said", role: "status", class: page.said ? "notice" : "unseen" }, page.said),
+      h("div", { key: "top", class: "top" },
+        h("h1", { id: "title", tabindex: -1 }, title ?? (head ? headline(page) : "Loading…")),
+        h("div", { key: page.view, class: "acts" }, view.acts?.(page)),
+        h("p", { class: head?.level === "good" ? "soft" : "warn" }, head && title && [headline(page), needy(head), ". "], head?.cluster,
+          head && page.restricted() && ` Your key is restricted to the queues ${own(head.scope)}.`, head?.role === "viewer" && " Your key can only view.")),
+      result(),
       trouble(),
-      head && head.files !== VERSION && h("p", { class: "notice" }, "This node has a different version of the page. ",
+      head && head.files !== VERSION && h("p", { key: "version", class: "notice warn" }, "This node has a different version of the page. ",
         h("button", { type: "button", onclick: () => location.reload() }, "Reload")),
-      data ? shown.draw(page) : !page.trouble && h("p", { class: "empty" }, "Loading…")),
+      view.above?.(page),
+      data ? view.draw(page) : !page.trouble && empty("Loading…")),
   ]);
-  for (const one of document.querySelectorAll("[data-grow]")) one.style.flexGrow = one.dataset.grow;
-}
-
-function search(event) {
-  event.preventDefault();
-  const text = event.target.elements.id.value.trim();
-  if (text) page.go(ID.test(text) ? `#/tasks/${text}` : at("queues", { find: text }));
 }
 
 function login() {
@@ -195,9 +206,18 @@ function login() {
 }
 
 addEventListener("hashchange", () => {
+  const before = page.view;
+  document.querySelector("dialog")?.close();
   moved();
+  // Whoever changed a filter stays in its field.
+  if (page.view === before && document.activeElement.matches("input, select, form button")) return;
   document.getElementById("title")?.focus();
   scrollTo(0, 0);
+});
+addEventListener("keydown", (event) => {
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || page.login || event.target.closest("input:not([type=checkbox]), select, dialog")) return;
+  event.preventDefault();
+  document.getElementById("search").select();
 });
 document.addEventListener("visibilitychange", () => { if (!document.hidden && !page.login) askNow(); });
 moved();

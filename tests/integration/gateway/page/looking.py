@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -10,6 +12,23 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
 WIDE, NARROW = {"width": 1440, "height": 900}, {"width": 390, "height": 844}
+NAMES = ("chromium", "chromium-browser", "google-chrome")
+PROGRAM = next(filter(None, map(shutil.which, NAMES)), None)
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """The browser of this machine, without a window."""
+    from playwright.sync_api import sync_playwright
+
+    # Chromium's sandbox does not work for root.
+    arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=PROGRAM, args=arguments)
+        try:
+            yield browser
+        finally:
+            browser.close()
 
 
 @contextmanager
@@ -29,6 +48,12 @@ def looking(browser: Browser, url: str, **options: Any) -> Iterator[Page]:
         assert not flaws
     finally:
         context.close()
+
+
+def settle(page: Page) -> None:
+    """Waits until the view of the address has its content."""
+    page.locator("main > section, main > .notice.bad").first.wait_for()
+    page.get_by_text("Loading…").first.wait_for(state="detached")
 
 
 def confirm(page: Page, act: str) -> None:

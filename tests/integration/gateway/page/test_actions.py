@@ -91,7 +91,7 @@ def test_a_group_of_failures_is_tried_again(browser: Browser, office: Office) ->
         confirm(page, "Retry")
         page.get_by_text(f"{DEAD} tasks are queued again.").wait_for()
     assert [task.id for task in office.client.dead()] == [other.id]
-    lines = office.audited("RedriveDead")
+    lines = office.audited("ActOnTasks")
     assert {line["who"] for line in lines} == {"boss"}
     assert all(line["client"].startswith("127.0.0.1:") for line in lines)
     assert sum(line["done"] for line in lines) == DEAD

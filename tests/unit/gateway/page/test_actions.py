@@ -8,8 +8,9 @@ import pytest
 
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.actions import PIECE_COUNT, delete, redrive
+from cluster.gateway.page.actions import delete, redrive
 from cluster.gateway.page.asking import Asker
+from cluster.gateway.page.groups import PIECE_COUNT
 from cluster.gateway.page.shared import Shared
 from taskq import AsyncClient
 from taskq.testing import Broker
@@ -66,7 +67,7 @@ async def test_tasks_that_die_later_are_left_alone() -> None:
             broker.advance(5)
             await fail(client, 3, "ValueError: page 8 has no text")
             told = await delete(asker_of(client), asked)
-            assert told == {"done": 2, "refused": [], "after": None}
+            assert told == {"done": 2, "skipped": [], "after": None}
             assert len([task async for task in client.dead()]) == 3
 
 

@@ -39,7 +39,7 @@ def test_nothing_else_is_served(name: str) -> None:
 
 def test_no_text_can_become_markup_or_a_script() -> None:
     assert "unsafe" not in POLICY
-    for path in FOLDER.iterdir():
+    for path in FOLDER.rglob("*.*"):
         text = path.read_text("utf-8")
         # Names of XML and SVG are no addresses that a browser asks.
         addresses = re.sub(r"http://www\.w3\.org/2000/svg", "", text)

@@ -1,6 +1,6 @@
 // Figures, durations and moments as people read them.
 
-import { h } from "./dom.js";
+import { h, own } from "./dom.js";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
@@ -15,6 +15,36 @@ export const count = (value) => whole.format(value);
 export function counted(value, noun, plural = `${noun}s`) {
   return `${NUMBERS[value] ?? count(value)} ${value === 1 ? noun : plural}`;
 }
+
+// A count that may be of a part only: "12", "at least 12".
+export const least = (value, complete) => `${complete ? "" : "at least "}${count(value)}`;
+
+// A count in a table, where a dash stands for none.
+export const figure = (value) => (value ? count(value) : h("span", { class: "soft" }, "–"));
+
+// What the page calls the states of a task.
+export const STATES = { ready: "waiting", scheduled: "scheduled", leased: "running", retrying: "retrying", dead: "dead", completed: "completed", cancelled: "cancelled", expired: "expired" };
+export const ENDED = ["completed", "dead", "cancelled", "expired"];
+
+export const pill = (state) => h("span", { class: `pill ${state}` }, STATES[state] ?? state);
+
+// A user's text in a row. A long one loses its middle, and has all of it as its title.
+export function short(text, most = 60) {
+  const letters = [...text];
+  if (letters.length <= most) return own(text);
+  const end = Math.floor(most / 3);
+  return h("span", { title: own(text) }, own(`${letters.slice(0, most - end - 1).join("")}…${letters.slice(-end).join("")}`));
+}
+
+export const taskName = (task) => (task.name ? own(task.name) : task.id);
+
+export const shortName = (task) => short(task.name || task.id);
+
+// A failure group as one line.
+export const causeOf = ({ error, message }) => own([error, message].filter(Boolean).join(": ") || "no error text");
+
+// Arguments as Python writes them. Each string keeps its place, whatever its direction.
+export const argumentText = (text) => text.replace(/'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"/g, own);
 
 export const rate = (value) => (value > 0 && value < 10 ? fine.format(value) : whole.format(value));
 
@@ -51,6 +81,9 @@ export function moment(ms, now) {
   return h("time", { datetime: date.toISOString(), title: date.toString() }, text);
 }
 
-export const ago = (ms, now) => (ms ? `${duration(Math.max(0, now - ms))} ago` : "–");
+export const ago = (ms, now) => (ms ? `${brief(Math.max(0, now - ms))} ago` : "–");
+
+// "a, b or c"
+export const listed = (words, last) => (words.length > 1 ? `${words.slice(0, -1).join(", ")} ${last} ${words.at(-1)}` : words[0]);
 
 export const upper = (text) => text.slice(0, 1).toUpperCase() + text.slice(1);

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID
 
-from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of
+from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cursor_text, queue_of
 from cluster.gateway.page.survey import Survey
 from taskq.limits import LIST_LIMIT_MAX
 from taskq.messages.flow import ListBlocks, ListLanes, ListLimits
@@ -18,9 +18,10 @@ SEARCHED_PAGES_MAX = 5
 
 async def schedules(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     """A page of the schedules, each with its next three times and last ten runs."""
-    page = await asker.ask(ListSchedules(after=cursor_of(asked.get("after")), limit=PAGE_COUNT))
-    rows = [{**one._asdict(), "recent": list(map(_run, one.recent))} for one in page.schedules]
-    return {"schedules": rows, "after": None if page.after is None else page.after.hex()}
+    question = ListSchedules(after=cursor_of(asked.get("after")), limit=PAGE_COUNT)
+    found, after = await asker.filled(question)
+    rows = [{**one._asdict(), "recent": list(map(_run, one.recent))} for one in found]
+    return {"schedules": rows, "after": cursor_text(after)}
 
 
 def _run(one: ScheduleRun) -> dict[str, Any]:
@@ -33,24 +34,25 @@ async def limits(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     questions = {
         "limits": ListLimits(limit=LIST_LIMIT_MAX),
         "blocks": ListBlocks(limit=LIST_LIMIT_MAX),
-        "lanes": ListLanes(asked.get("queue") or None, limit=LIST_LIMIT_MAX),
+        "lanes": ListLanes(queue_of(asked), limit=LIST_LIMIT_MAX),
     }
     find = asked.get("find", "").lower()
     return {name: await _busiest(asker, question, find) for name, question in questions.items()}
 
 
 async def _busiest(asker: Asker, question: Any, find: str) -> dict[str, Any]:
-    """The rows of a listing that have most waiting tasks."""
-    found = []
+    """The rows that have most waiting tasks, among the `seen` first ones of a listing."""
+    found, seen = [], 0
     for _ in range(SEARCHED_PAGES_MAX):
         rows, after = await asker.ask(question)
+        seen += len(rows)
         found += [row for row in rows if _has(row, find)]
         question = question._replace(after=after)
         if after is None:
             break
     found.sort(key=lambda row: -row.waiting)
     shown = [row._asdict() for row in found[:PAGE_COUNT]]
-    return {"rows": shown, "count": len(found), "complete": question.after is None}
+    return {"rows": shown, "count": len(found), "seen": seen, "complete": question.after is None}
 
 
 def _has(row: tuple[Any, ...], find: str) -> bool:

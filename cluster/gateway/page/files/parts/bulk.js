@@ -1,0 +1,159 @@
+// Actions on tasks: on one, on a selection, or on all that match a filter.
+//
+// For a filter the tasks are counted first, and the question names that count. The action carries
+// the time of the count, so the cluster leaves alone whatever arrives or comes to match after it.
+
+import { act, scan } from "./ask.js";
+import { h, own } from "./dom.js";
+import { examined } from "./scan.js";
+import { causeOf, count, counted, listed, STATES, taskName, upper } from "./words.js";
+
+export const ACTIONS = {
+  redrive: { yes: "Retry", states: ["dead", "cancelled", "expired"], will: "will be queued again, with the retry count reset", done: "queued again" },
+  run_now: { yes: "Run now", states: ["scheduled", "retrying"], will: "will become ready at once", done: "ready to run" },
+  cancel: { yes: "Cancel", states: ["ready", "scheduled", "retrying", "leased"], will: "will be cancelled", done: "cancelled", danger: true },
+  delete: { yes: "Delete", states: ["ready", "scheduled", "retrying", "dead", "completed", "cancelled", "expired"], will: "will be deleted permanently, including the arguments", done: "deleted", danger: true },
+};
+const RUNNING = " A running task is asked to stop, and may still run to completion.";
+
+const when = (text) => new Date(text).toLocaleString("en-GB");
+
+// The conditions of a filter but its state: " of shop.send in queue mail".
+export function conditions({ queue, name, unnamed, tag, since, until, error, message, text }) {
+  return [
+    name && ` of ${own(name)}`, unnamed && " without a name", queue && ` in queue ${queue}`, tag && ` tagged “${own(tag)}”`,
+    since && ` submitted since ${when(since)}`, until && ` submitted before ${when(until)}`,
+    (error ?? message) !== undefined && ` that failed with “${causeOf({ error, message })}”`, text && ` containing “${own(text)}”`,
+  ].filter(Boolean).join("");
+}
+
+// The states in which tasks of a filter can be acted on. Tasks that were cancelled or have expired
+// are retried only if the filter asks for them.
+export function statesOf(action, { state, error, message }) {
+  if (action === "redrive" && !state) return ["dead"];
+  const possible = state ? [state] : (error ?? message) !== undefined ? ["dead", "retrying"] : Object.keys(STATES);
+  return ACTIONS[action].states.filter((one) => possible.includes(one));
+}
+
+// What an action has done so far. It outlives a request that fails, so that a repeat goes on there.
+class Outcome {
+  done = 0;
+  asked = 0; // running tasks that were asked to stop
+  skipped = new Map();
+
+  constructor(action, named) {
+    Object.assign(this, { action, named });
+  }
+
+  add({ done, asked = 0, skipped }) {
+    this.done += done - asked;
+    this.asked += asked;
+    for (const [reason, tasks] of skipped) this.skipped.set(reason, (this.skipped.get(reason) ?? 0) + tasks);
+  }
+
+  get handled() {
+    return [...this.skipped.values()].reduce((sum, one) => sum + one, this.done + this.asked);
+  }
+
+  said(stopped) {
+    const are = (tasks) => `${upper(counted(tasks, "task"))} ${tasks === 1 ? "is" : "are"}`;
+    const rest = this.named - this.handled;
+    const details = [...this.skipped].map(([reason, tasks]) => `${count(tasks)} skipped: ${own(reason)}`);
+    if (rest > 0) details.push(stopped ? `${count(rest)} left unchanged: the action was stopped` : `${count(rest)} skipped: no longer matching`);
+    const text = [(this.done > 0 || !this.asked) && `${are(this.done)} ${ACTIONS[this.action].done}.`, this.asked > 0 && `${are(this.asked)} asked to stop.`];
+    return { text: text.filter(Boolean).join(" "), details, level: details.length ? "warn" : "good" };
+  }
+}
+
+// How the tasks of a filter are counted and changed. Below feature level 3: only groups of dead ones.
+const BY_FILTER = {
+  count: (filter, now, after) => scan("count", { ...filter, after }),
+  act: (action, filter, now, after) => act("tasks", { action, filter, as_of: now, after }),
+};
+const BY_GROUP = {
+  count: (filter, now, after) => scan("group", { ...filter, died_until: now, after }),
+  act: (action, { queue, name = "", error, message }, now, after) => act(action, { group: [name, error, message], queue, until: now, after }),
+};
+
+// Asks whether to act on all tasks that match. `changes` replace parts of the question.
+export function onMatching(page, action, filter, { states = statesOf(action, filter), ...changes } = {}) {
+  const { yes, will, danger } = ACTIONS[action];
+  const way = page.canSearch() ? BY_FILTER : BY_GROUP;
+  const parts = states.map((state) => ({ filter: { ...filter, state }, count: 0, after: null }));
+  const kind = (some) => (some.length > 4 ? "task" : `${listed(some.map((part) => STATES[part.filter.state]), "or")} task`);
+  let now = 0, outcome = null;
+
+  async function prepare({ tell, stopped }) {
+    const all = { count: 0, seen: 0 };
+    tell("Counting…");
+    for (const part of parts) {
+      const before = all.seen;
+      let after = null;
+      do {
+        const found = await way.count(part.filter, now, after);
+        now ||= found.now;
+        part.count += found.count;
+        all.count += found.count;
+        all.seen += found.seen;
+        ({ after } = found);
+        const total = found.total && before + found.total;
+        tell(`Counting: ${count(all.count)} found, ${examined({ seen: all.seen, total })}.`, all.seen, total);
+      } while (after && !stopped());
+      if (stopped()) return {};
+    }
+    outcome = new Outcome(action, all.count);
+    if (!all.count) return { text: `There is no ${kind(parts)}${conditions(filter)}${parts.length > 4 ? " that is not running" : ""}.`, yes: null };
+    const some = parts.filter((part) => part.count);
+    const each = some.length > 1 && ` That is ${listed(some.map((part) => `${count(part.count)} ${STATES[part.filter.state]}`), "and")}.`;
+    return { text: [`${upper(counted(all.count, kind(some)))}${conditions(filter)} ${will}.`, each, some.some((part) => part.filter.state === "leased") && RUNNING] };
+  }
+
+  async function run({ tell, stopped }) {
+    for (const part of parts) {
+      while (part.count && !part.finished) {
+        if (stopped()) return outcome.said(true);
+        tell(`${count(outcome.handled)} of ${count(outcome.named)} done.`, outcome.handled, outcome.named);
+        const told = await way.act(action, part.filter, now, part.after).catch((error) => {
+          throw new Error(outcome.done ? `${error.message} Before that: ${outcome.said(true).text}` : error.message);
+        });
+        outcome.add(told);
+        Object.assign(part, { after: told.after, finished: !told.after });
+      }
+    }
+    return outcome.said(false);
+  }
+
+  const text = `All ${kind(parts)}s${conditions(filter)} ${will}.`;
+  page.confirm({ title: `${yes} these tasks?`, text, yes: action === "cancel" ? "Cancel tasks" : yes, danger, prepare, ...changes }, run);
+}
+
+// Asks whether to act on exactly these tasks, each in the state in which it is shown.
+export function onTasks(page, action, tasks, then = () => {}) {
+  const { yes, will, states, danger } = ACTIONS[action];
+  const chosen = tasks.filter((task) => states.includes(task.state));
+  const single = tasks.length === 1;
+  const others = tasks.length - chosen.length;
+  const otherStates = [...new Set(tasks.filter((task) => !chosen.includes(task)).map((task) => STATES[task.state]))];
+  const text = [
+    single ? `The task ${taskName(tasks[0])} ${will}.` : `${upper(counted(chosen.length, "selected task"))} ${will}.`,
+    chosen.some((task) => task.state === "leased") && RUNNING,
+    others > 0 && ` The other ${others === 1 ? "one is" : `${count(others)} are`} ${listed(otherStates, "or")}, and will not change.`,
+  ];
+  const noun = chosen.length === 1 ? "task" : "tasks";
+  const title = `${yes.replace(/ now$/, "")} ${chosen.length === 1 ? "this" : "these"} ${noun}${action === "run_now" ? " now" : ""}?`;
+  page.confirm({ title, text, yes: action === "cancel" ? `Cancel ${noun}` : yes, danger }, async () => {
+    const outcome = new Outcome(action, chosen.length);
+    outcome.add(await act("tasks", { action, task_ids: chosen.map((task) => task.id) }));
+    if (single && outcome.skipped.size) throw new Error(`${upper([...outcome.skipped.keys()][0])}.`);
+    then();
+    return outcome.said(false);
+  });
+}
+
+// The button for what a task most likely needs.
+export function rowButton(page, task) {
+  const action = { dead: "redrive", retrying: "run_now", scheduled: "run_now" }[task.state];
+  if (!action || !page.may("act")) return null;
+  const { yes } = ACTIONS[action];
+  return h("button", { type: "button", "aria-label": `${yes}: ${taskName(task)}`, onclick: () => onTasks(page, action, [task]) }, yes);
+}

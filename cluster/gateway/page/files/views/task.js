@@ -1,0 +1,129 @@
+// One task: its life as a line of attempts, arguments, result, error, and why it waits.
+
+import { at, go, queueAt } from "../parts/address.js";
+import { act } from "../parts/ask.js";
+import { onTasks } from "../parts/bulk.js";
+import { h, own } from "../parts/dom.js";
+import { empty, facts, link, note } from "../parts/pieces.js";
+import { tagList } from "../parts/task_table.js";
+import { argumentText, count, duration, ENDED, moment, pill, short, size, STATES, taskName, upper } from "../parts/words.js";
+
+// The outcome of an attempt -> how it is drawn, and what is said of it.
+const OUTCOMES = {
+  running: ["running", "has been running"], completed: ["completed", "completed"], cancelled: ["cancelled", "was cancelled"],
+  failed: ["failed", "failed"], timeout: ["failed", "timed out"], lease_expired: ["lost", "lost its lease"], worker_dead: ["lost", "lost its worker"],
+  unknown_task: ["failed", "was refused by a worker that does not know the task"],
+};
+const outcomeOf = ({ outcome }) => OUTCOMES[outcome] ?? ["other", outcome];
+const LEVELS = { dead: "bad", retrying: "warn", completed: "good" };
+
+// A run of a day must leave room to see one of a second.
+const growth = (ms) => Math.max(1, Math.round(10 * Math.log10(10 + Math.max(0, ms))) - 9);
+
+// Waits and runs, one after the other.
+function line(task, now) {
+  const parts = [];
+  let from = task.submitted;
+  for (const one of task.attempts) {
+    parts.push(["", one.started - from], [`run ${outcomeOf(one)[0]}`, (one.ended || now) - one.started]);
+    from = one.ended || now;
+  }
+  const end = task.ended || now;
+  if (end > from || !parts.length) parts.push(["", end - from]);
+  return h("div", { class: "life", "aria-hidden": "true" }, parts.map(([look, ms]) => h("i", { class: look, grow: growth(ms) })));
+}
+
+function story(task, now) {
+  const step = (key, when, look, ...text) => h("li", { key, class: look }, h("span", { class: "soft" }, when ? moment(when, now) : "now"), h("i", {}), h("div", {}, text));
+  const attempt = (one) => {
+    const [look, words] = outcomeOf(one);
+    const worker = one.outcome === "running" && task.worker_name ? own(task.worker_name) : one.worker.slice(0, 12);
+    return step(one.number, one.started, look,
+      `Attempt ${one.number} ${words} ${one.ended ? "after" : "for"} ${duration((one.ended || now) - one.started)}`,
+      one.error && h("small", { class: "bad clamp" }, own(one.line)),
+      (one.error.trim().includes("\n") || one.error.length > 200) && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
+      worker && h("small", { title: one.worker }, `Worker ${worker}`));
+  };
+  const missing = task.attempt - task.attempts.length;
+  return [
+    h("ol", { class: "story" },
+      step("submitted", task.submitted, "", "Submitted"),
+      task.attempts.map(attempt),
+      ENDED.includes(task.state) ? step("end", task.ended, task.state, upper(task.state))
+        : task.state !== "leased" && step("end", 0, task.state, upper(STATES[task.state]), task.due > now && [", due at ", moment(task.due, now)])),
+    missing > 0 && note(`${count(task.attempts.length)} of ${count(task.attempt)} attempts are shown. Only the latest are kept, and none that a worker released.`),
+  ];
+}
+
+function acts(page) {
+  const { task } = page.data;
+  const button = (text, onclick, look) => h("button", { key: text, type: "button", class: look, onclick }, text);
+  const ask = (yes, name, question, said, then = () => {}) => button(yes, () => page.confirm({ yes, ...question }, async () => {
+    const told = await act(name, { task: task.id });
+    then();
+    return typeof said === "function" ? said(told) : said;
+  }), question.danger ? "danger" : "main");
+  const leave = () => go(queueAt(task.queue, { state: task.state }));
+  if (task.state === "dead") {
+    return page.may("act") && [
+      ask("Retry", "redrive", { title: "Retry this task?", text: "It will be queued again, with its retry count reset." }, "The task is queued again."),
+      ask("Delete", "delete", { title: "Delete this task?", text: "It will be deleted permanently, including its arguments.", danger: true }, "The task is deleted.", leave),
+    ];
+  }
+  const newer = page.may("act") && page.canSearch();
+  if (ENDED.includes(task.state)) {
+    return newer && [
+      task.state !== "completed" && task.arguments !== null && button("Retry", () => onTasks(page, "redrive", [task]), "main"),
+      button("Delete", () => onTasks(page, "delete", [task], leave), "danger"),
+    ];
+  }
+  const text = task.state === "leased" ? "Its worker is asked to stop. The function may still run to completion." : "It will not run. If it has started by then, its worker is asked to stop.";
+  return [
+    newer && ["scheduled", "retrying"].includes(task.state) && button("Run now", () => onTasks(page, "run_now", [task]), "main"),
+    page.may("produce") && ask("Cancel task", "cancel", { title: "Cancel this task?", text, danger: true },
+      (told) => (told.requested ? "The worker is asked to stop." : `The task is ${STATES[told.state]}.`)),
+  ];
+}
+
+function term(name, value) {
+  if (["unique_for", "debounce", "debounce_max"].includes(name)) return duration(1000 * value);
+  if (name === "tags") return tagList(value);
+  if (value === true) return "yes";
+  if (!["lane", "limits"].includes(name)) return own(String(value));
+  return [value].flat().map((find, index) => [index > 0 && ", ", link(at("limits", { find }), own(find))]);
+}
+
+function block(title, text, none, cut) {
+  return h("section", { key: title, class: "w6" }, h("h2", {}, title, cut && h("span", {}, `the beginning of ${size(cut)}`)),
+    text ? h("pre", { tabindex: 0 }, text) : empty(none));
+}
+
+function summary(one) {
+  const took = one.state === "completed" && `It took ${duration(one.ended - one.submitted)} from submission to completion.`;
+  const level = LEVELS[one.state] ?? (one.why_level === "good" ? "" : one.why_level);
+  return h("p", { key: "why", class: `notice ${level}` }, pill(one.state), one.why || own(one.reason) || took, one.cancel_requested && " Cancellation was requested.");
+}
+
+export const task = {
+  tab: "tasks",
+  title: (page) => (page.data ? taskName(page.data.task) : own(page.asked.id)),
+  acts: (page) => page.data && acts(page),
+  draw(page) {
+    const { task: one, now } = page.data;
+    const ended = ENDED.includes(one.state);
+    const gone = one.arguments === null && one.size > 0 ? "Not kept after the task has finished. The option keep_args keeps them." : "None.";
+    const details = [
+      ["Queue", link(queueAt(one.queue), short(one.queue))], ["Priority", one.priority], ["Retries", `${count(one.retries)} of ${count(one.max_retries)}`],
+      ["Arguments", size(one.size)], ["Id", h("code", {}, one.id)],
+      ...Object.entries(one.terms).map(([name, value]) => [upper(name.replaceAll("_", " ")), term(name, value)]),
+      ...Object.entries(one.headers).map(([name, value]) => [own(name), own(value)]),
+    ];
+    return [
+      summary(one),
+      h("section", { key: "timeline" }, h("h2", {}, "Timeline", h("span", {}, duration((ended ? one.ended : now) - one.submitted))), line(one, now), story(one, now)),
+      block("Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),
+      block("Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ended ? "None." : "None yet.", one.result_cut && one.result_size),
+      h("section", { key: "details" }, h("h2", {}, "Details"), facts(details, "words")),
+    ];
+  },
+};

@@ -1,0 +1,54 @@
+// Workers: how busy they are, and what they run.
+
+import { at, taskAt } from "../parts/address.js";
+import { actButton } from "../parts/dialog.js";
+import { h, own } from "../parts/dom.js";
+import { note, nothing, pager, table } from "../parts/pieces.js";
+import { brief, count, duration, figure, least, short, size } from "../parts/words.js";
+
+const COLUMNS = [["Worker"], ["Running", "wide"], ["Busy", "num"], ["Failed", "num wide"], ["CPU", "num widest"], ["Memory", "num wide"], ["Last seen", "num widest"], ["Uptime", "num wide"]];
+
+function running(worker, now) {
+  const rest = worker.leased - worker.running.length;
+  if (!worker.leased) return h("span", { class: "soft" }, "nothing");
+  return h("ul", {}, worker.running.map((task) => h("li", { key: task.id },
+    h("a", { href: taskAt(task.id) }, short(task.name || task.id, 30)), " ", h("span", { class: "soft" }, `for ${brief(now - task.started)}`))),
+  rest > 0 && h("li", { class: "soft" }, `${count(rest)} ${worker.running.length ? "more" : "in all"}`));
+}
+
+function stopButton(page, one, name) {
+  const ask = { yes: "Stop", about: name, danger: true, text: "It claims no more tasks, finishes those that it is running, and exits. A supervisor may start it again." };
+  return !one.stopping && actButton(page, ask, "stop_worker", { worker_id: one.id }, `${name} is stopping.`);
+}
+
+function row(page, one, stops) {
+  const { now } = page.head;
+  const name = own(one.name) || one.id;
+  const more = one.queue_count - one.queues.length;
+  const queues = `${one.queues.join(", ")}${more > 0 ? ` and ${count(more)} more` : ""}`;
+  return h("tr", { key: one.id },
+    h("th", { scope: "row" }, short(one.name, 40) || one.id, " ", one.stopping && h("span", { class: "pill stopping" }, "stopping"),
+      h("small", { class: "clamp", title: one.id }, [one.name && one.id.slice(0, 12), queues].filter(Boolean).join(" · ")),
+      one.leased > 0 && h("small", { class: "narrow" }, running(one, now))),
+    h("td", { class: "wide" }, running(one, now)),
+    h("td", { class: "num" }, `${count(one.leased)} of ${count(one.concurrency)}`),
+    h("td", { class: "num wide" }, one.failed ? least(one.failed, page.data.complete) : page.data.complete ? figure(0) : h("span", { class: "soft" }, "unknown")),
+    h("td", { class: "num widest" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
+    h("td", { class: "num wide" }, one.memory === null ? figure(0) : size(one.memory)),
+    h("td", { class: "num widest" }, `${duration(one.seen)} ago`),
+    h("td", { class: "num wide" }, brief(now - one.since)),
+    stops && h("td", { class: "act" }, stopButton(page, one, name)));
+}
+
+export const workers = {
+  title: () => "Workers",
+  draw(page) {
+    const { workers: found, after, seen, complete } = page.data;
+    const stops = page.may("act") && page.canSearch();
+    return h("section", {},
+      h("h2", {}, "Workers", h("span", {}, count(page.head.workers))),
+      found.length ? table([...COLUMNS, stops && [""]], found.map((one) => row(page, one, stops))) : nothing(page, after, "No workers are connected."),
+      found.length > 0 && h("div", { class: "wide" }, note("Failed: dead and retrying tasks that the worker ran last", complete ? "." : `, among ${count(seen)} that were examined.`)),
+      pager(page, after, (next) => at("workers", { after: next })));
+  },
+};

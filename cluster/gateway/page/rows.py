@@ -1,0 +1,54 @@
+"""Tasks as rows of tables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from taskq.client.forms import PAGE, converted
+from taskq.functions.shown_arguments import shown_arguments
+from taskq.messages.search import TaskRow
+from taskq.results import Attempt, TaskDetails, TaskView
+from taskq.terms import read_tags
+
+LINE_LENGTH_MAX = 500
+_FIELDS = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
+
+
+def brief(view: TaskView) -> dict[str, Any]:
+    """A task of a listing."""
+    error = error_line(view.attempts[-1]) if view.attempts else ""
+    found = converted(view, PAGE)
+    return {name: found[name] for name in _FIELDS} | {"error": error or _line(view.reason)}
+
+
+def error_line(run: Attempt) -> str:
+    """The last line of a run's error."""
+    return _line(run.error.rstrip().rpartition("\n")[2])
+
+
+def search_row(row: TaskRow) -> dict[str, Any]:
+    """A task that a search found, with its tags and the beginning of its arguments."""
+    found = converted(row, PAGE)
+    text = None if row.payload is None else shown_arguments(row.payload, row.size, row.headers)
+    return {name: found[name] for name in (*_FIELDS, "tags", "due", "cancel_requested")} | {
+        "error": _line(row.reason),
+        "arguments": text and _line(text),
+        "arguments_hidden": row.payload_hidden,
+    }
+
+
+def described_row(details: TaskDetails) -> dict[str, Any]:
+    """The same row, of a task that was asked for by its id."""
+    view = details.tasks[0]
+    shared = {name: getattr(view, name) for name in TaskRow._fields if name in TaskView._fields}
+    row = TaskRow(
+        **shared | {"reason": view.reason or details.causes[0].error},
+        tags=read_tags(details.terms.get("tags", "")),
+        payload=details.payload,
+        payload_hidden=details.payload_hidden,
+    )
+    return search_row(row)
+
+
+def _line(text: str) -> str:
+    return text if len(text) <= LINE_LENGTH_MAX else f"{text[:LINE_LENGTH_MAX]}..."

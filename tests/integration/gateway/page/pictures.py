@@ -1,0 +1,146 @@
+"""Takes pictures of the page, to look at them after a change.
+
+    python -m tests.integration.gateway.page.pictures FOLDER [SCENE ...] [--dark]
+
+stages each scene of `scenes.py` on a node of its own, and writes every view at 390 and at 1,440
+pixels into FOLDER, with contact sheets. The scene `docs` writes the pictures of the manual.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+import time
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from PIL import Image
+
+import taskq
+from tests.integration.gateway.page.looking import NARROW, WIDE, chromium, looking, settle
+from tests.integration.gateway.page.scenes import SCENES, call, failing
+from tests.integration.gateway.page.stage import bad_day, held_back, staged, working
+from tests.integration.gateway.rest_node import rest_node
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
+
+TABS = ("tasks", "queues", "names", "failures", "schedules", "limits", "workers", "cluster")
+SETTINGS = {"broker.max_batch_claim": 1_000}
+# Width of a view -> views on a contact sheet, its columns, and the height that each one gets.
+SHEETS = {390: (5, 5, 1_300), 1_440: (4, 2, 1_000)}
+
+
+def addresses(client: taskq.Client, sought: str) -> dict[str, str]:
+    """Name -> address of each view, with one task in each of several states."""
+    found = {"overview": "#/", "search": f"#/search?q={quote(sought)}"}
+    found |= {name: f"#/{name}" for name in TABS}
+    for state in ("dead", "retrying", "leased", "completed"):
+        for task in client.tasks(state=state, newest=True, limit=1):
+            found[f"task-{state}"] = f"#/tasks/{task.id}"
+            found.setdefault("queue", f"#/queues/{task.queue}?state={state}")
+    return found
+
+
+def visit(page: Page, url: str, views: dict[str, str]) -> Iterator[str]:
+    """Shows each view, then a question and its result, and yields the name of each."""
+    for name, address in views.items():
+        page.goto(url + address)
+        settle(page)
+        yield name
+    if "task-dead" in views:
+        page.goto(f"{url}#/failures")
+        page.get_by_role("button", name="Delete:").first.click()
+        page.locator("dialog button.danger:enabled").wait_for()
+        yield "question"
+
+
+def shoot(browser: Browser, scene: str, folder: Path, scheme: str) -> None:
+    with (
+        tempfile.TemporaryDirectory() as data,
+        rest_node(Path(data), SETTINGS) as (node, _),
+        taskq.Client(f"taskq://{node.served['broker']}") as client,
+    ):
+        views = addresses(client, SCENES[scene](client))
+        url = f"http://{node.served['rest']}/"
+        for viewport in (WIDE, NARROW):
+            width, paths = viewport["width"], []
+            with looking(browser, url, viewport=viewport, color_scheme=scheme) as page:
+                for name in visit(page, url, views):
+                    paths.append(folder / f"{scene}-{width}-{name}.png")
+                    page.screenshot(path=paths[-1], full_page=name != "question")
+                    if page.evaluate("document.documentElement.scrollWidth") > width:
+                        print(f"{paths[-1]} is wider than the window")  # noqa: T201
+            write_sheets(paths, width, folder / f"sheet-{scene}-{width}")
+
+
+def write_sheets(paths: list[Path], width: int, stem: Path) -> None:
+    count, columns, height = SHEETS[width]
+    rest = iter(paths)
+    for number, some in enumerate(iter(lambda: list(islice(rest, count)), []), 1):
+        rows = -(-len(some) // columns)
+        sheet = Image.new("RGB", (columns * (width + 10), rows * (height + 10)), "grey")
+        for place, path in enumerate(some):
+            with Image.open(path) as picture:
+                corner = (place % columns * (width + 10), place // columns * (height + 10))
+                sheet.paste(picture.crop((0, 0, width, min(height, picture.height))), corner)
+        sheet.save(f"{stem}-{number}.png")
+
+
+def for_docs(browser: Browser, folder: Path) -> None:
+    """Three nodes and a worker on a bad day."""
+    with (
+        tempfile.TemporaryDirectory() as data,
+        staged(Path(data)) as stage,
+        working(stage.cluster, Path(data)),
+        taskq.Client(stage.cluster.url) as client,
+    ):
+        url = stage.pages["n1"]
+        bad_day(stage.cluster.url)
+        held_back(url)
+        with looking(browser, url) as page:
+            for number in range(600):  # for the plots
+                client.submit("orders", name="shop.confirm", **call(number))
+                time.sleep(0.03 + number // 40 % 3 / 100)
+            page.screenshot(path=folder / "page.png", full_page=True)
+            page.goto(f"{url}#/limits")
+            settle(page)
+            page.screenshot(path=folder / "limits.png")
+    with (
+        tempfile.TemporaryDirectory() as data,
+        rest_node(Path(data), SETTINGS) as (node, _),
+        taskq.Client(f"taskq://{node.served['broker']}") as client,
+    ):
+        views = addresses(client, failing(client))
+        url = f"http://{node.served['rest']}/"
+        with looking(browser, url + views["task-dead"]) as page:
+            page.get_by_text("Traceback", exact=True).click()
+            page.screenshot(path=folder / "task.png")
+            page.goto(f"{url}#/tasks?queue=payments&state=dead")
+            for place in (0, 2):
+                page.locator("tbody").get_by_role("checkbox").nth(place).check()
+            page.screenshot(path=folder / "tasks.png")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("scenes", nargs="*", help=f"{', '.join(SCENES)}; or docs")
+    parser.add_argument("--dark", action="store_true", help="use the dark colour scheme")
+    given = parser.parse_args()
+    if unknown := set(given.scenes) - {*SCENES, "docs"}:
+        parser.error(f"unknown scene: {', '.join(sorted(unknown))}")
+    given.folder.mkdir(parents=True, exist_ok=True)
+    with chromium() as browser:
+        for scene in given.scenes or SCENES:
+            if scene == "docs":
+                for_docs(browser, given.folder)
+            else:
+                shoot(browser, scene, given.folder, "dark" if given.dark else "light")
+
+
+if __name__ == "__main__":
+    main()
