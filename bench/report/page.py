@@ -16,6 +16,7 @@ RESTART_GOAL_SECS = 5
 LISTING_GOAL_MS = 50
 # The rate of the port for clients with an idle gateway, as part of that without one.
 IDLE_GOAL = 0.97
+TENANTS_GOAL = 2
 # Against plain tasks: the rate of tasks in lanes, and the cost beside tasks that are held back.
 LANES_GOAL = 0.7
 HELD_GOAL = 1.2
@@ -30,6 +31,7 @@ def page(found: Mapping[str, str]) -> str:
     lines = [
         *_peers(rows.get("peers", ())),
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
+        *map(_tenants, rows.get("tenants", ())),
         *map(_stalls, rows.get("stalls", ())),
         *map(_before, rows.get("before", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
@@ -172,6 +174,17 @@ def _others(backup: Row, listing: Row, workers: Row, rest: Row) -> list[str]:
             rest["commit"],
         ),
     ]
+
+
+def _tenants(row: Row) -> str:
+    return line(
+        "`python -m bench.tenants`",
+        f"p99 of a tenant's REST requests: {row['alone_p99_ms']:.1f} ms alone,"
+        f" {row['beside_p99_ms']:.1f} ms beside one with 800 waiting calls, dead webhook receivers"
+        f" and the largest bodies ({row['noisy_mib_per_sec']:.0f} MiB/s): {row['ratio']:.2f} x",
+        goal(f"{TENANTS_GOAL} x", row["ratio"] <= TENANTS_GOAL),
+        row["commit"],
+    )
 
 
 def _stalls(row: Row) -> str:
