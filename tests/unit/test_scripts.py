@@ -154,6 +154,10 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     twins = Twins()
     twins.submit(unique="k")
     twins.submit(unique="k", debounce_ms=1, lane="a")
+    # Only a webhook's delivery dies without a run.
+    monkeypatch.setattr(ending, "move", seen.move)
+    told = twins.fill(2, notify="https://example.org/")
+    twins.do(commands.Configure({"queue_depth_threshold": 1}), *map(commands.CancelTask, told))
     legal = {(origin, to) for origin, targets in MOVES.items() for to in targets}
     assert seen.moves == legal
     every = {(origin, to.value) for origin in MOVES for to in TaskState}

@@ -27,8 +27,8 @@ from cluster.gateway.webhooks.sender import (
     Declined,
     Gone,
     NotDelivered,
+    Resolver,
     Sender,
-    addresses_of,
     new_transport,
 )
 from taskq.client.leases.held import Holding
@@ -66,7 +66,7 @@ class WebhookDispatcher:
             "content-type": "application/json",
             "user-agent": f"taskq/{context.settings.version}",
         }
-        self._sender = Sender(settings, addresses_of, new_transport())
+        self._sender = Sender(settings, Resolver(), new_transport())
         self._client = NodeClient(context.broker, GATEWAY)
         name = f"webhooks@{context.settings.node_id}"
         link = SessionLink(self._client, name, settings.concurrency, HEARTBEAT_SECS, LEASE_SECS)

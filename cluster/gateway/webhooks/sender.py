@@ -8,7 +8,6 @@ the body of the answer is not read.
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -20,6 +19,7 @@ import httpx
 
 from cluster.config.webhooks import Origin, Webhooks
 from cluster.gateway.webhooks.guard import Destination, Guard
+from taskq.client.network.names import Place, look_up
 
 Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 
@@ -46,11 +46,26 @@ class Gone(Exception):
     """The receiver wants no further attempt."""
 
 
-async def addresses_of(origin: Origin) -> list[str]:
-    """As the system resolves the host, the best first. Raises OSError."""
-    loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(origin.host, origin.port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(place[0]) for *_, place in found))
+class Resolver:
+    """Asks the system for addresses. Each look-up has a thread of its own and is shared by all who
+    wait for that host, so a name server that hangs delays only its own hosts."""
+
+    def __init__(self) -> None:
+        self._under_way: dict[str, asyncio.Task[list[Place]]] = {}
+
+    async def __call__(self, origin: Origin) -> list[str]:
+        """The best first. Raises OSError."""
+        host = origin.host
+        if host not in self._under_way:
+            self._under_way[host] = asyncio.create_task(look_up(host, origin.port))
+            self._under_way[host].add_done_callback(lambda _: self._ended(host))
+        places = await asyncio.shield(self._under_way[host])
+        return list(dict.fromkeys(str(place[0]) for _, place in places))
+
+    def _ended(self, host: str) -> None:
+        task = self._under_way.pop(host)
+        if not task.cancelled():
+            task.exception()  # retrieved here, in case all who waited have given up
 
 
 def new_transport() -> httpx.AsyncBaseTransport:

@@ -9,6 +9,7 @@
                                                        +--fail for good, expiries, unknown--> DEAD
     DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
     READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
+    READY --a webhook's delivery is beyond the bound of its receiver--> DEAD.
     LEASED with a wanted cancellation --any end but completion--> CANCELLED.
 
 `move` is the only way to change a task's state; it keeps the counts true.
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 MOVES: dict[int, frozenset[int]] = {
     NEW: frozenset({SCHEDULED, READY}),
     SCHEDULED: frozenset({READY, CANCELLED, EXPIRED}),
-    READY: frozenset({SCHEDULED, LEASED, CANCELLED, EXPIRED}),
+    READY: frozenset({SCHEDULED, LEASED, DEAD, CANCELLED, EXPIRED}),
     LEASED: frozenset({READY, SCHEDULED, RETRYING, COMPLETED, DEAD, CANCELLED}),
     RETRYING: frozenset({READY, CANCELLED, EXPIRED}),
     DEAD: frozenset({READY}),

@@ -16,12 +16,12 @@ from tests.integration.config.live_node import PATIENCE_SECS
 
 
 class Received(NamedTuple):
-    """A request that waits for a status in `answer`."""
+    """A request that waits for a status in `answer`, or for a status and headers."""
 
     path: str
     headers: Message
     body: bytes
-    answer: SimpleQueue[int]
+    answer: SimpleQueue[int | tuple[int, dict[str, str]]]
 
     @property
     def event(self) -> dict[str, Any]:
@@ -49,7 +49,11 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.seen.append(found)
         self.server.new.put(found)
         with suppress(OSError):  # the sender has given up
-            self.send_response_only(found.answer.get())
+            answer = found.answer.get()
+            status, headers = (answer, {}) if isinstance(answer, int) else answer
+            self.send_response_only(status)
+            for name, value in headers.items():
+                self.send_header(name, value)
             self.end_headers()
 
 

@@ -116,8 +116,8 @@ def test_a_delivery_outlives_its_node(tmp_path: Path) -> None:
             client.submit("orders", notify=url).cancel()
             receiver.take(503)
             receiver.take(None)
-            (busy,) = (one for one in client.workers() if one.leased)
-            cluster.kill(busy.name.removeprefix("webhooks@"))
+            (busy,) = client.explain(one.id for one in client.tasks(queue=WEBHOOK_QUEUE))
+            cluster.kill(busy.worker_name.removeprefix("webhooks@"))
             receiver.take()
             until(lambda: client.stats().states["completed"] == 1, "it is delivered")
         assert len({(one.headers["webhook-id"], one.body) for one in receiver.seen}) == 1

@@ -156,8 +156,8 @@ def four(tmp_path: Path) -> Iterator[Four]:
 def test_long_runs_outlast_the_leader(tmp_path: Path) -> None:
     with busy(tmp_path, 3) as four:
         time.sleep(LEASE_SECS + 2)
-        busy_names = {worker.name for worker in four.client.workers() if worker.leased}
-        spare = "n3" if "webhooks@n2" in busy_names else "n2"
+        (delivery,) = four.client.explain([four.ids["webhooks"]])
+        spare = "n3" if delivery.worker_name == "webhooks@n2" else "n2"
         if asyncio.run(four.cluster.leader()) != spare:
             four.client.call(TransferLeadership(spare))
             until(lambda: asyncio.run(four.cluster.leader()) == spare)
@@ -197,7 +197,7 @@ def test_a_stalled_process_loses_its_leases_and_registers_again(four: Four) -> N
             process.send_signal(signal.SIGCONT)
     four.expect_stops(*KINDS)
     four.accept(*KINDS)
-    assert four.registered() == set(KINDS)
+    assert four.registered() == set(PROGRAMS)
     four.finish(*KINDS)
     # A claim that waited may have got the task during the stall. That lease has expired, too.
     four.expect("COMPLETED", None, *KINDS)
@@ -227,7 +227,7 @@ def test_nothing_is_started_after_a_stop_began(four: Four) -> None:
         assert four.programs[kind].wait(PATIENCE) == 0
     four.expect("COMPLETED", 1, "worker", "celery")
     four.expect("READY", 0, "grpc")  # a stream that ends releases its tasks
-    assert four.registered() == {"webhooks"}
+    assert not four.registered()
     four.ids |= late
     four.expect("READY", 0, *PROGRAMS)
 
