@@ -83,6 +83,52 @@ tests:
               summary: Tasks wait in taskq, and there is no worker
               description: "Check that the workers have started: taskq workers, kubectl get pods."
 
+  - name: a gateway that is down, one that keeps restarting, and webhooks that pile up
+    interval: 1m
+    input_series:
+      - series: tq_gateway_up{namespace="taskq",pod="taskq-0"}
+        values: 0x15
+      - series: tq_gateway_up{namespace="taskq",pod="taskq-1"}
+        values: 1x13 0 1
+      - series: tq_gateway_restarts_total{namespace="taskq",pod="taskq-0",reason="exited"}
+        values: 0x5 1x10
+      - series: tq_gateway_restarts_total{namespace="taskq",pod="taskq-1",reason="exited"}
+        values: 0x5 2x10
+      - series: tq_gateway_restarts_total{namespace="taskq",pod="taskq-1",reason="frozen"}
+        values: 0x5 1x10
+      - series: tq_webhook_overflows_total{namespace="taskq",pod="taskq-0"}
+        values: 0x12 7x3
+      - series: tq_tasks_by_state{namespace="taskq",pod="taskq-0",state="ready"}
+        values: 5x15
+      - series: tq_webhook_deliveries{namespace="taskq",pod="taskq-0",state="ready"}
+        values: 5x15
+      - series: tq_workers_connected{namespace="taskq",pod="taskq-0"}
+        values: 0x15
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TaskqGatewayDown
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, pod: taskq-0}
+            exp_annotations:
+              summary: The gateway of taskq-0 does not respond
+              description: This node serves no REST, gRPC or page, and sends no webhooks. See its log.
+      - eval_time: 14m
+        alertname: TaskqGatewayRestarts
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, pod: taskq-1}
+            exp_annotations:
+              summary: The gateway of taskq-1 keeps freezing or exiting
+              description: See the node's log, and check whether the pod runs out of memory.
+      - eval_time: 14m
+        alertname: TaskqWebhooksOverflow
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: Webhooks of taskq in taskq become dead letters unsent
+              description: A receiver is down or too slow. The leader's log names it.
+      - eval_time: 14m
+        alertname: TaskqNobodyWorks
+
   - name: a disk that will be full in three hours, and one that will not
     interval: 1m
     input_series:

@@ -192,6 +192,7 @@ def test_a_stalled_process_loses_its_leases_and_registers_again(four: Four) -> N
         process.send_signal(signal.SIGSTOP)
     try:
         until(lambda: not four.registered())
+        until(lambda: four.client.status(four.ids["webhooks"]).attempts[0].outcome != "running")
     finally:
         for process in stalled:
             process.send_signal(signal.SIGCONT)

@@ -102,6 +102,21 @@ spec:
           annotations:
             summary: "{{ $labels.pod }} of taskq refuses connections"
             description: The node has reached broker.max_connections.
+        - alert: TaskqGatewayDown
+          expr: tq_gateway_up == 0
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: The gateway of {{ $labels.pod }} does not respond
+            description: This node serves no REST, gRPC or page, and sends no webhooks. See its log.
+        - alert: TaskqGatewayRestarts
+          expr: sum without (reason) (increase(tq_gateway_restarts_total[30m])) > 2.5
+          labels:
+            severity: warning
+          annotations:
+            summary: The gateway of {{ $labels.pod }} keeps freezing or exiting
+            description: See the node's log, and check whether the pod runs out of memory.
         - alert: TaskqCertificateEnds
           expr: min by (namespace, pod) (tq_certificate_expiry_seconds) - time() < 7 * 86400
           for: 1h
@@ -123,9 +138,12 @@ spec:
           annotations:
             summary: Leases of taskq in {{ $labels.namespace }} are overdue and have not been reclaimed
             description: This is a bug. Please report it with the logs of all nodes.
+        # Webhooks need no worker. Version 0.2.0 does not export their number.
         - alert: TaskqNobodyWorks
           expr: >-
-            last_over_time(max by (namespace) (tq_tasks_by_state{state="ready"})[2m:15s]) > 0
+            last_over_time(max by (namespace) (
+            tq_tasks_by_state{state="ready"} - tq_webhook_deliveries{state="ready"}
+            or tq_tasks_by_state{state="ready"})[2m:15s]) > 0
             and last_over_time(max by (namespace) (tq_workers_connected)[2m:15s]) == 0
           for: 10m
           labels:
@@ -162,6 +180,14 @@ spec:
           annotations:
             summary: Tasks of taskq in {{ $labels.namespace }} have failed permanently
             description: "Inspect them with taskq dead list, and retry them with taskq dead redrive."
+        # Each node counts these for itself, while it leads.
+        - alert: TaskqWebhooksOverflow
+          expr: sum by (namespace) (increase(tq_webhook_overflows_total[15m])) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Webhooks of taskq in {{ $labels.namespace }} become dead letters unsent
+            description: A receiver is down or too slow. The leader's log names it.
     - name: taskq-flow
       rules:
         - alert: TaskqScheduleLate
