@@ -28,6 +28,9 @@ from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
 from taskq.client.features.schedules import AsyncSchedule, AsyncSchedules, Schedule, Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.leases.heartbeats import WorkerLost
+from taskq.client.operations.actions import ActionResult, Actions, AsyncActions
+from taskq.client.operations.search import FoundTask, TaskCount
+from taskq.client.operations.task_names import TaskNames, TaskNameStatus
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
     CancelStatus,
@@ -68,7 +71,10 @@ from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.worker import Worker
 
 __all__ = [
+    "ActionResult",
+    "Actions",
     "App",
+    "AsyncActions",
     "AsyncBlocks",
     "AsyncClient",
     "AsyncHandle",
@@ -89,6 +95,7 @@ __all__ = [
     "ErrorCode",
     "Failure",
     "Failures",
+    "FoundTask",
     "Handle",
     "HeartbeatReply",
     "InvalidRequest",
@@ -125,10 +132,13 @@ __all__ = [
     "TaskAttempt",
     "TaskCancelled",
     "TaskContext",
+    "TaskCount",
     "TaskError",
     "TaskExpired",
     "TaskFailed",
     "TaskHandle",
+    "TaskNameStatus",
+    "TaskNames",
     "TaskSpec",
     "TaskState",
     "TaskStatus",

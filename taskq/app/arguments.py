@@ -150,12 +150,16 @@ class Arguments:
             return function(**values)
         return function(*bound.args, **bound.kwargs)
 
+    def takes(self, name: object) -> bool:
+        """Whether the function takes an argument of this name."""
+        takes_any = any(one.kind is one.VAR_KEYWORD for one in self.parameters.values())
+        return name in self.parameters or (takes_any and isinstance(name, str))
+
     def check_name(self, option: str, name: object) -> None:
         """Raises ValueError if the function takes no argument of this name."""
         if self._signature is None:
             raise ValueError(f"{option}: the function's arguments are not known here; pass a value")
-        takes_any = any(one.kind is one.VAR_KEYWORD for one in self.parameters.values())
-        if name not in self.parameters and not (takes_any and isinstance(name, str)):
+        if not self.takes(name):
             known = ", ".join(self.parameters) or "none"
             raise ValueError(
                 f"{option}: the function has no argument {name!r} (it has {known}); a fixed value "

@@ -9,6 +9,7 @@ from typing import Any, Final
 from taskq.app.arguments import Arguments
 from taskq.app.keys import Keys, LaneArgument, check_keys
 from taskq.app.options import CallOptions, part_ms
+from taskq.app.tags import as_list, check_names, fixed_tags
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
@@ -40,7 +41,7 @@ _DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
 # These go into a spec only if its call has a unique key, or a lane.
 _OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
 # These go into a spec as they are.
-_DIRECT = {"queue", *OPTIONS} - {"headers", *_OF_UNIQUE, *_OF_LANE}
+_DIRECT = {"queue", *OPTIONS} - {"headers", "tags", *_OF_UNIQUE, *_OF_LANE}
 
 
 class GivenOptions:
@@ -54,6 +55,7 @@ class GivenOptions:
         self.queue: str = given["queue"]
         self.headers: Mapping[str, str] = given.get("headers") or {}
         self.unique, self.lane = given.get("unique"), given.get("lane")
+        self.tags = as_list(given.get("tags"))
 
     @staticmethod
     def of_decorator(given: Mapping[str, Any]) -> GivenOptions:
@@ -63,13 +65,18 @@ class GivenOptions:
         kept = {name: given[name] for name in names if given[name] is not _CALL[name].default}
         return GivenOptions(kept | {"queue": given["queue"]})
 
-    def of_function(self, arguments: Arguments) -> GivenOptions:
-        """As `App.task` means them: there, a string in `unique` and `lane` names an argument."""
+    def of_function(self, title: str, arguments: Arguments) -> GivenOptions:
+        """As `App.task` means them: there, a string in `unique`, `lane` and `tags` names an
+        argument. Raises ValueError."""
+        try:
+            given = {**self._given, "tags": check_names(self.tags, arguments)}
+        except ValueError as error:
+            raise ValueError(f"{title}: {error}") from None
         if not arguments.parameters:
-            return self
+            return GivenOptions(given)
         unique = [self.unique] if isinstance(self.unique, str) else self.unique
         lane = LaneArgument(self.lane) if isinstance(self.lane, str) else self.lane
-        return GivenOptions({**self._given, "unique": unique, "lane": lane})
+        return GivenOptions({**given, "unique": unique, "lane": lane})
 
     def changed(self, options: Mapping[str, Any], title: str) -> GivenOptions:
         """With other values. Raises TypeError or ValueError."""
@@ -81,6 +88,8 @@ class GivenOptions:
             )
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None
+        if changes.get("tags") is not None:
+            changes["tags"] = self.tags + as_list(changes["tags"])
         cleared = [name for name, value in changes.items() if value is None]
         dropped = {other: None for name in cleared for other in _DEPENDENTS.get(name, ())}
         return GivenOptions({**self._given, **dropped, **changes})
@@ -96,6 +105,9 @@ class GivenOptions:
                 # Those that depend on a call are not known yet.
                 key = self.unique if isinstance(self.unique, str) else "key"
                 self._set_keys(spec, key, self.lane if isinstance(self.lane, str) else "lane")
+            if self.tags:
+                hidden = bool(self._given.get("hide_args"))
+                spec.tags = fixed_tags(self.tags, arguments, hidden=hidden)
             spec.command()
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None

@@ -96,7 +96,7 @@ class Keys:
         if isinstance(unique, str):
             return unique
         if callable(unique):
-            value = json_data(sets_as_lists(self._call(unique)), "unique: its value")
+            value = json_data(sets_as_lists(self.call(unique)), "unique: its value")
             if value is None:
                 return None
             text = text_of(value)
@@ -114,11 +114,18 @@ class Keys:
     def lane(self, lane: Lane | LaneArgument) -> str | None:
         """The lane."""
         if not isinstance(lane, LaneArgument):
-            return _lane_text(self._call(lane) if callable(lane) else lane)
+            return _lane_text(self.call(lane) if callable(lane) else lane)
         argument = self._find("lane", lane.argument, [lane.argument])
         return None if argument is None else _lane_text(_pick(self._plain(), argument))
 
-    def _call(self, function: Callable[..., Any]) -> Any:
+    def argument(self, option: str, name: str) -> Any:
+        """The plain data of an argument; None if the call leaves it out."""
+        self._arguments.check_certain(option, [name], self._args, self._kwargs)
+        data = self._plain()
+        return data[name] if name in data else data.get(self._keywords, {}).get(name)
+
+    def call(self, function: Callable[..., Any]) -> Any:
+        """What a function of the arguments returns."""
         return self._arguments.call(function, self._args, self._kwargs)
 
     def _plain(self) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from taskq.app.keys import Lane, Unique
+from taskq.app.tags import Tags
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.keywords import keywords, option, options_of, unexpected
 from taskq.client.options import SubmitOptions, TaskOptions, without_aliases
@@ -37,6 +38,12 @@ class AppOptions(TaskOptions):
     lane: Lane | None = option(  # type: ignore[assignment]
         "In an app also a function of the arguments. In the decorator, a string is the name of an"
         " argument.",
+        default=None,
+    )
+    tags: Tags | None = option(  # type: ignore[assignment]
+        "In an app, the name of an argument stands for `name:value`, and a function of the"
+        " arguments for what it returns. In the decorator, any other tag must have a colon."
+        " `options` adds to the task's tags.",
         default=None,
     )
 

@@ -62,6 +62,7 @@ CHAPTERS = {
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
+    "Search and actions": ["FoundTask", "TaskCount", "Actions", "ActionResult"],
     "Schedules": ["Schedules", "Schedule", "ScheduleStatus", "ScheduledRun"],
     "Maps": ["Maps", "Map", "Pair", "MapView"],
     "Flow control": ["Limits", "LimitStatus", "Lanes", "LaneStatus", "Blocks", "BlockStatus"],
@@ -78,6 +79,8 @@ CHAPTERS = {
         "WaitReason",
         "Failures",
         "Failure",
+        "TaskNames",
+        "TaskNameStatus",
     ],
     "Errors": [name for name in vars(errors) if name in taskq.__all__],
 }

@@ -21,6 +21,7 @@ from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Handle, Result
 from taskq.app.keys import Keys
 from taskq.app.options import CallOptions
+from taskq.app.tags import tags_of_call
 from taskq.client.blocking_methods import run_for
 from taskq.client.keywords import takes
 from taskq.client.submission import TaskSpec
@@ -122,12 +123,15 @@ class Submission(Generic[P, Result]):
         if self._settings.has_keys:
             values = self._app.hooks.carry.in_keys(spec.headers or {})
             self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
+        if self._settings.tags:
+            keys = Keys(self._name, self._arguments, args, kwargs, {})
+            spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
         return spec
 
     def spec_of_data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-        """`spec` for arguments in their JSON form. A function in `unique` or `lane` gets the same
-        values as the task's function, such as a date for its text."""
-        if callable(self._settings.unique) or callable(self._settings.lane):
+        """`spec` for arguments in their JSON form. A function in `unique`, `lane` or `tags` gets
+        the same values as the task's function, such as a date for its text."""
+        if any(map(callable, (self._settings.unique, self._settings.lane, *self._settings.tags))):
             args, kwargs = self._arguments.received(args, kwargs)
         spec: Callable[..., TaskSpec] = self.spec
         return spec(*args, **kwargs)
@@ -199,7 +203,7 @@ class Task(Submission[P, R]):
         rules: Rules,
     ) -> None:
         arguments = Arguments(name, rules.types, codec, raw=is_raw(function))
-        settings = settings.of_function(arguments)
+        settings = settings.of_function(name, arguments)
         settings.check(name, arguments)
         super().__init__(app, name, arguments, settings)
         self.function = function

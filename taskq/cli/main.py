@@ -25,12 +25,17 @@ SECTIONS: dict[str, dict[str, str]] = {
         "submit": "submit.submit",
         "status": "tasks.task",
         "result": "tasks.task",
-        "cancel": "tasks.task",
         "tasks": "tasks.tasks",
+        "search": "tasks.tasks",
+        "cancel": "tasks.actions",
+        "redrive": "tasks.actions",
+        "run-now": "tasks.actions",
+        "delete": "tasks.actions",
     },
     "Queues": {
         "stats": "queues.stats",
         "queues": "queues.queues",
+        "names": "queues.names",
         "workers": "workers.workers",
         "dead": "tasks.dead",
     },
@@ -71,7 +76,7 @@ class TaskqGroup(click.Group):
         if cmd_name not in _MODULES:
             return None
         module = importlib.import_module(f"taskq.cli.{_MODULES[cmd_name]}")
-        command: click.Command = getattr(module, f"{cmd_name}_command")
+        command: click.Command = getattr(module, f"{cmd_name.replace('-', '_')}_command")
         return command
 
     def resolve_command(

@@ -28,6 +28,10 @@ from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import takes
 from taskq.client.network.channel import Channel
 from taskq.client.network.tls import FilePath, given_tls
+from taskq.client.operations.actions import AsyncActions, purge_queue, stop_worker
+from taskq.client.operations.search import count, search
+from taskq.client.operations.steps import awaited, next_page, streamed_async
+from taskq.client.operations.task_names import task_names
 from taskq.client.submission import SubmitArguments, TaskSpec, as_command, make_command
 from taskq.client.views import (
     CancelStatus,
@@ -61,7 +65,6 @@ from taskq.commands import (
     ListWorkers,
     PauseQueue,
     Ping,
-    PurgeQueue,
     QueryStatus,
     RedriveDead,
     ResumeQueue,
@@ -71,7 +74,6 @@ from taskq.errors import (
     ErrorCode,
     InvalidRequest,
     NotFound,
-    ProtocolError,
     TaskqError,
 )
 from taskq.limits import BATCH_COUNT_MAX, EXPLAIN_COUNT_MAX, KIB
@@ -148,6 +150,11 @@ class AsyncClient:
     def blocks(self) -> AsyncBlocks:
         """Kinds of task that do not start."""
         return AsyncBlocks(self)
+
+    @property
+    def actions(self) -> AsyncActions:
+        """Cancels, redrives, deletes or runs many tasks, by their ids or by a filter."""
+        return AsyncActions(self)
 
     # --- sending -----------------------------------------------------------------------------
 
@@ -280,6 +287,24 @@ class AsyncClient:
         # A node of an older version answered. It does not know why the task waits.
         return task_status(await self.send(QueryStatus(task, 0, False), timeout))
 
+    async def statuses(
+        self, task_ids: Iterable[TaskIdLike], *, args: bool = True, timeout: Duration | None = None
+    ) -> list[TaskStatus | None]:
+        """The `status` of each task in order, or None if it does not exist. `timeout` is for each
+        hundred tasks."""
+
+        async def of_one(task_id: bytes) -> TaskStatus | None:
+            try:
+                return await self.status(task_id, args=args, timeout=timeout)
+            except NotFound:
+                return None
+
+        ids = [task_id_bytes(task_id) for task_id in task_ids]
+        found: list[TaskStatus | None] = []
+        for start in range(0, len(ids), EXPLAIN_COUNT_MAX):
+            found += await asyncio.gather(*map(of_one, ids[start : start + EXPLAIN_COUNT_MAX]))
+        return found
+
     async def explain(
         self, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
     ) -> list[WaitReason | None]:
@@ -361,6 +386,10 @@ class AsyncClient:
         return CancelStatus(TaskState(reply.state), reply.requested)
 
     # --- lists and counts --------------------------------------------------------------------
+
+    search = streamed_async(search)
+    count = awaited(count)
+    task_names = awaited(task_names)
 
     async def tasks(
         self,
@@ -446,9 +475,7 @@ class AsyncClient:
             rest -= len(records)
             if after is None:
                 return
-            if after == command.after:
-                raise ProtocolError("a listing returned the same cursor twice")
-            command = command._replace(after=after)
+            command = next_page(command, after)
 
     async def stats(self, *, timeout: Duration | None = None) -> Stats:
         """Counts over the whole cluster."""
@@ -489,15 +516,7 @@ class AsyncClient:
         """Resumes a paused queue: workers get its tasks again."""
         await self.send(ResumeQueue(name), timeout)
 
-    async def purge_queue(self, name: str, *, timeout: Duration | None = None) -> int:
-        """Cancels all waiting and scheduled tasks of a queue, and returns how many there were. It
-        may take several requests; each has `timeout` as its deadline."""
-        count = 0
-        while True:
-            purged = await self.send(PurgeQueue(name), timeout)
-            count += int(purged.cancelled)
-            if not purged.more:
-                return count
+    purge_queue = awaited(purge_queue)
 
     async def delete_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Deletes an empty queue. A later submit creates it again.
@@ -534,6 +553,8 @@ class AsyncClient:
         return answers
 
     # --- workers -----------------------------------------------------------------------------
+
+    stop_worker = awaited(stop_worker)
 
     def worker(
         self,

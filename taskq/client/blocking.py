@@ -23,6 +23,10 @@ from taskq.client.features.schedules import Schedules
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.network.tls import FilePath
+from taskq.client.operations.actions import Actions, purge_queue, stop_worker
+from taskq.client.operations.search import count, search
+from taskq.client.operations.steps import streamed, waited
+from taskq.client.operations.task_names import task_names
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
@@ -111,8 +115,13 @@ class Client:
     submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
+    search = streamed(search)
+    count = waited(count)
+    task_names = waited(task_names)
+    stop_worker = waited(stop_worker)
     call = blocking(AsyncClient.call)
     status = blocking(AsyncClient.status)
+    statuses = blocking(AsyncClient.statuses)
     find = blocking(AsyncClient.find)
     explain = blocking(AsyncClient.explain)
     explain_queues = blocking(AsyncClient.explain_queues)
@@ -125,7 +134,7 @@ class Client:
     create_queue = blocking(AsyncClient.create_queue)
     pause_queue = blocking(AsyncClient.pause_queue)
     resume_queue = blocking(AsyncClient.resume_queue)
-    purge_queue = blocking(AsyncClient.purge_queue)
+    purge_queue = waited(purge_queue)
     delete_queue = blocking(AsyncClient.delete_queue)
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)
@@ -155,6 +164,11 @@ class Client:
     def blocks(self) -> Blocks:
         """Kinds of task that do not start."""
         return Blocks(self.core.blocks)
+
+    @property
+    def actions(self) -> Actions:
+        """Cancels, redrives, deletes or runs many tasks, by their ids or by a filter."""
+        return Actions(self)
 
     def task(self, task_id: TaskIdLike) -> TaskHandle:
         """The handle of a task that was submitted before, perhaps by another program. Sends no

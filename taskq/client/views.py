@@ -11,6 +11,7 @@ from taskq.client.forms import PYTHON, converted
 from taskq.client.waiting import WaitReason, wait_reason
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
 from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
+from taskq.terms import read_tags
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +37,7 @@ class TaskStatus:
     - `waits`: why the task is not done yet. It is None in listings, if the task has ended, and if a
       node of an older version answered.
     - `payload`: the beginning of the payload. A task keeps it until it has ended, and a dead task
-      keeps it longer.
+      or one with `keep_args` keeps it longer.
     - `payload_hidden`: the payload is shown only to workers.
     - `terms`: its unique key, lane, limits and so on, as texts. Empty in listings.
     """
@@ -72,12 +73,12 @@ class TaskStatus:
     def args(self) -> str | None:
         """The arguments as the call is written, `'Ann', times=2`, at most 1,000 characters; None
         without a payload."""
-        if self.payload is None:
-            return None
-        # The worker's side knows the client: imported at the top, each would wait for the other.
-        from taskq.functions.shown_arguments import shown_arguments
+        return arguments_of(self.payload, self.size, self.headers)
 
-        return shown_arguments(self.payload, self.size, self.headers)
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """Its tags. Like `terms`, they are empty in listings; `Client.search` has them."""
+        return tuple(read_tags(self.terms.get("tags", "")))
 
     @property
     def finished(self) -> bool:
@@ -126,7 +127,8 @@ class RunningTask:
 class WorkerStatus:
     """A worker. `seen`: seconds since its last contact. `cpu`: in percent. `queues`: the first 10
     of the `queue_count` queues that it serves, none until the leader has heard it claim. `tasks`:
-    the first 3 of the `leased` ones. Nodes of older versions say neither."""
+    the first 3 of the `leased` ones. Nodes of older versions say neither. `stopping`: it was
+    asked to stop, and gets no more tasks."""
 
     id: str
     name: str
@@ -139,6 +141,7 @@ class WorkerStatus:
     queues: tuple[str, ...] = ()
     queue_count: int = 0
     tasks: tuple[RunningTask, ...] = ()
+    stopping: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +150,16 @@ class CancelStatus:
 
     state: TaskState
     requested: bool
+
+
+def arguments_of(payload: bytes | None, size: int, headers: Mapping[str, str]) -> str | None:
+    """The arguments in the beginning of a payload, as the call is written."""
+    if payload is None:
+        return None
+    # The worker's side knows the client: imported at the top, each would wait for the other.
+    from taskq.functions.shown_arguments import shown_arguments
+
+    return shown_arguments(payload, size, headers)
 
 
 def state_of(state: TaskState | str) -> TaskState:

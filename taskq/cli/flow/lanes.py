@@ -25,7 +25,8 @@ def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bo
     """Show lanes that have tasks or a weight, and which are held back."""
     from taskq.cli.terminal.table import table
 
-    lanes = client.lanes.list(queue=queue, limit=limit)
+    lanes = client.lanes.list(queue=queue, limit=limit and limit + 1)
+    more, lanes = limit is not None and len(lanes) > limit, lanes[:limit]
     if as_json:
         print_json({"lanes": lanes})
     elif not lanes:
@@ -44,6 +45,8 @@ def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bo
         ]
         numbers = ("weight", "running", "waiting")
         show(table("Lanes", ("lane", "queue", *numbers, "held back"), rows, numbers=numbers))
+    if more:
+        note("There are more lanes. Without --limit all are shown.")
 
 
 @lanes_command.command("weight")

@@ -8,14 +8,19 @@ from typing import Any
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, Failure, for_each, pass_client
+from taskq.cli.command import DURATION, CommandGroup, confirm, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.queues.reasons import reasons_of
-from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text, show, to_json
+from taskq.cli.tasks.bulk import CANCEL, WAITING, Counted, Run, count_tasks
+from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
+from taskq.cli.terminal.progress import working
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.client.views import QueueStatus
 from taskq.client.waiting import WaitReason
+from taskq.commands import GetCluster
+from taskq.errors import ErrorCode, NotFound
+from taskq.messages.actions import LEVEL
 from taskq.text.duration import duration_text
 
 NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
@@ -126,13 +131,35 @@ def resume_queue(client: Client, name: str, as_json: bool) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_client
 def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
-    """Cancel all waiting and scheduled tasks of a queue. Running tasks continue."""
+    """Cancel all waiting and scheduled tasks of a queue. Running tasks continue.
+
+    Tasks that begin to wait while the question is open stay.
+    """
     found = [queue for queue in client.queues() if queue.name == name]
     waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
-    if not yes and not ask(f"Cancel {counted(waiting, 'waiting task')} of {name}?"):
-        raise Failure("Nothing was purged. Pass --yes to purge without confirmation.")
-    count = client.purge_queue(name)
+    if not found and not yes:
+        raise NotFound(ErrorCode.NOT_FOUND.value, f"there is no queue {name}")
+    tasks = None if yes else _waiting_tasks(client, name)
+    if tasks is not None:
+        if tasks.total:
+            confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
+        run = Run(client, CANCEL, tasks.total)
+        run.on_counted(tasks)
+        count = run.done
+    else:
+        if not yes:
+            question = f"Cancel all waiting tasks of {name} ({count_text(waiting)} at the moment)?"
+            confirm(question, "purge", "purged")
+        with working("cancelled", waiting) as work:
+            count = client.purge_queue(name, progress=work.reach)
     _done(as_json, name, "purged", count=count)
+
+
+def _waiting_tasks(client: Client, name: str) -> Counted | None:
+    """None if the cluster's feature level cannot limit an action to the tasks that were counted."""
+    if client.call(GetCluster()).level < LEVEL:
+        return None
+    return count_tasks(client, {"queue": name}, WAITING)
 
 
 @queues_command.command("delete")

@@ -66,7 +66,7 @@ def stats_command(client: Client, as_json: bool) -> None:
         ]
     states = [(state_text(name), count_text(count)) for name, count in stats.states.items()]
     totals = [(name.replace("_", " "), count_text(count)) for name, count in stats.totals.items()]
-    title = "Internal tasks" if limited else "Tasks by state"
+    title = "Tasks of the key's queues" if limited else "Tasks by state"
     tables = [table(title, ("state", "now"), states, numbers=("now",))]
     if not limited:
         columns = ("count", "total")

@@ -15,6 +15,7 @@ from taskq.cli.command import (
     CommandGroup,
     Failure,
     cluster_options,
+    confirm,
     connected,
     pass_client,
 )
@@ -22,7 +23,8 @@ from taskq.cli.completion import queue_names
 from taskq.cli.tasks.failures import show_dead_by_error, show_failures
 from taskq.cli.tasks.task import show_status, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
-from taskq.cli.terminal.output import ask, note, print_answer, print_json, show
+from taskq.cli.terminal.output import note, print_answer, print_json, show
+from taskq.cli.terminal.progress import status_line, working
 from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
@@ -42,7 +44,7 @@ def dead_command() -> None:
 @dead_command.command("list")
 @click.option("--queue", help="Show only dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
-@click.option("--group", is_flag=True, help="Count all failures by error, the most frequent first.")
+@click.option("--group", is_flag=True, help="Count failures by error, the most frequent first.")
 @click.option(
     "--since", type=DURATION, help="With --group: count only failures in this period, e.g. 1h."
 )
@@ -75,12 +77,12 @@ def list_dead(
     if not found:
         note("No dead tasks.")
     elif sys.stdout.isatty() or "COLUMNS" in os.environ:
-        show_dead_by_error(found)
+        show_dead_by_error(found, complete=not more)
     else:
         _show_rows(found)
     if more:
         note(f"There are more dead tasks: --limit {limit * 10} shows up to {limit * 10}.")
-        note("--group counts all of them by error.")
+        note("--group counts them by error.")
 
 
 def _show_rows(found: list[TaskStatus]) -> None:
@@ -151,7 +153,7 @@ def redrive_dead(
     They keep their ids and their history. Their counters start at zero.
     """
     wanted = _chosen(client, given, queue, every)
-    answers = _in_chunks(client.redrive, wanted)
+    answers = _in_chunks(client.redrive, wanted, "redriven")
     ctx.exit(_tell("redriven", wanted, answers, as_json))
 
 
@@ -173,9 +175,9 @@ def delete_dead(
 ) -> None:
     """Delete dead tasks permanently."""
     wanted = _chosen(client, given, queue, every)
-    if wanted and not yes and not ask(f"Delete {counted(len(wanted), 'dead task')}?"):
-        raise Failure("Nothing was deleted. Pass --yes to delete without confirmation.")
-    answers = _in_chunks(client.delete_dead, wanted)
+    if wanted and not yes:
+        confirm(f"Delete {counted(len(wanted), 'dead task')}?", "delete", "deleted")
+    answers = _in_chunks(client.delete_dead, wanted, "deleted")
     ctx.exit(_tell("deleted", wanted, answers, as_json))
 
 
@@ -183,14 +185,23 @@ def _chosen(client: Client, given: tuple[Given, ...], queue: str | None, every: 
     if sum([bool(given), queue is not None, every]) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
     if given:
-        return list(all_whole(client, given))
-    return [task.id for task in client.dead(queue=queue)]
+        return list(dict.fromkeys(all_whole(client, given)))
+    # A task that is redriven and dies again while the list is read is in it twice.
+    found: dict[UUID, None] = {}
+    with status_line() as tell:
+        for task in client.dead(queue=queue):
+            found[task.id] = None
+            tell(f"Listing: {counted(len(found), 'dead task')}")
+    return list(found)
 
 
-def _in_chunks(request: Any, wanted: list[UUID]) -> list[TaskqError | None]:
+def _in_chunks(request: Any, wanted: list[UUID], done_word: str) -> list[TaskqError | None]:
     answers: list[TaskqError | None] = []
-    for first in range(0, len(wanted), CHUNK_COUNT):
-        answers += request(wanted[first : first + CHUNK_COUNT])
+    with working(done_word, len(wanted)) as work:
+        for first in range(0, len(wanted), CHUNK_COUNT):
+            some = request(wanted[first : first + CHUNK_COUNT])
+            answers += some
+            work.reach(work.done + some.count(None))
     return answers
 
 

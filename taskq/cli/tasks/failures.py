@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 
-from taskq.cli.terminal.output import note, print_json, show
+from taskq.cli.tasks.filters import as_flags
+from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.quantity import age_text, count_text, counted
 from taskq.client import Client
 from taskq.client.views import TaskStatus
@@ -16,8 +17,9 @@ from taskq.functions.failure import first_line
 from taskq.machine.reads.failures import split_error
 
 
-def show_dead_by_error(tasks: Iterable[TaskStatus]) -> None:
-    """Shows each of these tasks, below the latest error of its group; large groups first."""
+def show_dead_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
+    """Shows each of these tasks, below the latest error of its group; large groups first.
+    `complete`: these are all dead tasks."""
     groups: dict[tuple[str, str, str], list[TaskStatus]] = {}
     for task in tasks:
         groups.setdefault((task.name, *split_error(task.reason)), []).append(task)
@@ -28,7 +30,9 @@ def show_dead_by_error(tasks: Iterable[TaskStatus]) -> None:
             f"{age_text(task.ended_at)} ago"
             for task in group
         ]
-        _show_group(last.name, f"{count_text(len(group))} dead", _cause(last), lines)
+        counts = f"{'' if complete else 'at least '}{count_text(len(group))} dead"
+        _show_group(last.name, counts, _cause(last), lines)
+        print_text("")
 
 
 def _cause(task: TaskStatus) -> str:
@@ -41,7 +45,7 @@ def _show_group(name: str, counts: str, error: str, lines: Iterable[str]) -> Non
     from rich.text import Text
 
     heading = Text(f"{name or '(no name)'}: {counts}", style="bold")
-    show(heading, error, *(f"  {line}" for line in lines), "")
+    show(heading, error, *(f"  {line}" for line in lines))
 
 
 def show_failures(
@@ -60,12 +64,15 @@ def show_failures(
     if not groups:
         note("No failures.")
         return
-    least = "" if found.complete else "+"
+    least = "" if found.complete else "at least "
     for group in groups:
-        counts = f"{count_text(group.dead)}{least} dead"
-        if group.retrying:
-            counts += f", {count_text(group.retrying)} retrying"
+        numbers = {"dead": group.dead, "retrying": group.retrying}
+        counts = ", ".join(f"{least}{count_text(n)} {word}" for word, n in numbers.items() if n)
         latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
         _show_group(group.name, counts, f"{group.error}: {group.message}".strip(": "), [latest])
+        flags = as_flags(queue=queue, name=group.name, error=group.error, message=group.message)
+        print_text(f"  taskq tasks {flags}\n")  # in one line, so that it can be copied
+    if rest := len(found.groups) - len(groups):
+        note(f"Not shown: {least}{counted(rest, 'smaller group')}. --limit shows more.")
     if not found.complete:
         note(f"Only the latest {count_text(found.seen)} failures were examined; there are more.")

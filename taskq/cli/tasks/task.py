@@ -1,4 +1,4 @@
-"""`taskq status`, `taskq result`, `taskq cancel`: one task by its id."""
+"""`taskq status` and `taskq result`: one task by its id."""
 
 from __future__ import annotations
 
@@ -16,14 +16,12 @@ from taskq.cli.command import (
     cluster_options,
     concerns,
     connected,
-    for_each,
     pass_client,
 )
-from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
+from taskq.cli.tasks.task_id import TASK_ID, Given, whole
 from taskq.cli.terminal.output import (
     note,
     print_json,
-    print_text,
     show,
     state_text,
     to_json,
@@ -34,7 +32,7 @@ from taskq.client import Client
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
 from taskq.functions.failure import first_line
-from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
 from taskq.text.duration import duration_text
 
@@ -63,6 +61,7 @@ def show_status(status: TaskStatus) -> None:
         ("reason", status.reason),
         ("queue", status.queue),
         ("name", status.name),
+        ("tags", ", ".join(status.tags)),
         ("priority", tier_text(status.priority)),
         ("arguments", "hidden" if status.payload_hidden else status.args or ""),
         ("payload", size_text(status.size)),
@@ -94,7 +93,9 @@ def show_status(status: TaskStatus) -> None:
             for attempt in status.attempts
         ]
         columns = ("#", "outcome", "started", "ran for", "worker", "error")
-        parts += ["", table("Attempts", columns, rows, numbers=("#", "started", "ran for"))]
+        is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
+        title = f"The last {len(rows)} attempts" if is_part else "Attempts"
+        parts += ["", table(title, columns, rows, numbers=("#", "started", "ran for"))]
     if not status.finished or status.state.name == "DEAD":
         last = status.attempts[-1].error.strip() if status.attempts else ""
         if "\n" in last:
@@ -124,7 +125,11 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
     """A task for `--json`, without its result, which `taskq result` prints."""
     document: dict[str, Any] = to_json(status)
     del document["result"], document["payload"], document["payload_hidden"]
-    return document | {"args": status.args, "args_hidden": status.payload_hidden}
+    return document | {
+        "args": status.args,
+        "args_hidden": status.payload_hidden,
+        "tags": status.tags,
+    }
 
 
 def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
@@ -199,37 +204,3 @@ def result_command(
         print_json(result_document(task_id, result))
     else:
         write_result(result)
-
-
-@click.command("cancel", cls=Command)
-@click.argument("given", metavar="ID...", type=TASK_ID, nargs=-1, required=True)
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Cancel a running task immediately, without waiting for its worker.",
-)
-@pass_client
-@click.pass_context
-def cancel_command(
-    ctx: click.Context, client: Client, given: tuple[Given, ...], force: bool, as_json: bool
-) -> None:
-    """Cancel tasks.
-
-    A waiting task is cancelled at once. A running task is asked to stop; if it completes before it
-    stops, its result counts. With --force it is cancelled at once, and its result is refused.
-    """
-
-    def cancel(task_id: UUID) -> dict[str, Any]:
-        answer = client.cancel(task_id, force=force)
-        state = answer.state.name.lower()
-        return {"id": task_id, "state": state, "requested": answer.requested}
-
-    answers, errors, code = for_each(all_whole(client, given), cancel)
-    # Printed at the end: if the output is closed early, all tasks are cancelled all the same.
-    if as_json:
-        print_json({"tasks": answers, "errors": errors})
-    else:
-        for told in answers:
-            asked = "; its worker was asked to stop" if told["requested"] else ""
-            print_text(f"{told['id']} {told['state']}{asked}")
-    ctx.exit(code)

@@ -1,70 +1,152 @@
-"""`taskq tasks`: lists tasks."""
+"""`taskq tasks` and `taskq search`: list and count tasks."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import fields, replace
+from typing import Any
+
 import click
 
-from taskq.cli.command import Command, pass_client
-from taskq.cli.completion import queue_names
+from taskq.cli import exits
+from taskq.cli.command import Command, Function, pass_client
+from taskq.cli.tasks.counting import Examined, note_partly_searched
+from taskq.cli.tasks.filters import filter_flags
+from taskq.cli.tasks.rows import show_tasks
 from taskq.cli.tasks.task import task_document
-from taskq.cli.terminal.output import note, print_json, show, state_text
-from taskq.cli.terminal.quantity import age_text, moment_text
+from taskq.cli.terminal.output import note, print_answer, print_json
+from taskq.cli.terminal.progress import status_line
 from taskq.client import Client
-from taskq.results import TaskState
+from taskq.client.operations.search import FoundTask
+from taskq.client.views import TaskStatus
 
-STATES = [state.name.lower() for state in TaskState]
+# The conditions that every version can list by.
+_LISTED = {"queue", "state", "name"}
+
+
+def _list_options(function: Function) -> Function:
+    limit = click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
+    count = click.option("--count", is_flag=True, help="Print only the number of tasks that match.")
+    no_args = click.option("--no-args", is_flag=True, help="Do not show the arguments of tasks.")
+    return limit(count(no_args(function)))
 
 
 @click.command("tasks", cls=Command)
-@click.option("--queue", help="Only tasks of this queue.", shell_complete=queue_names)
-@click.option("--state", type=click.Choice(STATES), help="Only tasks in this state.")
-@click.option("--name", help="Only tasks with this name.")
+@filter_flags
 @click.option(
     "--newest",
     is_flag=True,
     help="Sort by id in descending order: newest first, if all ids are UUIDv7 (the default).",
 )
-@click.option("--limit", type=click.IntRange(1), default=50, show_default=True)
+@_list_options
 @pass_client
-def tasks_command(
-    client: Client,
-    queue: str | None,
-    state: str | None,
-    name: str | None,
-    newest: bool,
-    limit: int,
-    as_json: bool,
-) -> None:
-    """List tasks, oldest first."""
+def tasks_command(client: Client, where: dict[str, Any], newest: bool, **how: Any) -> None:
+    """List or count tasks.
+
+    With no other filter than --queue, --state and --name, the oldest come first. With any other,
+    this is `taskq search`, and the newest come first.
+    """
+    if how["count"] or where.keys() - _LISTED:
+        _search(client, where, **how)
+        return
+    limit = how["limit"]
     # One more than is shown, to know whether there are more.
-    found = list(client.tasks(queue=queue, state=state, name=name, limit=limit + 1, newest=newest))
+    found = list(client.tasks(**where, limit=limit + 1, newest=newest))
     more, found = len(found) > limit, found[:limit]
-    if as_json:
+    details = client.statuses([task.id for task in found], args=not how["no_args"])
+    found = [
+        replace(task, payload=one.payload, payload_hidden=one.payload_hidden, terms=one.terms)
+        if one is not None
+        else task
+        for task, one in zip(found, details, strict=True)
+    ]
+    if how["as_json"]:
         print_json({"tasks": [task_document(task) for task in found], "more": more})
         return
-    from taskq.cli.terminal.table import table
+    _show(found, where, limit if more else None, f"{'newest' if newest else 'oldest'} first")
+    if more and not newest:
+        note("These have the lowest ids (with UUIDv7, the oldest); --newest shows the highest.")
 
-    if not found:
-        note("No tasks." + (" --name takes the full name, such as shop.add." if name else ""))
-        return
-    rows = [
-        (
-            task.id,
-            state_text(task.state.name.lower()),
-            task.queue,
-            task.name,
-            task.priority,
-            task.attempt,
-            moment_text(task.submitted_at),
-            age_text(task.submitted_at),
-        )
-        for task in found
+
+@click.command("search", cls=Command)
+@click.argument("words", metavar="[TEXT]", required=False)
+@filter_flags
+@_list_options
+@pass_client
+def search_command(client: Client, words: str | None, where: dict[str, Any], **how: Any) -> None:
+    """Find tasks by a tag or a text, newest first.
+
+    TEXT is short for --text. It examines task after task; --tag uses an index.
+
+    \b
+    taskq search --tag order_id:4711
+    taskq search ann@example.org --queue mails --since 2h
+    """
+    if words is not None:
+        if "text" in where or not words:
+            raise click.UsageError("TEXT must not be empty, and cannot be combined with --text.")
+        where["text"] = words
+    _search(client, where, **how)
+
+
+def _search(
+    client: Client, where: dict[str, Any], *, limit: int, count: bool, no_args: bool, as_json: bool
+) -> None:
+    """After Ctrl-C it shows what was found until then."""
+    found: list[FoundTask] = []
+    interrupted = False
+    with status_line() as tell:
+        examined = Examined("Counting" if count else "Searching", tell)
+        try:
+            if count:
+                client.count(**where, progress=examined)
+            else:
+                found += client.search(
+                    **where, limit=limit + 1, args=not no_args, progress=examined
+                )
+        except KeyboardInterrupt:
+            interrupted = True
+    more, found = len(found) > limit, found[:limit]
+    last = examined.last
+    partly = last.partly_searched if last else 0
+    if count:
+        number = last.count if last else 0
+        document = {"count": number, "complete": not interrupted, "partly_searched": partly}
+        print_answer(document, f"at least {number}" if interrupted else str(number), as_json)
+    elif as_json:
+        print_json({"tasks": _documents(client, found), "more": more or interrupted})
+    elif found or not interrupted:
+        _show(found, where, limit if more else None, "newest first")
+    note_partly_searched(partly)
+    if interrupted:
+        note(f"Interrupted: {examined.text}. More may match.")
+        raise click.exceptions.Exit(exits.INTERRUPTED)
+
+
+def _show(
+    found: Sequence[TaskStatus | FoundTask], where: dict[str, Any], limit: int | None, order: str
+) -> None:
+    """`limit`: only if there are more tasks."""
+    if found:
+        show_tasks(f"Tasks, {order}", found)
+    else:
+        hints = {
+            "name": "--name takes the full name, such as shop.add.",
+            "tag": "--tag takes a whole tag, such as order_id:4711.",
+            "text": "The arguments of a completed task are gone, unless it has keep_args.",
+        }
+        note(" ".join(["No tasks.", *(hint for name, hint in hints.items() if name in where)]))
+    if limit is not None:
+        note(f"There are more tasks: --limit {limit * 10} shows more, and --count counts them.")
+
+
+def _documents(client: Client, found: Sequence[FoundTask]) -> list[dict[str, Any]]:
+    """The tasks as they were found, with the fields that only `taskq status` has. A task that has
+    been removed since is left out."""
+    shared = [one.name for one in fields(FoundTask) if one.name != "tags"]
+    details = client.statuses([task.id for task in found], args=False)
+    return [
+        task_document(replace(one, waits=None, **{name: getattr(task, name) for name in shared}))
+        for task, one in zip(found, details, strict=True)
+        if one is not None
     ]
-    columns = ("id", "state", "queue", "name", "priority", "attempt", "submitted", "age")
-    numbers = ("priority", "attempt", "submitted", "age")
-    spare = ("submitted", "priority", "attempt", "age", "queue")
-    show(table("Tasks", columns, rows, numbers=numbers, keep=("id", "state", "name"), spare=spare))
-    if more:
-        note(f"There are more tasks: --limit {limit * 10} shows up to {limit * 10}.")
-        if not newest:
-            note("These have the lowest ids (with UUIDv7, the oldest); --newest shows the highest.")

@@ -106,6 +106,8 @@ class Rates:
         """Adds the next look."""
         if look.stats is None:
             return  # the next rates are means over the gap
+        if not look.stats.totals:
+            return  # a key for some queues gets no totals: the rates are unknown, not 0
         totals = look.stats.totals
         counts = {name: sum(totals.get(one, 0) for one in parts) for name, parts in RATES.items()}
         before, self._before = self._before, (look.at, counts)

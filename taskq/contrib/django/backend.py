@@ -30,6 +30,7 @@ from taskq.contrib.django.framework import (
     signals,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
+from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.codec import JSON
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
@@ -114,6 +115,7 @@ class Backend(BaseTaskBackend):
         task, at = result.task, result.task.run_after
         if at is not None and timezone.is_naive(at):
             at = timezone.make_aware(at, timezone.get_default_timezone())
+        has_tags = getattr(task, "tags", None)
         return replace(
             self.configured.spec(task),
             payload=results.payload_of(result),
@@ -121,6 +123,7 @@ class Backend(BaseTaskBackend):
             priority=PRIORITY_DEFAULT + int(task.priority),
             run_at=at,
             task_id=result.id,
+            tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
         )
 
     def get_result(self, result_id: str) -> TaskResult[Any]:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
+from taskq.app.tags import Tags
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
+from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
 
 
@@ -26,6 +28,8 @@ class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's cl
     timeout: Duration | None = None
     ttl: Duration | None = None
     enqueue_on_commit: bool | None = None
+    keep_args: bool | None = None
+    tags: Tags | None = field(default=None, hash=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +48,7 @@ class BackendOptions:
     backoff_max: Duration = TaskOptions.backoff_max
     timeout: Duration | None = None
     ttl: Duration | None = None
+    keep_args: bool = False
 
     def of(self, task: Task[..., Any] | None, name: str) -> Any:
         """The task's own value of an option, or else the backend's."""
@@ -60,6 +65,8 @@ class BackendOptions:
             backoff_max=self.of(task, "backoff_max"),
             run_timeout=self.of(task, "timeout"),
             ttl=self.of(task, "ttl"),
+            keep_args=self.of(task, "keep_args"),
+            tags=TaskTags(task).fixed if task and getattr(task, "tags", None) else None,
         )
 
 
@@ -69,7 +76,7 @@ def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
     given = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
     if "ENQUEUE_ON_COMMIT" in params:  # where early versions of the backport had it
         given.setdefault("enqueue_on_commit", params["ENQUEUE_ON_COMMIT"])
-    known = [field.name for field in fields(BackendOptions)]
+    known = [one.name for one in fields(BackendOptions)]
     if unknown := sorted(given.keys() - known):
         raise ImproperlyConfigured(
             f"{place}: unknown option {unknown[0]!r}; the options are {', '.join(known)}"

@@ -45,6 +45,7 @@ class FakeClient:
 @pytest.fixture
 def fake(monkeypatch: pytest.MonkeyPatch) -> type[FakeClient]:
     kind = type("Fake", (FakeClient,), {"answers": {}, "calls": [], "made": []})
+    kind.answers["statuses"] = lambda task_ids, **_: [None] * len(task_ids)
     monkeypatch.setattr(command, "Client", kind)
     monkeypatch.setattr(survey, "ask_all", lambda *_: {})
     return kind

@@ -13,7 +13,7 @@ from typing import Any
 
 DOCS = Path(__file__).parents[3] / "docs"
 
-_COMMAND = re.compile(r"`taskq ((?:[a-z]+ ?)+)[^`]*`")
+_COMMAND = re.compile(r"`taskq ((?:[a-z]+(?:-[a-z]+)? ?)+)[^`]*`")
 _SAMPLE = re.compile(r"^(`taskq .*\n(?:.+\n)*)\n```json\n((?:.*\n)*?)```", re.M)
 
 

@@ -54,7 +54,9 @@ ALL = dict(commands(cli))
 
 
 def test_the_commands_are_known() -> None:
-    assert {"dead show", "queues purge", "result", "top", "workers", "cluster status"} <= set(ALL)
+    assert {"dead show", "queues purge", "result", "top", "workers list", "cluster status"} <= set(
+        ALL
+    )
 
 
 def test_json() -> None:

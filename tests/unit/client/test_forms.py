@@ -60,6 +60,7 @@ def test_on_the_command_line() -> None:
         "terms": {},
         "args": None,
         "args_hidden": False,
+        "tags": (),
     }
 
 

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import pytest
 
 from taskq.cli import command
 from taskq.testing import Broker
-from tests.unit.cli.conftest import taskq as taskq
+from tests.unit.cli.conftest import taskq  # noqa: F401 - a fixture
 
 
 @pytest.fixture
-def broker(taskq: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
+def broker(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
     """A broker in memory, to which the command line connects."""
+    request.getfixturevalue("taskq")  # first, because it clears the variable
     with Broker() as made:
         monkeypatch.setenv("TASKQ_URL", made.url)
         yield made

@@ -88,7 +88,11 @@ def test_equal_errors_are_counted(fake: Any, taskq: Any) -> None:
     group = Failure("shop.send", "ValueError", "no order #", 12_000, 3, NOW, NOW, ID)
     fake.answers["failures"] = Failures((group,), False, 100_000)
     outcome = taskq("dead", "list", "--group", "--since", "1h", "--queue", "mails")
-    for text in ("12,000+", "shop.send", "ValueError: no order #"):
+    for text in (
+        "at least 12,000 dead, at least 3 retrying",
+        "shop.send",
+        "ValueError: no order #",
+    ):
         assert text in " ".join(outcome.stdout.split())
     assert "latest 100,000 failures" in outcome.stderr
     name, _, asked = fake.calls[0]
@@ -106,6 +110,17 @@ def test_dead_tasks_with_equal_errors_stand_together(fake: Any, taskq: Any) -> N
     first, second = taskq("dead", "list").stdout.strip().split("\n\n")
     assert first.startswith("shop.send: 2 dead\nValueError: no order 12\n")
     assert (first.count(str(ID)), second.count(str(ID))) == (2, 1)
+
+
+def test_a_part_is_not_shown_as_the_whole(fake: Any, taskq: Any) -> None:
+    fake.answers["dead"] = [status(name="send")] * 3
+    assert "send: at least 2 dead" in taskq("dead", "list", "--limit", "2").stdout
+    group = Failure("send", "ValueError", "no", 1, 0, NOW, NOW, ID)
+    fake.answers["failures"] = Failures((group,) * 3, True, 3)
+    assert "2 smaller groups" in taskq("dead", "list", "--group", "--limit", "1").stderr
+    task = RunningTask(ID, "send", "mails", NOW)
+    fake.answers["workers"] = [WorkerStatus("ab", "w", 9, 0, 9, 0, 0, NOW, (), 0, (task,) * 3)]
+    assert "send and 6 more" in taskq("workers").stdout
 
 
 @pytest.mark.parametrize("command", [["dead", "list"], ["tasks"]])

@@ -21,7 +21,6 @@ from taskq.errors import ConnectionFailed, NotFound, RequestRefused, TaskCancell
 from taskq.results import Stats, TaskState, TaskView
 
 ID = UUID("01a1ff6f-bbeb-731f-b19e-83b329d0fd11")
-NOT_ASKED = {"name": None, "newest": False}
 NOW = datetime(2026, 11, 21, 12, 0, 0, 123000, tzinfo=UTC)
 
 
@@ -278,9 +277,8 @@ def test_tasks_says_when_there_are_more(fake: Any, taskq: Any) -> None:
     outcome = taskq("tasks", "--limit", "2", "--state", "dead", "--queue", "mails")
     assert outcome.stdout.count(str(ID)) == 2
     assert "There are more" in outcome.stderr
-    assert fake.calls == [
-        ("tasks", (), {"queue": "mails", "state": "dead", **NOT_ASKED, "limit": 3})
-    ]
+    asked = {"queue": "mails", "state": "dead", "newest": False, "limit": 3}
+    assert fake.calls[0] == ("tasks", (), asked)
     document = json.loads(taskq("tasks", "--limit", "2", "--json").stdout)
     assert (len(document["tasks"]), document["more"]) == (2, True)
 
@@ -326,10 +324,11 @@ def test_queues_are_shown_by_tier(fake: Any, taskq: Any) -> None:
 
 def test_purge_asks_first(fake: Any, taskq: Any) -> None:
     fake.answers |= {"queues": [queue(ready_low=2, scheduled=1)], "purge_queue": 3}
+    fake.answers["call"] = SimpleNamespace(level=2)
     outcome = taskq("queues", "purge", "mails")
     assert outcome.exit_code == 1
     assert "Pass --yes to purge" in outcome.stderr
-    assert [name for name, *_ in fake.calls] == ["queues"]
+    assert [name for name, *_ in fake.calls] == ["queues", "call"]
     assert taskq("queues", "purge", "mails", "--yes").stdout == (
         "Queue mails purged, 3 tasks cancelled.\n"
     )
@@ -423,6 +422,4 @@ def test_a_task_that_is_not_dead_is_not_shown_as_such(fake: Any, taskq: Any) -> 
 def test_tasks_of_one_name(fake: Any, taskq: Any) -> None:
     fake.answers["tasks"] = [status()]
     taskq("tasks", "--name", "send")
-    assert fake.calls == [
-        ("tasks", (), {"queue": None, "state": None, **NOT_ASKED, "name": "send", "limit": 51})
-    ]
+    assert fake.calls[0] == ("tasks", (), {"name": "send", "newest": False, "limit": 51})

@@ -1,0 +1,157 @@
+"""An action on many tasks: counts them, asks, shows progress, and says what was done."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import click
+
+from taskq.cli import exits
+from taskq.cli.command import confirm
+from taskq.cli.tasks.counting import Examined, note_partly_searched
+from taskq.cli.terminal.output import note, print_answer
+from taskq.cli.terminal.progress import Work, status_line, working
+from taskq.cli.terminal.quantity import count_text, counted, list_text
+from taskq.client import Client
+from taskq.client.operations.actions import ActionResult
+from taskq.messages.actions import Action, SkipReason
+
+WAITING = ("scheduled", "ready", "retrying")
+_ENDED = ("completed", "dead", "cancelled", "expired")
+# Tasks of a filter that were skipped for these reasons no longer are what the question named.
+_MOVED = {SkipReason.CHANGED, SkipReason.NOT_FOUND, SkipReason.WRONG_STATE, SkipReason.RUNNING}
+_ERROR_COUNT_SHOWN = 20
+
+
+class Verb(NamedTuple):
+    """An action and its words."""
+
+    action: Action
+    # With {} for the tasks.
+    question: str
+    done: str
+    # The states that a filter selects, and those that --state may name as well.
+    states: tuple[str, ...]
+    other_states: tuple[str, ...] = ()
+
+
+CANCEL = Verb(Action.CANCEL, "Cancel {}", "cancelled", (*WAITING, "leased"))
+REDRIVE = Verb(Action.REDRIVE, "Redrive {}", "redriven", ("dead",), ("cancelled", "expired"))
+DELETE = Verb(Action.DELETE, "Delete {}", "deleted", (*WAITING, *_ENDED))
+RUN_NOW = Verb(Action.RUN_NOW, "Run {} now", "made ready", ("scheduled", "retrying"))
+
+
+@dataclass(frozen=True)
+class Counted:
+    """The tasks of a filter, by state. `as_of`: when the count began."""
+
+    where: Mapping[str, Any]
+    by_state: Mapping[str, int]
+    as_of: datetime
+
+    @property
+    def total(self) -> int:
+        """How many tasks."""
+        return sum(self.by_state.values())
+
+    def __str__(self) -> str:
+        words = {"running" if one == "leased" else one: n for one, n in self.by_state.items()}
+        if len(words) == 1:
+            return counted(self.total, f"{next(iter(words))} task")
+        parts = ", ".join(f"{count_text(count)} {word}" for word, count in words.items())
+        return f"{counted(self.total, 'task')} ({parts})"
+
+
+def count_tasks(client: Client, where: Mapping[str, Any], states: Sequence[str]) -> Counted:
+    """Counts the tasks that match and are in one of the states."""
+    counts = {}
+    with status_line() as tell:
+        for state in states:
+            progress = Examined(f"Counting {state} tasks", tell)
+            counts[state] = client.count(**{**where, "state": state}, progress=progress)
+    note_partly_searched(sum(one.partly_searched for one in counts.values()))
+    by_state = {state: one.count for state, one in counts.items() if one.count}
+    return Counted(where, by_state, counts[states[0]].as_of)
+
+
+class Run:
+    """One action on `total` tasks, in one call of the client or in several."""
+
+    def __init__(self, client: Client, verb: Verb, total: int) -> None:
+        self.done = self.stopping = 0
+        self.errors: dict[UUID, str] = {}
+        self.skipped: Counter[str] = Counter()
+        self._act = getattr(client.actions, verb.action.value)
+        self._verb = verb
+        self._total = total
+
+    def on_ids(self, task_ids: Sequence[UUID]) -> None:
+        """Acts on these tasks."""
+        with working(self._verb.done, self._total) as work:
+            self._call(work, task_ids=task_ids)
+
+    def on_counted(self, tasks: Counted, *, follows: bool = False) -> None:
+        """Acts on the tasks that were counted, state by state. With `follows`, also on those that
+        have gone on to another state since."""
+        with working(self._verb.done, self._total) as work:
+            for state in tasks.by_state:
+                if follows and state == "leased":
+                    continue
+                self._call(work, **{**tasks.where, "state": state}, as_of=tasks.as_of)
+            if follows and self.done < self._total:
+                # Last, because without a state the action also passes all tasks that have ended.
+                self._call(work, **tasks.where, all_tasks=True, as_of=tasks.as_of)
+        self.skipped = Counter({why: n for why, n in self.skipped.items() if why not in _MOVED})
+        if not self.skipped:
+            self.errors = {}
+        if (rest := self._total - self.done - self.skipped.total()) > 0:
+            self.skipped[SkipReason.CHANGED.value] = rest
+
+    def _call(self, work: Work, **selection: Any) -> None:
+        before = self.done
+
+        def progress(so_far: ActionResult) -> None:
+            work.reach(before + so_far.done)
+
+        result: ActionResult = self._act(**selection, progress=progress)
+        self.done += result.done
+        self.stopping += result.stopping
+        self.skipped.update(result.skipped)
+        self.errors.update(result.errors)
+
+    def report(self, as_json: bool) -> None:
+        """Prints what was done, and ends the command: with 1 if tasks were refused."""
+        text = f"{counted(self.done - self.stopping, 'task')} {self._verb.done}"
+        if self.stopping:
+            text += f"; {counted(self.stopping, 'running task')} asked to stop"
+        document = {"action": self._verb.action.value, "selected": self._total, "done": self.done}
+        rest = {"stopping": self.stopping, "skipped": self.skipped, "errors": self.errors}
+        print_answer(document | rest, f"{text}.", as_json)
+        for error in list(self.errors.values())[:_ERROR_COUNT_SHOWN]:
+            note(f"{error[:1].upper()}{error[1:]}.")
+        if self.skipped and (not self.errors or self.skipped.total() > _ERROR_COUNT_SHOWN):
+            reasons = [
+                f"{count_text(n)} {why.replace('_', ' ')}" for why, n in self.skipped.items()
+            ]
+            note(f"Left alone: {', '.join(reasons)}.")
+        raise click.exceptions.Exit(exits.FAILED if self.errors else exits.OK)
+
+
+def act_on_filter(
+    client: Client, verb: Verb, where: Mapping[str, Any], *, yes: bool, as_json: bool
+) -> None:
+    """Acts on the tasks that match now, after a question that names their number."""
+    allowed = (*verb.states, *verb.other_states)
+    if where.get("state", allowed[0]) not in allowed:
+        raise click.UsageError(f"--state: this action applies to {list_text(allowed)} tasks.")
+    tasks = count_tasks(client, where, [where["state"]] if "state" in where else verb.states)
+    if tasks.total and not yes:
+        confirm(f"{verb.question.format(tasks)}?", "go ahead", verb.done)
+    run = Run(client, verb, tasks.total)
+    run.on_counted(tasks, follows=verb is CANCEL and "state" not in where)
+    run.report(as_json)

@@ -1,0 +1,1 @@
+"""What an operator does with many tasks, page by page: search, count, actions, task names."""
