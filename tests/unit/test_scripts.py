@@ -18,6 +18,7 @@ from taskq.machine.live.moves import MOVES, move
 from taskq.machine.machine import HANDLERS
 from taskq.machine.rules import advance, claim, ending, outcome, schedule, submit
 from taskq.machine.store.task import NEW, Task
+from taskq.messages.actions import ActOnIds
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
 from tests.unit.machine.script import Script, parse, write
@@ -158,6 +159,13 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     monkeypatch.setattr(ending, "move", seen.move)
     told = twins.fill(2, notify="https://example.org/")
     twins.do(commands.Configure({"queue_depth_threshold": 1}), *map(commands.CancelTask, told))
+    # Only tasks that kept their arguments are redriven after they were cancelled or have expired.
+    monkeypatch.setattr(ready, "move", seen.move)
+    twins = Twins()
+    kept = twins.fill(2, keep_args=1, ttl_ms=1)
+    twins.do(commands.CancelTask(kept[0]))
+    twins.wait(1)
+    twins.do(ActOnIds("redrive", kept))
     legal = {(origin, to) for origin, targets in MOVES.items() for to in targets}
     assert seen.moves == legal
     every = {(origin, to.value) for origin in MOVES for to in TaskState}

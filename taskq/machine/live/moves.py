@@ -8,6 +8,7 @@
                                                        +--release with a delay--> SCHEDULED
                                                        +--fail for good, expiries, unknown--> DEAD
     DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
+    CANCELLED, EXPIRED --redrive, if the payload was kept--> READY.
     READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
     READY --a webhook's delivery is beyond the bound of its receiver--> DEAD.
     LEASED with a wanted cancellation --any end but completion--> CANCELLED.
@@ -46,8 +47,8 @@ MOVES: dict[int, frozenset[int]] = {
     RETRYING: frozenset({READY, CANCELLED, EXPIRED}),
     DEAD: frozenset({READY}),
     COMPLETED: frozenset(),
-    CANCELLED: frozenset(),
-    EXPIRED: frozenset(),
+    CANCELLED: frozenset({READY}),
+    EXPIRED: frozenset({READY}),
 }
 # The same as bits, which compiled code tests without a call.
 _MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
@@ -67,6 +68,8 @@ def move(state: State, task: Task, to: int) -> Queue:
         counters.waiting_size -= size
     elif origin == DEAD:
         counters.dead_size -= size
+    elif origin > DEAD:
+        counters.finished_size -= task.size_ended
     if _WAITING_BITS >> to & 1:
         counters.add_waiting(size, size)
     elif to == DEAD:

@@ -23,6 +23,7 @@ from taskq.machine.records.view import View
 from taskq.machine.store.task import EXPIRED, NEW, Task
 from taskq.machine.store.task_index import EVERYTHING
 from taskq.machine.store.tasks import TaskStore
+from taskq.primitives.packing import pack_array
 
 SINCE_LEVEL: Final = 3
 # Rows with a name, in all and of one queue.
@@ -63,8 +64,12 @@ class Row:
 
     def encode(self) -> bytes:
         """The row's record."""
-        runs = self.since_wall, self.failed, self.sum_ms, self.max_ms, self.durations
-        return pack(self.queue, self.name, self.states, *runs)
+        # fmt: off
+        return pack_array((
+            keys.FORMAT, self.queue, self.name, self.states,
+            self.since_wall, self.failed, self.sum_ms, self.max_ms, self.durations,
+        ))
+        # fmt: on
 
 
 def decode_row(record: bytes) -> Row:
@@ -115,12 +120,15 @@ class TaskNames:
 
     def completed(self, task: Task, duration_ms: int, bucket: int) -> None:
         """Counts the time of a run that has completed."""
-        row = self._row_of(task, 0)
-        if row is not None:
-            row.durations[bucket] += 1
-            row.sum_ms += duration_ms
-            if duration_ms > row.max_ms:
-                row.max_ms = duration_ms
+        row = self._last
+        if row is None or row.name != task.name or row.queue != task.queue:
+            row = self._row_of(task, 0)
+            if row is None:
+                return
+        row.durations[bucket] += 1
+        row.sum_ms += duration_ms
+        if duration_ms > row.max_ms:
+            row.max_ms = duration_ms
 
     def failed(self, task: Task) -> None:
         """Counts a run that has failed."""
@@ -142,9 +150,6 @@ class TaskNames:
         """The row that a task is, or is about to be, counted in. It will be written."""
         if self.counted_to is not None and task.id > self.counted_to:
             return None
-        row = self._last
-        if row is not None and row.name == task.name and row.queue == task.queue:
-            return row
         of_queue = self.rows.get(task.queue)
         row = None if of_queue is None else of_queue.get(task.name)
         if row is None:

@@ -273,7 +273,8 @@ def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:
 def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
     """The worker gets no more tasks, and is told so. Refused: NOT_FOUND."""
     worker = state.workers.find(command.worker_id)
-    if worker is None:
+    # Lists leave out the parts of gateways, and nothing would start one again.
+    if worker is None or worker.id.startswith(GATEWAY_WORKER_MARK):
         return _no_worker(command.worker_id)
     worker.stopping = True
     state.workers.changed(worker)

@@ -8,11 +8,14 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.rules.dead_letter import redrive, remove_dead
+from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.removal import remove_ended
 from taskq.machine.rules.schedule import end_wait
 from taskq.machine.store.task import (
+    CANCELLED,
     COMPLETED,
     DEAD,
+    EXPIRED,
     LEASED,
     NO_DUE,
     RETRYING,
@@ -93,19 +96,23 @@ def _cancel(state: State, task: Task) -> SkippedTask | None:
 
 
 def _redrive(state: State, task: Task) -> SkippedTask | None:
-    if task.state != DEAD:
+    if task.state not in (DEAD, CANCELLED, EXPIRED):
         return _wrong_state(task)
+    if task.state != DEAD and not task.keeps_payload:
+        return _skip(task, SkipReason.NO_ARGUMENTS, "cannot run again: its arguments were not kept")
     refusal = redrive(state, task)
-    if refusal is not None:
-        return _skip(task, SkipReason.KEY_HELD, f"cannot run again: {refusal.message}")
-    return None
+    if refusal is None:
+        return None
+    is_key = refusal.code == ErrorCode.ALREADY_EXISTS
+    reason = SkipReason.KEY_HELD if is_key else SkipReason.WRONG_STATE
+    return _skip(task, reason, f"cannot run again: {refusal.message}")
 
 
 def _delete(state: State, task: Task) -> SkippedTask | None:
     if task.state == LEASED:
         return _skip(task, SkipReason.RUNNING, "is running: cancel it first")
     if task.state < COMPLETED:
-        return _wrong_state(task)
+        cancel_waiting(state, task, "deleted")
     if task.state == DEAD:
         remove_dead(state, task)
     else:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from taskq.commands import DeleteDead, RedriveDead
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.age import died_at
+from taskq.machine.live.queue import ensure_queue
 from taskq.machine.live.ready import make_ready
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
-from taskq.machine.rules.removal import remove_task
-from taskq.machine.store.task import DEAD, Task, no_task, shown
+from taskq.machine.rules.removal import leave_finished, remove_task
+from taskq.machine.store.task import DEAD, NO_TTL, Task, no_task, shown
 from taskq.results import BatchReply, Done
 
 
@@ -36,11 +37,21 @@ def _redrive(state: State, task_id: bytes) -> Done | Refusal:
 
 
 def redrive(state: State, task: Task) -> Refusal | None:
-    """Makes a dead task ready. Refused: ALREADY_EXISTS, if another task has its unique key."""
+    """Makes a dead task ready, or a cancelled or expired one that has kept its payload.
+
+    Refused: ALREADY_EXISTS, if another task has its unique key; TOO_MANY_QUEUES."""
+    queue = ensure_queue(state, task.queue)  # that of a task which is not dead may be gone
+    if isinstance(queue, Refusal):
+        return queue
     refusal: Refusal | None = state.ask("redrive", task)
     if refusal is not None:
         return refusal
-    state.indices[keys.DEAD].remove(died_at(state, task), task.id)
+    if task.state == DEAD:
+        state.indices[keys.DEAD].remove(died_at(state, task), task.id)
+    else:
+        leave_finished(state, task)
+        state.tasks.restore_payload(task)
+        task.ttl_left = task.ttl_left or NO_TTL  # it would expire again at once
     task.retries = task.expiries = task.unknown_releases = 0
     task.cancel_requested = False
     task.ended_wall = task.ended_ms = 0

@@ -259,6 +259,13 @@ class TaskStore:
             self._view.create(keys.PAYLOAD + task.id, pack_raw(task.content))
             task.content = b""
 
+    def restore_payload(self, task: Task) -> None:
+        """Undoes `release_payload` for a task that has kept its payload and has no result. The
+        caller moves the task to a waiting state, and saves it."""
+        if 0 < task.payload_size <= CONTENT_SIZE_IN_HEAD:
+            task.content = self.payload_of(task)
+            self._view.delete(keys.PAYLOAD + task.id)
+
     def _delete_payload(self, task: Task) -> None:
         if task.payload_size > CONTENT_SIZE_IN_HEAD:
             self._view.delete(keys.PAYLOAD + task.id)

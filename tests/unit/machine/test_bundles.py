@@ -160,7 +160,7 @@ def test_a_few_tasks_do_not_have_a_large_bundle_written_again():
 
 
 OTHER = {int: 77, bool: True, str: "other", bytes: b"other", dict: {"a": "b"}}
-NOT_IN_HEAD = {"id", "place"}
+NOT_IN_HEAD = {"id", "place", "moved_wall"}  # a completed task has neither of the last two
 
 
 @pytest.mark.parametrize("field", sorted(set(Task.__annotations__) - NOT_IN_HEAD))

@@ -212,10 +212,12 @@ def test_deleting_a_waiting_task_cancels_it_first(desk):
     assert not desk.submit(unique="k").joined
 
 
+@pytest.mark.parametrize("size", [0, 1, 2_000])
 @pytest.mark.parametrize("state", ["cancelled", "expired"])
-def test_a_task_that_kept_its_arguments_runs_again(desk, state):
-    payload = b"x" * 2_000
+def test_a_task_that_kept_its_arguments_runs_again(desk, state, size):
+    payload = b"x" * size
     task_id = desk.one_in(state, payload=payload, keep_args=1, unique="k", lane="a")
+    desk.do(commands.DeleteQueue(desk.status(task_id).queue))
     assert desk.outcome("redrive", task_id) == (1, [])
     desk.do(commands.Configure({"retention_ms": 0}), commands.Retain())
     (run,) = desk.claim(queue=desk.status(task_id).queue)

@@ -34,6 +34,8 @@ class Life:
         fields |= pick({}, {}, {"limits": pick("x", "y", "x,y")})
         fields |= pick({}, {}, {"unique": pick("k", "l"), **pick(*KEYS)})
         fields |= pick({}, {}, {}, {"delay_ms": 300}, {"ttl_ms": 700}, {"timeout_ms": 400})
+        if self.twins.level > 2:
+            fields |= pick({}, {"keep_args": 1})
         tasks = [self.twins.new(b"x" * pick(1, 2_000), **fields) for _ in range(pick(1, 1, 4))]
         self.twins.do(flow.Enqueue(tasks, pick(True, False)))
         self.ids += [task.id for task in tasks]

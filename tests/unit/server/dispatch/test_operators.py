@@ -6,6 +6,7 @@ import structlog
 from cluster.server.access.access import Access, codes_of
 from taskq import commands
 from taskq.errors import STOPPING, ErrorCode, as_exception, refuse
+from taskq.limits import GATEWAY_WORKER_MARK
 from taskq.machine.machine import QUESTIONS
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks, ListTaskNames, StopWorker
 from taskq.registry import MESSAGES, Sort
@@ -146,6 +147,12 @@ def test_a_limited_key_stops_only_its_own_workers(node):
     assert node.ask(mail, StopWorker(own.worker_id)).leased == 0
     stops = [node.ask(peer, commands.Heartbeat(WORKER, [])).stop for peer in (root, mail)]
     assert stops == [False, True]
+
+
+def test_a_part_of_a_gateway_cannot_be_stopped():
+    peer, worker_id = Rig().peer(), GATEWAY_WORKER_MARK.ljust(16, b"w")
+    peer.ask(commands.RegisterWorker(worker_id))
+    assert peer.ask(StopWorker(worker_id)).code == "NOT_FOUND"
 
 
 def test_a_viewer_may_send_every_question_and_nothing_else(node):
