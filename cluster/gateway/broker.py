@@ -14,14 +14,15 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from cluster.gateway.large_commands import LargeCommands
 from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
 from cluster.gateway.settings import Bounds
 from cluster.gateway.waiting import Room
 from taskq.client.network.link import Link, Listener
-from taskq.commands import ClaimTask, Nack, Ping
+from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.registry import MESSAGE_OF, Role
-from taskq.results import FINAL_STATES, Claimed, TaskView
+from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
 # As long as a client without a deadline of its own waits. Seconds.
 TIMEOUT_SECS = 30.0
@@ -61,6 +62,8 @@ class Broker:
         self._claiming: Counter[_ClaimName] = Counter()  # claims whose clients are there
         self._releasing: dict[_ClaimName, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._large = LargeCommands()
+        self._tenants: dict[str | None, str] = {}  # by key, as the node last said
         self.refused_count = 0  # waiting calls for which there was no place
 
     @property
@@ -74,6 +77,13 @@ class Broker:
         Repeats by itself within `secs` seconds, to which the time is added that the command itself
         may wait. Raises what `taskq.Client` does: a subclass of RequestRefused, ConnectionFailed or
         OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place."""
+        tenant = self._tenants.get(caller.key)
+        # The gateway sends these two by itself, also for a client that only waits.
+        if tenant is not None and type(command) not in (Ping, RegisterWorker):
+            self._large.activity.note(tenant)
+            if self._large.concerns(tenant, command):
+                send = partial(self._call, caller, secs=secs)
+                return await self._large.send(tenant, command, send)
         if type(command) is not ClaimTask:
             return await self._call(caller, command, secs)
         name = self._claim_name(caller, command)
@@ -124,6 +134,8 @@ class Broker:
                 self._links.refused(name)
             raise
         shared.accepted = True
+        if type(reply) is PingReply and reply.queues:
+            self._tenants[caller.key] = reply.queues
         return reply
 
     async def _until_hung_up(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import signal
 import socket
@@ -25,6 +26,10 @@ from cluster.watched_files import WatchedFiles
 from taskq.client.runtime.parent import KILL, end_with_parent
 
 log = structlog.get_logger(__name__)
+
+# A full collection walks the objects of every waiting call, and all clients wait meanwhile. So it
+# is rare, and the young objects, among which the garbage is, are collected in small portions.
+GC_THRESHOLDS = (700, 10, 100)
 
 
 def main(channel: int, parent_pid: int) -> None:
@@ -58,6 +63,8 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     for interface in interfaces:
         await interface.start()
     files.start()
+    gc.freeze()  # full collections then skip all that was imported
+    gc.set_threshold(*GC_THRESHOLDS)
     while not stopping.is_set():
         send_beat(node, Beat(broker.waiting_count, broker.refused_count))
         with suppress(TimeoutError):

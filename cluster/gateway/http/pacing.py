@@ -11,6 +11,8 @@ from collections.abc import Generator
 from time import monotonic
 from typing import TypeVar
 
+from cluster.gateway.large_commands import Activity
+
 Value = TypeVar("Value")
 Steps = Generator[None, None, Value]
 
@@ -18,8 +20,6 @@ Steps = Generator[None, None, Value]
 FIRST_SLICE_SECS = 0.002
 SLICE_SECS = 0.0003
 REST_SECS = 0.002
-# A tenant counts as active for so long after a request.
-ACTIVE_SECS = 2.0
 
 
 def finish(steps: Steps[Value]) -> Value:
@@ -37,14 +37,8 @@ class Pacer:
 
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
-        # The last two tenants that sent a request, and when.
-        self._last = self._before = ("", float("-inf"))
-
-    def note(self, tenant: str) -> None:
-        """A tenant has sent a request."""
-        if tenant != self._last[0]:
-            self._before = self._last
-        self._last = (tenant, monotonic())
+        self._activity = Activity()
+        self.note = self._activity.note
 
     async def run(self, steps: Steps[Value], tenant: str, *, heavy: bool) -> Value:
         """The result of the work."""
@@ -59,9 +53,8 @@ class Pacer:
 
     async def rest(self, tenant: str) -> None:
         """Returns when it is the turn of the next slice of heavy work."""
-        _, other_at = self._before if tenant == self._last[0] else self._last
         async with self._turn:
-            await asyncio.sleep(REST_SECS if monotonic() - other_at < ACTIVE_SECS else 0)
+            await asyncio.sleep(REST_SECS if self._activity.beside(tenant) else 0)
 
 
 def _work(steps: Steps[Value], secs: float) -> None:

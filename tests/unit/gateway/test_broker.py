@@ -10,8 +10,9 @@ import pytest
 
 from cluster.gateway import links as module
 from cluster.gateway.broker import GATEWAY, Broker, Caller
-from taskq.commands import GetStats, PauseQueue
+from taskq.commands import ClaimTask, GetStats, Nack, PauseQueue
 from taskq.errors import Unavailable
+from taskq.results import Claimed, ClaimedTask
 
 
 class FakeLink:
@@ -21,8 +22,13 @@ class FakeLink:
         self.loop = asyncio.get_running_loop()
         self.address = reach.args[1]
         self.calls: list[asyncio.Future[Any]] = []
+        self.commands: list[Any] = []
 
-    def send(self, *_: Any, **__: Any) -> asyncio.Future[Any]:
+    def send_withdrawable(self, command: Any, secs: float) -> tuple[asyncio.Future[Any], Any]:
+        return self.send(command), lambda: None
+
+    def send(self, command: Any, *_: Any) -> asyncio.Future[Any]:
+        self.commands.append(command)
         self.calls.append(self.loop.create_future())
         return self.calls[-1]
 
@@ -90,3 +96,28 @@ async def test_new_keys_have_places_of_their_own(links: list[FakeLink]) -> None:
     assert len(links[0].calls) == 2
     broker.stop()
     await asyncio.gather(again, *crowd, return_exceptions=True)
+
+
+CLAIM = ClaimTask(b"w" * 16, 1, 1, ["q"])
+GRANTED = Claimed([ClaimedTask(b"t" * 16, 7, "q", "", b"", {}, 0, 1, 1000, None, 0)], 1)
+
+
+async def settle() -> None:
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_tasks_for_a_client_that_has_gone_are_released_unless_it_asks_again(
+    links: list[FakeLink], is_repeated: bool
+) -> None:
+    broker, caller = Broker(socket.socket(), auth_enabled=True), Caller("a", "h:1")
+    gone = await started(broker, caller, CLAIM)
+    gone.cancel()
+    again = [await started(broker, caller, CLAIM)] if is_repeated else []
+    await settle()
+    links[0].calls[0].set_result(GRANTED)
+    await settle()
+    assert links[0].commands[1:] == [CLAIM if is_repeated else Nack(b"t" * 16, 7)]
+    broker.stop()
+    await asyncio.gather(gone, *again, return_exceptions=True)
