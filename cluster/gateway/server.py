@@ -21,7 +21,7 @@ from cluster.gateway.interface import Context, Interface
 from cluster.gateway.settings import GatewaySettings
 from cluster.gateway.watchdog import BEAT_SECS
 from cluster.logging import set_up_logging
-from cluster.process import loop_factory
+from cluster.process import bound_memory, loop_factory
 from cluster.watched_files import WatchedFiles
 from taskq.client.runtime.parent import KILL, end_with_parent
 
@@ -36,6 +36,7 @@ def main(channel: int, parent_pid: int) -> None:
     """`channel`: the descriptor of this end of the channel to the node, which is process
     `parent_pid`."""
     end_with_parent(parent_pid, KILL)
+    bound_memory()
     # Whoever stops the node may send the signal to all of its processes. The node ends this one.
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)

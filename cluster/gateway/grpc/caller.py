@@ -5,6 +5,7 @@ from __future__ import annotations
 from cluster.gateway.broker import Caller
 from cluster.gateway.grpc.relay import Connection, Relay
 from cluster.gateway.grpc.statuses import Context
+from cluster.gateway.http.caller import KEY_LENGTH_MAX
 from cluster.gateway.keys import KeyCheck
 from taskq.errors import ErrorCode, PermissionDenied
 
@@ -29,11 +30,11 @@ class Callers:
     async def admit(self, context: Context) -> Caller:
         """The client of a call, if its key is valid. Raises what `KeyCheck.check` raises."""
         connection = self.connection_of(context)
-        key = None
+        key = ""
         for name, value in context.invocation_metadata() or ():
             if name == "authorization" and str(value).lower().startswith(SCHEME):
                 key = str(value)[len(SCHEME) :].strip()
-        caller = Caller(key, connection.address)
+        caller = Caller(key if 0 < len(key) <= KEY_LENGTH_MAX else None, connection.address)
         await self._keys.check(caller)
         connection.is_trusted = True
         return caller

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 
 import grpc
@@ -31,6 +32,12 @@ PING_ANSWER_MS = 10_000
 UNREAD_SIZE_MAX = 16 * KIB
 
 
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """The library logs a traceback if it cannot send to a client that has just hung up."""
+    error = record.exc_info[1] if record.exc_info else None
+    return type(error).__name__ != "ExecuteBatchError"
+
+
 class GrpcInterface:
     """See the module."""
 
@@ -51,6 +58,7 @@ class GrpcInterface:
                 ("grpc.http2.bdp_probe", 0),  # it would raise that to megabytes
             ],
         )
+        logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
         self._relay = Relay(api.max_connections, auth_enabled=auth_enabled)
         callers = Callers(self._relay, KeyCheck(context.broker, auth_enabled=auth_enabled))
         self._calls = Calls(context.broker, callers, api.request_timeout_secs)

@@ -7,6 +7,7 @@ that reflection can describe the service.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 from uuid import UUID
@@ -29,11 +30,15 @@ from cluster.gateway.grpc.schema import (
     states,
 )
 from taskq.errors import ErrorCode, InvalidRequest, Refusal
-from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, kinds_of
+from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, Text, kinds_of
+from taskq.limits import ERROR_SIZE_MAX, FRAME_SIZE_MAX
 from taskq.protocol.revive import revive
 from taskq.registry import Message
 
 FILE = "taskq.proto"
+# Longer than any form of a UUID. Parsing makes several copies of a text.
+_ID_LENGTH_MAX = 60
+_ANY_ERROR = Text(FRAME_SIZE_MAX)
 _SCALARS = {
     "string": FieldDescriptorProto.TYPE_STRING,
     "bytes": FieldDescriptorProto.TYPE_BYTES,
@@ -166,6 +171,11 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
             return dict
     if isinstance(kind, Id):
         return lambda text: _id_of(name, text)
+    if name == "error" and kind == _ANY_ERROR:
+        # The cluster keeps only its end. The rest need not go through the log.
+        return lambda text: text[-ERROR_SIZE_MAX:]
+    if isinstance(kind, Text) and kind.pattern is None:
+        return partial(_text_of, name, kind)
     return lambda value: value
 
 
@@ -175,11 +185,18 @@ def _list_of(name: str, count_max: int, convert: Callable[[Any], Any], values: A
     return [convert(one) for one in values]
 
 
+def _text_of(name: str, kind: Text, text: str) -> str:
+    """The node checks it as well, but a text of megabytes should not be copied to get there."""
+    if len(text) > kind.size_max:
+        raise BadField(f"{name}: must be {kind.allowed()}")
+    return text
+
+
 def _id_of(name: str, text: str) -> bytes:
-    try:
-        return UUID(text).bytes
-    except ValueError:
-        raise BadField(f"{name}: must be a UUID, got {text[:60]!r}") from None
+    if len(text) <= _ID_LENGTH_MAX:
+        with suppress(ValueError):
+            return UUID(text).bytes
+    raise BadField(f"{name}: must be a UUID, got {text[:_ID_LENGTH_MAX]!r}")
 
 
 # --- to clients ----------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from cluster.gateway.grpc.replies import CUT_MARK, MESSAGE_SIZE_MAX, fitting_cou
 from cluster.gateway.grpc.requests import decode
 from cluster.gateway.grpc.statuses import STATUSES, status_of
 from taskq import errors, limits
-from taskq.commands import SubmitTasks
+from taskq.commands import SubmitTasks, TaskResult
 
 MIB = limits.MIB
 RELEASED = Path(__file__).with_name("released_fields.txt")
@@ -58,6 +58,12 @@ def test_a_long_list_is_refused_before_it_is_converted() -> None:
     request = class_of("SubmitTasksRequest")(tasks=[{}] * 1001)
     with pytest.raises(BadField, match="tasks: must have at most 1000 items, got 1001"):
         command_of(SubmitTasks, request)
+
+
+def test_only_the_end_of_a_long_error_goes_to_the_node() -> None:
+    request = class_of("TaskResultRequest")(task_id="0" * 32, error="x" * MIB + "ValueError")
+    error = command_of(TaskResult, request).error
+    assert (len(error), error[-10:]) == (limits.ERROR_SIZE_MAX, "ValueError")
 
 
 def test_a_list_is_cut_to_what_fits_but_never_to_nothing() -> None:
