@@ -36,4 +36,4 @@ class Examined:
 def note_partly_searched(count: int) -> None:
     """Says so if a search for a text may have missed tasks."""
     if count:
-        note(f"In {counted(count, 'task')}, only the first 256 KiB of the arguments were searched.")
+        note(f"The arguments of {counted(count, 'task')} are too large to be searched completely.")

@@ -61,7 +61,7 @@ _FLAGS: dict[str, dict[str, Any]] = {
     "until": {"help": "Only tasks submitted before this time.", "type": Moment()},
     "error": {"help": "Only dead and retrying tasks with this type of error."},
     "message": {"help": "The same for the message, as `taskq dead list --group` shows it."},
-    "text": {"help": "Only tasks with this text in their arguments or errors."},
+    "text": {"help": "Only tasks with this text in their tags, arguments or errors."},
 }
 assert _FLAGS.keys() == TaskFilter.__annotations__.keys()
 

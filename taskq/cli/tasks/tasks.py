@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from dataclasses import fields, replace
 from typing import Any
@@ -12,6 +13,7 @@ from taskq.cli import exits
 from taskq.cli.command import Command, Function, pass_client
 from taskq.cli.tasks.counting import Examined, note_partly_searched
 from taskq.cli.tasks.filters import filter_flags
+from taskq.cli.tasks.labels import suggest_tags
 from taskq.cli.tasks.rows import show_tasks
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import note, print_answer, print_json
@@ -86,6 +88,8 @@ def search_command(client: Client, words: str | None, where: dict[str, Any], **h
         if "text" in where or not words:
             raise click.UsageError("TEXT must not be empty, and cannot be combined with --text.")
         where["text"] = words
+        if sys.stderr.isatty():  # before a search that may take minutes
+            suggest_tags(client, words)
     _search(client, where, **how)
 
 
@@ -117,6 +121,8 @@ def _search(
         print_json({"tasks": _documents(client, found), "more": more or interrupted})
     elif found or not interrupted:
         _show(found, where, limit if more else None, "newest first")
+        if not found and "tag" in where:
+            suggest_tags(client, where["tag"])
     note_partly_searched(partly)
     if interrupted:
         note(f"Interrupted: {examined.text}. More may match.")
@@ -132,7 +138,7 @@ def _show(
     else:
         hints = {
             "name": "--name takes the full name, such as shop.add.",
-            "tag": "--tag takes a whole tag, such as order_id:4711.",
+            "tag": "--tag takes a whole tag; --text also finds a part of one.",
             "text": "The arguments of a completed task are gone, unless it has keep_args.",
         }
         note(" ".join(["No tasks.", *(hint for name, hint in hints.items() if name in where)]))

@@ -100,9 +100,10 @@ def working(done_word: str, total: int | None) -> Iterator[Work]:
         threading.current_thread() is threading.main_thread()
         and signal.getsignal(signal.SIGINT) is signal.default_int_handler
     )
+    line = contextlib.ExitStack()
+    work = Work(done_word, total, line.enter_context(status_line()))
     try:
-        with status_line() as tell:
-            work = Work(done_word, total, tell)
+        with line:
             if is_ours:
                 signal.signal(signal.SIGINT, interrupt)
             yield work

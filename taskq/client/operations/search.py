@@ -99,8 +99,8 @@ class TaskCount:
     - `count`: tasks that match, among the `seen` tasks that were examined.
     - `total`: about how many tasks there are to examine; None if that is unknown.
     - `complete`: all tasks were examined.
-    - `partly_searched`: tasks that did not match, but whose arguments are so long that `text` was
-      searched only in their first 256 KiB.
+    - `partly_searched`: tasks that did not match, but whose arguments are too large to be searched
+      completely for `text`.
     - `as_of`: the cluster's time at the beginning. An action with this `as_of` leaves tasks alone
       that came later.
     """
@@ -140,8 +140,8 @@ def search(
     - `tag`: only tasks with this tag, such as "order_id:4711".
     - `since`, `until`: only tasks submitted from this date on, and before that date.
     - `error`, `message`: only dead and retrying tasks of this group of `failures`.
-    - `text`: only tasks with this text in their arguments or errors, in upper or lower case. Hidden
-      arguments are not searched.
+    - `text`: only tasks with this text in their tags, arguments or errors, in upper or lower case.
+      Hidden arguments are not searched.
 
     The cluster examines the tasks page by page. `progress` is called after each page, and `timeout`
     is for each page. `args=False` leaves out the arguments.

@@ -60,6 +60,13 @@ def test_from_an_argument_to_its_task(broker: Broker, taskq: Any, monkeypatch: A
     assert check("tasks", json.loads(taskq("tasks", "--count", "--json").stdout), 1)["count"] == 4
 
 
+def test_the_value_of_a_tag_is_enough(client: Client, taskq: Any) -> None:
+    handle = client.submit("q", name="charge", tags=["order_id:4711"])
+    client.submit_many([{"queue": "q", "name": "other"}] * 60)
+    assert "taskq search --tag order_id:4711" in taskq("tasks", "--tag", "4711").stderr
+    assert [task.id for task in client.search(text=4711)] == [handle.id]
+
+
 def test_times(broker: Broker, client: Client, taskq: Any) -> None:
     client.submit("q")
     broker.advance(60)

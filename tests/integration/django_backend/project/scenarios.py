@@ -95,6 +95,12 @@ def test_a_failure_has_its_class_and_is_not_retried(task, args, kind):
 def test_a_task_that_is_retried_finishes_once():
     lucky, unlucky = finished(tasks.succeed_at.enqueue(3)), finished(tasks.succeed_at.enqueue(4))
     assert lucky.return_value == [lucky.id, "RUNNING", 2]
+    (found,) = backend.client.search(tag="attempt:3")
+    assert (str(found.id), found.state.name, found.payload is None) == (
+        lucky.id,
+        "COMPLETED",
+        False,
+    )
     assert heard(lucky) == ["RUNNING"] * 3 + ["SUCCESSFUL"]
     assert heard(unlucky) == ["RUNNING"] * 3 + ["FAILED"]
     assert [error.exception_class for error in unlucky.errors] == [KeyError] * 3
@@ -219,6 +225,8 @@ def test_mistakes_are_named():
             Backend("default", {"OPTIONS": {name: value}})
     with pytest.raises(InvalidTask, match="max_retries"):
         tasks.task(max_retries=-1)(tasks.write_down)
+    with pytest.raises(InvalidTask, match="tags: the function has no argument"):
+        tasks.task(tags=["misspelt"])(tasks.write_down)
     (problem,) = Backend("default", {"OPTIONS": {"URL": "redis://127.0.0.1"}}).check()
     assert "taskq://" in problem.msg
     for options in ({"backend": "mails"}, {"concurrency": 0}):

@@ -92,7 +92,7 @@ def crash():
     os._exit(7)
 
 
-@task(takes_context=True, max_retries=2, backoff=0.01)
+@task(takes_context=True, max_retries=2, backoff=0.01, tags=["attempt"], keep_args=True)
 def succeed_at(context, attempt):
     if context.attempt < attempt:
         raise KeyError(context.attempt)

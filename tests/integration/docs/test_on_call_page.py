@@ -1,0 +1,20 @@
+"""docs/operations/on-call.md, followed by a reader who has a broker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+from tests.integration.serving import serving_node
+
+
+@pytest.mark.slow
+def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
+    with serving_node(tmp_path / "node") as node:
+        somebody = reader(PATH=beside(), TASKQ_URL=node.url)
+        somebody.follow((DOCS / "operations" / "on-call.md").read_text("utf-8"))
+    assert somebody.commands[-1].startswith("taskq workers stop ")
