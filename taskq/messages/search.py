@@ -45,7 +45,7 @@ Since = Annotated[WallMs, "only tasks submitted at this time or later; 0: any"]
 Until = Annotated[WallMs, "only tasks submitted before this time; 0: any"]
 OfError = Annotated[_Part, "only dead and retrying tasks whose failure group has this `error`"]
 OfMessage = Annotated[_Part, "only dead and retrying tasks whose failure group has this `message`"]
-OfText = Annotated[_Part, "only tasks with this text in their arguments or errors, in any case"]
+OfText = Annotated[_Part, "only tasks with this text, in any case, in tags, arguments or errors"]
 
 Seen = Annotated[Count, "number of tasks examined for this page"]
 Estimate = Annotated[MaybeCount, "about how many tasks all pages examine; nil: unknown"]
