@@ -144,7 +144,8 @@ async def measure(url: str, count: int) -> dict[str, Any]:
                 f"{name:>24}: first {spent[0]:6.1f} ms, then {found[name][1]:6.1f} ms; {size} tasks"
             )
         for name, question in WHOLE.items():
-            times, matched, after = [], 0, None
+            times: list[float] = []
+            matched, after = 0, None
             while after is not None or not times:
                 ms, page = await timed(client, question._replace(after=after))
                 times.append(ms)

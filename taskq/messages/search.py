@@ -49,7 +49,7 @@ OfText = Annotated[_Part, "only tasks with this text, in any case, in tags, argu
 
 Seen = Annotated[Count, "number of tasks examined for this page"]
 Estimate = Annotated[MaybeCount, "about how many tasks all pages examine; nil: unknown"]
-Partial = Annotated[Count, "tasks passed over after a search of only their first 256 KiB"]
+Partial = Annotated[Count, "tasks left out whose payload is too large to be searched completely"]
 Now = Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
 
 

@@ -160,7 +160,7 @@ class Task:
     @property
     def size_ended(self) -> int:
         """Bytes that an ended task is counted with."""
-        kept = self.payload_size if self.keeps_payload else 0
+        kept = self.payload_size if self.terms is not None and self.keeps_payload else 0
         return kept + max(self.result_size, 0) + self.head_size + self.history_size
 
     def hold_ttl(self, elapsed: int) -> None:

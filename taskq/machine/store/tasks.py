@@ -186,7 +186,7 @@ class TaskStore:
 
     def payload_of(self, task: Task) -> bytes:
         """The payload of a task that has not ended, is dead, or `keeps_payload`."""
-        if has_payload_record(task):
+        if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
             return self._large(keys.PAYLOAD + task.id)
         return task.content if task.payload_size else b""
 
@@ -253,7 +253,7 @@ class TaskStore:
     def release_payload(self, task: Task) -> None:
         """A task has ended, and is not dead: its payload is deleted, or moved out of the way of the
         result if it is kept. `payload_size` stays. The caller saves the task."""
-        if not task.keeps_payload:
+        if task.terms is None or not task.keeps_payload:
             self._delete_payload(task)
         elif task.content:
             self._view.create(keys.PAYLOAD + task.id, pack_raw(task.content))

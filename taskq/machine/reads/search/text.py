@@ -9,54 +9,73 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 
 import msgpack
 
+from taskq.limits import KIB
 from taskq.messages.search import SEARCHED_SIZE_MAX
 from taskq.text.call import written_call
 
-# A text like this reads the same in JSON and in a call, unless it is a part of `None`.
-_is_word = re.compile(r"[\w@./+-]+").fullmatch
 # A backslash that begins no escape of JSON.
 _STRAY = re.compile(r'\\(?![/"bfnrt]|u[0-9a-fA-F]{4})')
 _BACKSLASH = r"\u005c"
 _read_json = json.JSONDecoder(strict=False).decode
-# Decoding a byte and writing it again takes as long as searching so many.
-_DECODING_COST = 8
+# In the time of searching so many bytes: a text is prepared, a byte is freed of escapes, a byte is
+# decoded and written again, and the same for msgpack, where each byte may be a value.
+_TEXT_COST = 1_500
+_ESCAPES_COST = 4
+_DECODING_COST = 16
+_UNPACKING_COST = 64
+# Of longer msgpack only the strings are searched.
+_PACKED_SIZE_MAX = 32 * KIB
+_WORD_COUNT_MAX = 4
 
 
 class Needle:
-    """A text to search for, in upper or lower case. `work`: how many bytes were searched."""
+    """A text to search for, in upper or lower case. `work`: what that has cost, in bytes.
+    `was_partial`: the last payload was too large to be searched completely."""
 
     def __init__(self, text: str) -> None:
         self._text = text.casefold()
-        self._needs_decoding = not _is_word(self._text) or self._text in "none"
+        # JSON that lacks one of these words lacks the text in every form. Only escapes and `None`
+        # are spelled differently.
+        words = [] if "\\" in text else re.findall(r"\w+", self._text)
+        self._words = [word for word in dict.fromkeys(words) if word not in "none"][
+            :_WORD_COUNT_MAX
+        ]
         self.work = 0
+        self.was_partial = False
 
     def is_in(self, text: str) -> bool:
         """Whether a text contains it."""
-        self.work += len(text)
-        return self._text in text.casefold()
+        return self._text in self._folded(text)
+
+    def _folded(self, text: str) -> str:
+        self.work += len(text) + _TEXT_COST
+        return text.casefold()
 
     def is_in_payload(self, payload: bytes, headers: Mapping[str, str]) -> bool:
         """Whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain it."""
-        return any(map(self.is_in, self._forms(payload, headers)))
-
-    def _forms(self, payload: bytes, headers: Mapping[str, str]) -> Iterator[str]:
-        text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
-        yield text
-        if "\\" in text:
-            yield _unescaped(text)
         is_packed = "msgpack" in headers.get("content-type", "").lower()
-        if len(payload) <= SEARCHED_SIZE_MAX and (is_packed or self._needs_decoding):
-            self.work += _DECODING_COST * len(payload)
-            with suppress(ValueError, TypeError, RecursionError, msgpack.UnpackException):
-                value = _unpacked(payload) if is_packed else _read_json(text)
-                yield written_call(value) or repr(value)
-                if self._needs_decoding:
-                    yield json.dumps(value, ensure_ascii=False, default=repr)
+        self.was_partial = len(payload) > (_PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX)
+        text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
+        folded = self._folded(text)
+        if self._text not in folded and "\\" in text:
+            self.work += _ESCAPES_COST * len(text)
+            folded = self._folded(_unescaped(text))
+        if self._text in folded:
+            return True
+        if self.was_partial or not (is_packed or all(word in folded for word in self._words)):
+            return False
+        self.work += (_UNPACKING_COST if is_packed else _DECODING_COST) * len(payload)
+        try:
+            value = _unpacked(payload) if is_packed else _read_json(text)
+            if self.is_in(written_call(value) or repr(value)):
+                return True
+            return self.is_in(json.dumps(value, ensure_ascii=False, default=repr))
+        except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
+            return False
 
 
 def _unescaped(text: str) -> str:

@@ -17,14 +17,14 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import position_of, submitted_at
 from taskq.machine.store.task import RETRYING, Task
 from taskq.machine.store.task_index import Wanted
-from taskq.messages.search import SEARCHED_SIZE_MAX, Filter
+from taskq.messages.search import Filter
 from taskq.terms import read_tags
 
 # Work is counted in steps. Passing an id is one. A record is read in the time of so many; more if
 # its task has a random id, because then it is far from the last one on the disk.
 _READ_STEPS = 8
 _RANDOM_READ_STEPS = 32
-# A page ends when it has read so many bytes, or searched so many for a text.
+# A page ends when it has read so many bytes, or done as much work for a text as searching so many.
 _READ_SIZE_MAX = 8 * MIB
 _SEARCHED_SIZE_MAX = 2 * MIB
 
@@ -124,7 +124,7 @@ class Walk:
             self._charge(task.history_size, len(attempts))
             if any(needle.is_in(one.error or one.outcome) for one in attempts):
                 return True
-        self.partly_searched += len(payload or b"") > SEARCHED_SIZE_MAX
+        self.partly_searched += bool(payload) and needle.was_partial
         return False
 
     def reason_of(self, task: Task) -> str:

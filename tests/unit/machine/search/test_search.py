@@ -189,3 +189,10 @@ def test_large_payloads_end_a_page_and_are_searched_at_their_beginning():
     assert cluster.find(text="first") == ids[::-1]
     pages = cluster.pages(SearchTasks(text="last"))
     assert [(page.tasks, page.partly_searched) for page in pages] == [([], 8), ([], 4)]
+
+
+def test_of_long_msgpack_only_the_strings_are_searched():
+    cluster = Cluster()
+    task_id = cluster.submit(payload=msgpack.packb([4711, *[0] * 40_000, "last"]), headers=PACKED)
+    assert cluster.find(text="last") == [task_id]
+    assert [page.partly_searched for page in cluster.pages(CountTasks(text="4711"))] == [1]
