@@ -24,7 +24,7 @@ FEATURES = {
     " webhooks and maps",
     3: "a submit joins only a task that will do its work; fair shares for short-lived lanes;"
     " reservations for tasks that need several limits; the schedules of the latest deploy take"
-    " precedence",
+    " precedence; tags, kept arguments, and search in the order of time",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

@@ -210,9 +210,12 @@ def _checked_tags(text: str) -> str:
 
 def _read(name: str, text: str, level: int) -> Any:
     rule = RULES.get(name)
-    if rule is None or rule.since > level:  # the same answer as from a version without the term
+    if rule is None or rule.since > level:
         known = ", ".join([other for other, one in RULES.items() if one.since <= level])
-        raise ValueError(f"{name}: unknown term; this feature level has {known}")
+        text = f"{name}: unknown term; this feature level has {known}"
+        if rule is not None:
+            text += f". It needs level {rule.since}: run `taskq cluster upgrade`"
+        raise ValueError(text)
     kind = rule.kind
     if kind is TAGS:
         return _checked_tags(text)

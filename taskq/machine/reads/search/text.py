@@ -23,7 +23,7 @@ _BACKSLASH = r"\u005c"
 _read_json = json.JSONDecoder(strict=False).decode
 # In the time of searching so many bytes: a text is prepared, a byte is freed of escapes, a byte is
 # decoded and written again, and the same for msgpack, where each byte may be a value.
-_TEXT_COST = 1_500
+_TEXT_COST = 1_000
 _ESCAPES_COST = 4
 _DECODING_COST = 16
 _UNPACKING_COST = 64

@@ -114,7 +114,7 @@ class Walk:
         return self._needle is None or self._contains(task, self._needle)
 
     def _contains(self, task: Task, needle: Needle) -> bool:
-        if any(map(needle.is_in, tags_of(task))) or (task.reason and needle.is_in(task.reason)):
+        if (task.reason or task.terms) and needle.is_in("\0".join([task.reason, *tags_of(task)])):
             return True
         payload = self.payload_of(task)
         if payload and needle.is_in_payload(payload, task.headers):

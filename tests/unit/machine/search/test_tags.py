@@ -8,6 +8,7 @@ from taskq import commands
 from taskq.limits import HIDE_ARGS_HEADER, TAGS_PER_TASK_MAX
 from taskq.machine.account import Account
 from taskq.machine.records import keys
+from taskq.messages.flow import Enqueue
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.terms import read_tags, read_terms, write_tags
 from tests.unit.machine.search.cluster import Cluster
@@ -40,6 +41,12 @@ def test_a_tag_is_any_text(tags):
 def test_invalid_terms_are_refused(terms, words):
     with pytest.raises(ValueError, match=words):
         read_terms(terms)
+
+
+def test_tags_below_their_level_are_refused_with_the_remedy():
+    cluster = Cluster(level=2)
+    (refusal,) = cluster.apply(Enqueue([cluster.new(tags=["t"])], True))
+    assert "needs level 3: run `taskq cluster upgrade`" in refusal.message
 
 
 def test_flow_control_hears_nothing_of_a_task_with_only_tags(cluster):
