@@ -226,7 +226,7 @@ def test_mistakes_are_named():
     with pytest.raises(InvalidTask, match="max_retries"):
         tasks.task(max_retries=-1)(tasks.write_down)
     with pytest.raises(InvalidTask, match="tags: the function has no argument"):
-        tasks.task(tags=["misspelt"])(tasks.write_down)
+        tasks.task(tags=["misspelt"])(tasks.halve.func)
     (problem,) = Backend("default", {"OPTIONS": {"URL": "redis://127.0.0.1"}}).check()
     assert "taskq://" in problem.msg
     for options in ({"backend": "mails"}, {"concurrency": 0}):
