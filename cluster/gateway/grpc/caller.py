@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from cluster.gateway.broker import Caller
 from cluster.gateway.grpc.relay import Connection, Relay
 from cluster.gateway.grpc.statuses import Context
 from cluster.gateway.http.caller import KEY_LENGTH_MAX
-from cluster.gateway.keys import KeyCheck
-from taskq.errors import ErrorCode, PermissionDenied
+from cluster.gateway.keys import VALID_SECS, KeyCheck
+from taskq.errors import ErrorCode, PermissionDenied, TaskqError
 
 SCHEME = "bearer "
 
@@ -38,3 +40,15 @@ class Callers:
         await self._keys.check(caller)
         connection.is_trusted = True
         return caller
+
+    async def watch(self, caller: Caller) -> None:
+        """Raises PermissionDenied within two seconds after the node has revoked the key. A node
+        that does not answer ends no stream."""
+        while True:
+            await asyncio.sleep(VALID_SECS)
+            try:
+                await self._keys.check(caller)
+            except PermissionDenied:
+                raise
+            except TaskqError:
+                continue

@@ -14,10 +14,10 @@ from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of
 from cluster.gateway.grpc.replies import MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
 from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
-from cluster.gateway.grpc.statuses import Context, abort, node_stops
+from cluster.gateway.grpc.statuses import Context, node_stops, served
 from cluster.gateway.ids import with_ids
 from taskq.commands import ClaimTask
-from taskq.errors import OutcomeUnknown, TaskqError
+from taskq.errors import OutcomeUnknown
 from taskq.limits import KIB
 from taskq.messages.maps import GetKeys
 from taskq.registry import Message, Sort
@@ -61,15 +61,15 @@ class Calls:
             limit.reschedule(now if getattr(command, "wait_ms", 0) else now + secs)
 
     async def _handle(self, row: Message, _requests: Any, context: Context) -> bytes:
-        try:
-            caller = await self._callers.admit(context)
-            async with self._callers.connection_of(context).turns:
-                command, is_large = await self._read(row, context)
-                if is_large and not getattr(command, "wait_ms", 0):
-                    return await self._until_stop(caller, row, command, context)
-            return await self._until_stop(caller, row, command, context)
-        except TaskqError as error:
-            await abort(context, error)
+        return await served(context, self._serve(row, context))
+
+    async def _serve(self, row: Message, context: Context) -> bytes:
+        caller = await self._callers.admit(context)
+        async with self._callers.connection_of(context).turns:
+            command, is_large = await self._read(row, context)
+            if is_large and not getattr(command, "wait_ms", 0):
+                return await self._until_stop(caller, row, command, context)
+        return await self._until_stop(caller, row, command, context)
 
     async def _read(self, row: Message, context: Context) -> tuple[Any, bool]:
         """The command of a call, and whether its message is large."""

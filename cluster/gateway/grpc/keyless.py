@@ -20,8 +20,8 @@ from cluster.gateway.grpc.health import HEALTH, SERVICES, Health
 from cluster.gateway.grpc.messages import POOL
 from cluster.gateway.grpc.relay import Connection
 from cluster.gateway.grpc.requests import decode
-from cluster.gateway.grpc.statuses import Context, abort
-from taskq.errors import ErrorCode, RequestRefused, TaskqError
+from cluster.gateway.grpc.statuses import Context, served
+from taskq.errors import ErrorCode, RequestRefused
 from taskq.limits import KIB
 
 # Open calls of connections that are not trusted. A further one ends the oldest, so that a probe is
@@ -68,7 +68,6 @@ class _Call:
             if data is grpc.aio.EOF:
                 return
             if len(data) > MESSAGE_SIZE_MAX:
-                del data
                 if not self.connection.is_trusted:
                     self.connection.close()  # it may have many more, each small until inflated
                 raise RequestRefused(ErrorCode.PAYLOAD_TOO_LARGE, _TOO_LARGE)
@@ -100,10 +99,7 @@ class Keyless:
         """On the wire every call is a stream in both directions, so one handler fits all."""
 
         async def handle(_requests: Any, context: Context) -> None:
-            try:
-                await self._serve(context, kind, method)
-            except TaskqError as error:
-                await abort(context, error)
+            await served(context, self._serve(context, kind, method))
 
         return grpc.stream_stream_rpc_method_handler(handle)
 

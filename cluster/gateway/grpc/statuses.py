@@ -6,7 +6,8 @@ errors, such as a broken connection, and those say nothing about whether the cal
 
 from __future__ import annotations
 
-from typing import Any, NoReturn, TypeAlias
+from collections.abc import Awaitable
+from typing import Any, TypeAlias, TypeVar
 
 import grpc
 from grpc import StatusCode
@@ -15,6 +16,7 @@ from taskq.errors import ConnectionFailed, ErrorCode, RequestRefused, TaskqError
 
 # What gRPC tells a handler about its call.
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
+Value = TypeVar("Value")
 
 CODE_KEY = "taskq-error"
 RETRY_KEY = "retry-after-ms"
@@ -72,9 +74,15 @@ def status_of(error: TaskqError) -> tuple[StatusCode, str, tuple[tuple[str, str]
     return status, _shortened(text), tuple(metadata)
 
 
-async def abort(context: Context, error: TaskqError) -> NoReturn:
-    """Ends the call with an error."""
-    await context.abort(*status_of(error))
+async def served(context: Context, work: Awaitable[Value]) -> Value:
+    """The result of the work for a call. If that raises TaskqError, the call ends with it."""
+    try:
+        return await work
+    except TaskqError as error:
+        status = status_of(error)
+        # Its frames hold the message, and a cycle through them would keep that until a collection.
+        error.__traceback__ = error.__context__ = None
+    await context.abort(*status)
     raise AssertionError("abort raises")
 
 

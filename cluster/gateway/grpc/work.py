@@ -11,6 +11,7 @@ lease while the stream is open, and is released when it breaks.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -23,7 +24,7 @@ from cluster.gateway.broker import Broker
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import class_of, command_of, message_of
 from cluster.gateway.grpc.requests import decode, first_message
-from cluster.gateway.grpc.statuses import RETRY_SECS, Context, abort, node_stops
+from cluster.gateway.grpc.statuses import RETRY_SECS, Context, node_stops, served
 from cluster.gateway.node_client import NodeClient
 from taskq.client.calls.belief import doubted
 from taskq.client.leases.heartbeats import WorkerLost
@@ -66,6 +67,9 @@ WAITING_SIZE_MAX = 8 * MIB
 # What a waiting message costs beside its own bytes.
 _OVERHEAD_SIZE = 2048
 
+# Raises when the worker's key is revoked.
+Watch = Callable[[], Coroutine[Any, Any, None]]
+
 _STEPS = {
     "result": TaskResult,
     "release": Nack,
@@ -88,16 +92,17 @@ class Work:
 
     async def serve(self, _requests: Any, context: Context) -> None:
         """One stream, from its first message to its end."""
-        try:
-            caller = await self._callers.admit(context)
-            with self._broker.worker_stream(caller):
-                client = NodeClient(self._broker, caller)
-                try:
-                    await Stream(client, await self._begin(context), context).run(self._stopping)
-                finally:
-                    await client.close()
-        except TaskqError as error:
-            await abort(context, error)
+        await served(context, self._serve(context))
+
+    async def _serve(self, context: Context) -> None:
+        caller = await self._callers.admit(context)
+        with self._broker.worker_stream(caller):
+            client = NodeClient(self._broker, caller)
+            try:
+                stream = Stream(client, await self._begin(context), context)
+                await stream.run(self._stopping, partial(self._callers.watch, caller))
+            finally:
+                await client.close()
 
     async def _begin(self, context: Context) -> Any:
         first = decode(class_of("WorkRequest"), await first_message(context, self._request_secs))
@@ -140,11 +145,11 @@ class Stream:
         self._forwarded: set[asyncio.Future[Any]] = set()
         self._failure: asyncio.Future[TaskqError] = asyncio.Future()
 
-    async def run(self, stopping: asyncio.Event) -> None:
+    async def run(self, stopping: asyncio.Event, watch_key: Watch) -> None:
         """Until the client ends the stream. Then releases what it holds. Raises TaskqError."""
         writing = asyncio.create_task(self._write())
         try:
-            await self._work(writing, stopping)
+            await self._work(writing, stopping, watch_key)
         except TaskqError:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LAST_ANSWERS_SECS):
@@ -154,14 +159,16 @@ class Stream:
             writing.cancel()
             await asyncio.gather(writing, return_exceptions=True)
 
-    async def _work(self, writing: asyncio.Task[None], stopping: asyncio.Event) -> None:
+    async def _work(
+        self, writing: asyncio.Task[None], stopping: asyncio.Event, watch_key: Watch
+    ) -> None:
         tasks: list[asyncio.Future[Any]] = []
         try:
             await self._keeper.register()
             self._put(begun=str(UUID(bytes=self._worker_id)))
             self._keeper.claim_from(self._queues)
-            ends = (self._read(), self._finish_if_dismissed(), stopping.wait(), self._failure)
-            tasks += map(asyncio.ensure_future, ends)
+            ends = (self._read(), self._finish_if_dismissed(), stopping.wait(), watch_key())
+            tasks += [*map(asyncio.ensure_future, ends), self._failure]
             done, _ = await asyncio.wait([*tasks, writing], return_when=asyncio.FIRST_COMPLETED)
             if self._failure.done():
                 raise self._failure.result()
