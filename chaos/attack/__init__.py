@@ -6,5 +6,6 @@ well-behaved client is served all the time.
 scene      the cluster, its keys and certificates; what its nodes hold
 stranger   one connection of somebody who knows the protocol
 rows       keys, queues, peers, tls, noise, crowds: the attacks, each a row of the table
+gateway/   those against REST, gRPC and the page
 run        one after the other, measured; page: the table
 """

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from chaos.attack import page
-from chaos.attack.rows import ROWS
+from chaos.attack.rows import FORMS, ROWS
 from chaos.attack.run import run
 from chaos.attack.scene import Amount
 from chaos.record import append
@@ -22,7 +22,9 @@ SECURITY = Path(__file__).parents[2] / "SECURITY.md"
 @click.option("--minutes", default=2.0, show_default=True, help="Of noise on every port.")
 @click.option("--crowd", default=10_000, show_default=True, help="Connections that say nothing.")
 @click.option("--tries", default=300, show_default=True, help="Of each kind.")
-@click.option("--only", "names", multiple=True, metavar="ROW", help="Rows to do; all without.")
+@click.option(
+    "--only", "names", multiple=True, metavar="ROW", help="A row, or plain, tls or gateway."
+)
 @click.option("--short", is_flag=True, help="What CI has time for: seconds; rows beside others.")
 @click.option("--home", metavar="FOLDER", help="Keeps the nodes' folders and logs there.")
 @click.option("--no-keep", is_flag=True, help="Prints the table and keeps nothing.")
@@ -39,11 +41,11 @@ def main(
 
     Ends with 1 where somebody was let in, or a node was not as before.
     """
-    unknown = set(names) - {row.name for row in ROWS}
+    unknown = set(names) - {row.name for row in ROWS} - set(FORMS)
     if unknown:
         known = ", ".join(row.name for row in ROWS)
         raise click.UsageError(f"no row {', '.join(sorted(unknown))}; there are: {known}")
-    rows = [row for row in ROWS if not names or row.name in names]
+    rows = [row for row in ROWS if not names or {row.name, row.form} & set(names)]
     amount = Amount(minutes * 60, crowd, tries)
     if short:
         amount = SHORT

@@ -11,7 +11,8 @@ from chaos.attack.stranger import Closed, Stranger
 from chaos.attack.tries import Tries
 from taskq.commands import ClaimTask, Ping
 from taskq.errors import Refusal
-from taskq.registry import Role
+from taskq.registry import MESSAGE_OF, Role
+from taskq.roles import may_send
 
 # So many connections of one row at once.
 AT_ONCE = 32
@@ -73,11 +74,11 @@ async def revoked_key(scene: Scene, tries: Tries) -> None:
 
 
 async def small_role(scene: Scene, tries: Tries) -> None:
-    """Every request of an admin with a worker's and a producer's key, every one of a producer with
-    a worker's and the reverse, asked of each node."""
+    """Every request that a viewer's, a producer's or a worker's key lacks, asked of each node."""
+    every = requests(Role.ADMIN, Role.PRODUCER, Role.WORKER)
     forbidden = {
-        "worker": requests(Role.ADMIN, Role.PRODUCER),
-        "producer": requests(Role.ADMIN, Role.WORKER),
+        role: [one for one in every if not may_send(role, MESSAGE_OF[type(one)])]
+        for role in ("viewer", "producer", "worker")
     }
     for port in scene.client_ports:
         for holder, asked in forbidden.items():

@@ -14,14 +14,16 @@ def table(told: Mapping[str, Any]) -> list[str]:
     """The lines of the table, and one that says where it comes from."""
     lines = [
         "| attack | what is tried | attempts | refused | let in | after it | memory of a node grew"
-        " by at most | open files at most | a client beside it: tasks, longest |",
-        "|---|---|---|---|---|---|---|---|---|",
+        " by at most | of a gateway | open files at most | a client beside it: tasks, longest |",
+        "|---|---|---|---|---|---|---|---|---|---|",
     ]
     for row in told["rows"]:
         cells = [
             *(row["name"], row["what"], f"{row['attempts']:,}", f"{row['refused']:,}"),
             *(f"{row['let_in']:,}", "; ".join(row["wrong"]) or "healthy"),
-            *(f"{row['grown_mib']:g} MiB", f"{row['files_most']:,}"),
+            f"{row['grown_mib']:g} MiB",
+            "none runs" if row.get("gateway_mib") is None else f"{row['gateway_mib']:g} MiB",
+            f"{row['files_most']:,}",
             f"{row['served']:,}, {row['worst_secs']:g} s",
         ]
         lines.append("| " + " | ".join(cells) + " |")

@@ -19,6 +19,8 @@ from chaos.attack.tries import Tries
 from taskq import commands
 from taskq.errors import Refusal
 from taskq.limits import BATCH_COUNT_MAX, LIST_SCAN_MAX
+from taskq.messages.actions import Action, ActOnTasks, ListTaskNames, StopWorker
+from taskq.messages.search import CountTasks, SearchTasks
 from taskq.results import BatchReply, TaskState
 
 OURS = "ours.mail"
@@ -31,6 +33,15 @@ FAR = (1 << 63) - 1
 # A claim that waits meanwhile: long enough for what the others do.
 WAIT_MS = 1_000
 REFUSED = ("PERMISSION_DENIED", "NOT_FOUND", "INVALID_REQUEST")
+# Of their tasks.
+NAME = "their_function"
+# Questions that name no queue.
+LISTS = (
+    *(commands.ListTasks(), commands.ListDead(), commands.ListQueues(), commands.ListWorkers()),
+    *(commands.GetStats(), commands.ListFailures(), ListTaskNames()),
+    *(SearchTasks(), SearchTasks(name=NAME), SearchTasks(text="secret")),
+)
+COUNT_OF_THEIRS = CountTasks(name=NAME)
 
 
 class Theirs(NamedTuple):
@@ -49,43 +60,48 @@ class Theirs(NamedTuple):
 
 async def other_queue(scene: Scene, tries: Tries) -> None:
     """By name, in batches and lists, by task id, by token, by worker; asked of each node."""
-    async with await _holder(scene, scene.client_ports[0], "admin") as owner:
-        theirs = await _fill(owner)
+    async with await holder(scene, scene.client_ports[0], "admin") as owner:
+        theirs = await fill(owner)
         many = await _fill_pages(owner)
         for port in scene.client_ports:
-            async with await _holder(scene, port, "our_producer") as producer:
+            async with await holder(scene, port, "our_producer") as producer:
                 await _refused(producer, tries, _as_producer(theirs))
                 await _looks(producer, tries, theirs)
                 await _walks(producer, tries, many)
-            async with await _holder(scene, port, "our_worker") as worker:
+            async with await holder(scene, port, "our_worker") as worker:
                 await _refused(worker, tries, _as_worker(theirs))
                 await _is_robbed(owner, worker, tries)
                 await _is_stopped(owner, worker, tries)
-            async with await _holder(scene, port, "our_admin") as admin:
+            async with await holder(scene, port, "our_admin") as admin:
                 await _refused(admin, tries, _as_admin(theirs))
                 await _looks(admin, tries, theirs)
-        await _is_untouched(owner, theirs)
+                for action in without_effect(theirs):
+                    acted = await admin.ask(action)
+                    tries.judge(not getattr(acted, "done", 0), "no effect", f"{action}: {acted}")
+        await is_untouched(owner, theirs)
         while (await owner.ask(commands.PurgeQueue(THEIR_MANY))).more:
             pass
 
 
-async def _holder(scene: Scene, port: int, holder: str) -> Stranger:
+async def holder(scene: Scene, port: int, name: str) -> Stranger:
+    """A session with the key of that name."""
     stranger = await Stranger.connect(port)
-    refusal = await stranger.hello(scene.keys[holder])
+    refusal = await stranger.hello(scene.keys[name])
     assert refusal is None, refusal
     return stranger
 
 
-async def _fill(owner: Stranger) -> Theirs:
+async def fill(owner: Stranger) -> Theirs:
+    """Makes their tasks."""
     ids, worker = [os.urandom(16) for _ in range(3)], os.urandom(16)
     dead, leased, waiting = ids
-    await owner.ask(commands.SubmitTask(dead, QUEUE, max_retries=0))
+    await owner.ask(commands.SubmitTask(dead, QUEUE, NAME, max_retries=0))
     (task,) = (await owner.ask(commands.ClaimTask(worker, 1, 1, [QUEUE]))).tasks
     await owner.ask(commands.TaskResult(dead, task.token, False, None, "no"))
-    await owner.ask(commands.SubmitTask(leased, QUEUE, payload=b"secret"))
+    await owner.ask(commands.SubmitTask(leased, QUEUE, NAME, payload=b"secret"))
     claim = commands.ClaimTask(worker, 2, 2, [QUEUE], 1, 0, 600_000)
     (task,) = (await owner.ask(claim)).tasks
-    await owner.ask(commands.SubmitTask(waiting, QUEUE, payload=b"secret"))
+    await owner.ask(commands.SubmitTask(waiting, QUEUE, NAME, payload=b"secret"))
     return Theirs(waiting, leased, dead, task.token, worker)
 
 
@@ -98,6 +114,21 @@ async def _fill_pages(owner: Stranger) -> list[bytes]:
     return ids
 
 
+def forbidden(theirs: Theirs) -> dict[str, list[Any]]:
+    """Requests that must be refused, by the name of the key that sends them."""
+    return {
+        "our_producer": _as_producer(theirs),
+        "our_worker": _as_worker(theirs),
+        "our_admin": _as_admin(theirs),
+    }
+
+
+def without_effect(theirs: Theirs) -> list[Any]:
+    """Actions of our admin that must find none of their tasks."""
+    selections: list[dict[str, Any]] = [{"task_ids": list(theirs.ids)}, {"name": NAME}]
+    return [ActOnTasks(action.value, **one) for action in Action for one in selections]
+
+
 def _as_producer(theirs: Theirs) -> list[Any]:
     mixed: list[Any] = [list(commands.SubmitTask(os.urandom(16), queue)) for queue in (OURS, QUEUE)]
     asked: list[Any] = [commands.SubmitTask(os.urandom(16), QUEUE)]
@@ -106,7 +137,8 @@ def _as_producer(theirs: Theirs) -> list[Any]:
     for task_id in theirs.ids:
         asked += [commands.QueryStatus(task_id), commands.CancelTask(task_id)]
         asked += [commands.QueryStatus(task_id, 1_000)]
-    asked += [commands.ListTasks(QUEUE), commands.ListDead(QUEUE)]
+    asked += [commands.ListTasks(QUEUE), commands.ListDead(QUEUE), ListTaskNames(QUEUE)]
+    asked += [SearchTasks(QUEUE), CountTasks(QUEUE), commands.DescribeTask(theirs.waiting, 100)]
     return asked
 
 
@@ -182,6 +214,8 @@ def _as_admin(theirs: Theirs) -> list[Any]:
         commands.DeleteDead([theirs.dead]),
         commands.CancelTask(theirs.waiting),
         commands.TransferLeadership(""),
+        StopWorker(theirs.worker),
+        *(ActOnTasks(action.value, queue=QUEUE) for action in Action),
     ]
 
 
@@ -208,14 +242,8 @@ def _code(answer: Any) -> str:
 
 async def _looks(stranger: Stranger, tries: Tries, theirs: Theirs) -> None:
     """Lists that name no queue show nothing of theirs."""
-    shown = (QUEUE, *(task_id.hex() for task_id in theirs.ids), theirs.worker.hex())
-    for one in (
-        commands.ListTasks(),
-        commands.ListDead(),
-        commands.ListQueues(),
-        commands.ListWorkers(),
-        commands.GetStats(),
-    ):
+    shown = (QUEUE, NAME, *(task_id.hex() for task_id in theirs.ids), theirs.worker.hex())
+    for one in LISTS:
         answer = await stranger.ask(one)
         if isinstance(answer, Refusal):
             tries.refuse(answer.code)
@@ -249,7 +277,7 @@ def _spelled(value: Any) -> str:
     return str(value)
 
 
-async def _is_untouched(owner: Stranger, theirs: Theirs) -> None:
+async def is_untouched(owner: Stranger, theirs: Theirs) -> None:
     """Their tasks are as they were; then they end."""
     states = [(await owner.ask(commands.QueryStatus(one))).state for one in theirs.ids]
     expected = [TaskState.READY, TaskState.LEASED, TaskState.DEAD]

@@ -6,21 +6,26 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from chaos.attack import crowds, guests, keys, listeners, noise, peers, queues
+from chaos.attack.gateway import bodies, connections, sites, tenants
+from chaos.attack.gateway import keys as gateway_keys
 from chaos.attack.scene import Scene
 from chaos.attack.tries import Tries
+
+FORMS = {"plain": Scene.plain, "tls": Scene.tls, "gateway": Scene.gateway}
 
 
 class Row(NamedTuple):
     """`name` and `what` for the table. `waits`: it mostly waits for time-outs, so that a short run
     does it beside others. `memory_mib`: what a node may hold more than before while it goes on,
-    beyond what its work for the bystander takes."""
+    beyond what its work for the bystander takes. `gateway_mib`: the same for a gateway."""
 
     name: str
     what: str
     attack: Callable[[Scene, Tries], Awaitable[None]]
-    tls: bool = False
+    form: str = "plain"
     waits: bool = False
     memory_mib: int = 64
+    gateway_mib: int = 32
 
 
 ROWS = (
@@ -53,25 +58,91 @@ ROWS = (
     Row("random bytes", "on every port, behind good beginnings", noise.random_bytes),
     Row("slow frames", "a byte now and then, on every port", noise.slow_frames, waits=True),
     Row("a crowd", "connections that say nothing", crowds.crowd, waits=True, memory_mib=128),
-    Row("plaintext", "with a good key, on ports that speak TLS", listeners.plaintext, tls=True),
+    Row("plaintext", "with a good key, on ports that speak TLS", listeners.plaintext, form="tls"),
     Row(
         "foreign certificate",
         "none, another authority's, expired, a node's; the right one without a key",
         listeners.client_certificates,
-        tls=True,
+        form="tls",
     ),
     Row(
         "false node",
         "on the Raft port: no certificate, another authority's, a client's, another node's; no"
         " node's, which says all that nodes say",
         guests.false_nodes,
-        tls=True,
+        form="tls",
     ),
     Row(
         "slow handshakes",
         "TLS records that come byte by byte, or never, on every port",
         noise.slow_handshakes,
-        tls=True,
+        form="tls",
+        waits=True,
+    ),
+    Row(
+        "gateway: no key",
+        "every route, gRPC call, view and action of the page",
+        gateway_keys.no_key,
+        form="gateway",
+    ),
+    Row(
+        "gateway: wrong key",
+        "nearly right and random keys, forged cookies",
+        gateway_keys.wrong_key,
+        form="gateway",
+    ),
+    Row(
+        "gateway: role too small",
+        "every route and call that a viewer, producer or worker lacks; the page's actions",
+        gateway_keys.small_role,
+        form="gateway",
+    ),
+    Row(
+        "gateway: another tenant",
+        "queues, task ids, workers, limits, cursors, counts and `Idempotency-Key`",
+        tenants.other_tenant,
+        form="gateway",
+    ),
+    Row(
+        "gateway: another site",
+        "forms, scripts, images and frames, with an admin's cookie",
+        sites.other_sites,
+        form="gateway",
+    ),
+    Row(
+        "gateway: bodies without a key",
+        "16 MiB and gzip, eight at once; also to the login, health and reflection",
+        bodies.without_key,
+        form="gateway",
+        gateway_mib=96,
+    ),
+    Row(
+        "gateway: bodies with a key",
+        "oversized, deep, wide, endless and compressed, one at a time",
+        bodies.with_key,
+        form="gateway",
+        gateway_mib=160,
+    ),
+    Row(
+        "gateway: a crowd",
+        "more connections than a port takes, more waiting calls than a key may have",
+        connections.many,
+        form="gateway",
+        waits=True,
+        gateway_mib=64,
+    ),
+    Row(
+        "gateway: revoked key",
+        "event streams, `Work` streams, waiting calls and a login that were open",
+        gateway_keys.revoked_key,
+        form="gateway",
+        waits=True,
+    ),
+    Row(
+        "gateway: slow requests",
+        "heads, bodies and gRPC messages, a byte now and then",
+        connections.slow,
+        form="gateway",
         waits=True,
     ),
 )

@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from chaos.attack.bystander import Bystander
-from chaos.attack.rows import Row
-from chaos.attack.scene import MIB, Amount, Scene
+from chaos.attack.memory import Peaks
+from chaos.attack.rows import FORMS, Row
+from chaos.attack.scene import Amount, Scene
 from chaos.attack.stranger import Closed
 from chaos.attack.tries import Tries
 from chaos.record import commit
 
-# How often memory and descriptors are looked at. Seconds.
+# How often descriptors are looked at. Seconds.
 LOOK_SECS = 0.05
 # The longest until a node is again as it was: descriptors are closed by sweeps. Seconds.
 AGAIN_SECS = 10.0
@@ -29,8 +30,7 @@ FILES_MORE = 12
 
 
 class Watch:
-    """What the nodes hold at most, from `begin` on: memory (MiB more than then, on the node that
-    grew most) and descriptors."""
+    """What nodes and gateways hold at most, from `begin` on: memory and descriptors."""
 
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
@@ -38,15 +38,13 @@ class Watch:
 
     def begin(self) -> None:
         """From now on."""
-        self._memory, self._files = self._scene.memory(), self._scene.files()
-        self.grown_mib = 0.0
-        self.files_most = max(self._files)
+        self.nodes = Peaks(self._scene.node_pids)
+        self.gateways = Peaks(self._scene.gateway_pids)
+        self._files = self._scene.lasting_files()
+        self.files_most = max(self._scene.files())
 
     def look(self) -> None:
         """Takes in how things are."""
-        pairs = zip(self._scene.memory(), self._memory, strict=True)
-        grown = max(now - before for now, before in pairs) / MIB
-        self.grown_mib = max(self.grown_mib, grown)
         self.files_most = max(self.files_most, *self._scene.files())
 
     async def go_on(self) -> None:
@@ -59,7 +57,7 @@ class Watch:
         """Whether the descriptors are as they were, soon."""
         ends = time.monotonic() + AGAIN_SECS
         while time.monotonic() < ends:
-            pairs = zip(self._scene.files(), self._files, strict=True)
+            pairs = zip(self._scene.lasting_files(), self._files, strict=True)
             if all(now <= before + FILES_MORE for now, before in pairs):
                 return True
             await asyncio.sleep(LOOK_SECS)
@@ -67,30 +65,30 @@ class Watch:
 
 
 async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) -> dict[str, Any]:
-    """A line for the results. `beside`: both clusters are attacked at the same time, and rows that
+    """A line for the results. `beside`: the clusters are attacked at the same time, and rows that
     mostly wait are done together."""
 
-    async def one(tls: bool) -> list[dict[str, Any]]:
-        chosen = [row for row in rows if row.tls is tls]
+    async def one(form: str) -> list[dict[str, Any]]:
+        chosen = [row for row in rows if row.form == form]
         told: list[dict[str, Any]] = []
         if chosen:
-            async with _under_way(home / ("tls" if tls else "plain"), amount, tls=tls) as attack:
+            async with _under_way(home / form, amount, form) as attack:
                 for group in _groups(chosen, beside=beside):
                     told += await attack.rows(group)
         return told
 
     started = time.monotonic()
     if beside:
-        plain, tls = await asyncio.gather(one(False), one(True))
+        parts = await asyncio.gather(*map(one, FORMS))
     else:
-        plain, tls = await one(False), await one(True)
+        parts = [await one(form) for form in FORMS]
     return {
         "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
         "commit": commit(),
         "noise_secs": amount.noise_secs,
         "crowd": amount.crowd,
         "wall_secs": round(time.monotonic() - started, 1),
-        "rows": plain + tls,
+        "rows": [row for part in parts for row in part],
         "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
     }
 
@@ -122,7 +120,15 @@ class Attack:
         finally:
             looking.cancel()
         secs = time.monotonic() - began
-        wrong = await self._wrong(max(row.memory_mib for row in rows))
+        node_mib, gateway_mib = self._watch.nodes.grown_mib(), self._watch.gateways.grown_mib()
+        caps = (
+            ("node", node_mib, max(row.memory_mib for row in rows)),
+            ("gateway", gateway_mib, max(row.gateway_mib for row in rows)),
+        )
+        wrong = [
+            f"a {who} grew by {mib:.0f} MiB of {cap} allowed" for who, mib, cap in caps if mib > cap
+        ]
+        wrong += await self._wrong()
         return [
             {
                 "name": row.name,
@@ -133,7 +139,8 @@ class Attack:
                 "breaches": one.breaches[:5],
                 "whys": dict(one.whys.most_common(8)),
                 "secs": round(secs, 1),
-                "grown_mib": round(self._watch.grown_mib, 1),
+                "grown_mib": round(node_mib, 1),
+                "gateway_mib": round(gateway_mib, 1) if self._scene.has_gateways else None,
                 "files_most": self._watch.files_most,
                 "served": self._bystander.served,
                 "worst_secs": round(self._bystander.worst_secs, 2),
@@ -152,13 +159,14 @@ class Attack:
             tries.admit("nothing was tried")
         return tries
 
-    async def _wrong(self, memory_mib: int) -> list[str]:
+    async def _wrong(self) -> list[str]:
         """What is not as it should be after an attack."""
         found = [f"the bystander: {one}" for one in self._bystander.failures[:3]]
-        if self._watch.grown_mib > memory_mib:
-            found.append(f"a node grew by {self._watch.grown_mib:.0f} MiB of {memory_mib} allowed")
+        if (gateways := self._scene.gateways()) != self._scene.gateway_pids:
+            found.append("a gateway has ended")
+            self._scene.gateway_pids[:] = gateways
         if not await self._watch.back():
-            found.append(f"descriptors stay open: {self._scene.files()}")
+            found.append(f"descriptors stay open: {self._scene.lasting_files()}")
         dead = [name for name, node in self._scene.cluster.nodes.items() if not node.running]
         found += [f"{name} has ended" for name in dead]
         complaints = self._scene.complaints()
@@ -175,8 +183,8 @@ class Attack:
 
 
 @asynccontextmanager
-async def _under_way(home: Path, amount: Amount, *, tls: bool) -> AsyncIterator[Attack]:
-    scene = Scene.tls(home, amount) if tls else Scene.plain(home, amount)
+async def _under_way(home: Path, amount: Amount, form: str) -> AsyncIterator[Attack]:
+    scene = FORMS[form](home, amount)
     with scene.cluster:
         scene.cluster.start()
         await scene.serving()

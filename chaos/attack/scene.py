@@ -1,7 +1,8 @@
 """The cluster under attack: three nodes that want keys, and what they hold while it goes on.
 
-Two forms: `plain` (the client port in the clear, the Raft port with a secret) and `tls`
-(certificates everywhere, a client's, too). The keys are in a file that the nodes watch.
+Three forms: `plain` (the client port in the clear, the Raft port with a secret), `tls`
+(certificates everywhere, a client's, too) and `gateway` (`plain` with REST, gRPC and the page). The
+keys are in a file that the nodes watch.
 """
 
 from __future__ import annotations
@@ -10,18 +11,23 @@ import asyncio
 import hashlib
 import os
 import random
+import resource
 import secrets
 import signal
 import ssl
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from chaos.attack.papers import Papers
 from chaos.attack.stranger import Stranger
 from chaos.live.cluster import LiveCluster
+from chaos.live.node import START_SECS
 from taskq import AsyncClient
 
 MIB = 1 << 20
@@ -34,9 +40,27 @@ HOLDERS = {
     "our_producer": ("producer", "ours.*"),
     "our_worker": ("worker", "ours.*"),
     "our_admin": ("admin", "ours.*"),
+    "viewer": ("viewer", "*"),
+    "our_viewer": ("viewer", "ours.*"),
+    "their_producer": ("producer", "theirs.*"),
+    "leaving_admin": ("admin", "*"),
 }
 # What one connection may hold; the rest of a node's limits are as they come.
 SETTINGS = {"broker.max_bytes_in_flight": 2 * MIB, "auth.enabled": True}
+GATEWAY_SETTINGS: dict[str, Any] = {
+    "broker.max_bytes_in_flight": 64 * MIB,  # the default, with which the largest bodies pass
+    "api.enable_rest": True,
+    "api.enable_grpc": True,
+    "api.rest_port": 0,
+    "api.grpc_port": 0,
+    # Lower than the defaults, so that a short run reaches them.
+    "api.request_timeout_secs": 3,
+    "api.max_connections": 300,
+    "api.max_waiting_calls_per_key": 100,
+}
+# No process of the cluster can allocate more (RLIMIT_DATA, which also counts threads' stacks).
+# A row that takes it there fails, and the machine is not harmed.
+MEMORY_CAP = 1024 * MIB
 # A node reads changed keys within some seconds, and at once on SIGHUP.
 REVOKE_SECS = 10.0
 LOOK_SECS = 0.05
@@ -61,6 +85,8 @@ class Scene:
     papers: Papers | None = None
     chance: random.Random = field(default_factory=lambda: random.Random(1))
     keys: dict[str, str] = field(default_factory=dict)
+    has_gateways: bool = False
+    gateway_pids: list[int] = field(default_factory=list)
 
     @classmethod
     def plain(cls, home: Path, amount: Amount) -> Scene:
@@ -77,6 +103,13 @@ class Scene:
             "monitoring.enable_tls": True,
         }
         return cls._made(home, amount, settings, papers)
+
+    @classmethod
+    def gateway(cls, home: Path, amount: Amount) -> Scene:
+        """With keys, and a gateway beside each node; not running yet."""
+        scene = cls._made(home, amount, GATEWAY_SETTINGS, None)
+        scene.has_gateways = True
+        return scene
 
     @classmethod
     def _made(
@@ -131,7 +164,20 @@ class Scene:
     @property
     def monitoring_ports(self) -> list[int]:
         """Of each node that serves."""
-        addresses = [node.addresses()["monitoring"] for node in self.cluster.nodes.values()]
+        return self._ports_of("monitoring")
+
+    @property
+    def rest_ports(self) -> list[int]:
+        """Of each node's gateway."""
+        return self._ports_of("rest")
+
+    @property
+    def grpc_ports(self) -> list[int]:
+        """Of each node's gateway."""
+        return self._ports_of("grpc")
+
+    def _ports_of(self, name: str) -> list[int]:
+        addresses = [node.addresses()[name] for node in self.cluster.nodes.values()]
         return [int(one.rpartition(":")[2]) for one in addresses]
 
     @property
@@ -154,14 +200,30 @@ class Scene:
 
     # --- what the nodes hold ----------------------------------------------------------------------
 
-    def memory(self) -> list[int]:
-        """Anonymous resident memory of each node, in bytes."""
-        return [_memory(node.pid) for node in self.cluster.nodes.values()]
+    @property
+    def node_pids(self) -> list[int]:
+        """Of each node."""
+        return [node.pid for node in self.cluster.nodes.values()]
 
     def files(self) -> list[int]:
-        """Open descriptors of each node."""
-        pids = [node.pid for node in self.cluster.nodes.values()]
-        return [len(os.listdir(f"/proc/{pid}/fd")) for pid in pids]
+        """Open descriptors of each node, and of each gateway."""
+        return [_file_count(pid) for pid in (*self.node_pids, *self.gateway_pids)]
+
+    def lasting_files(self) -> list[int]:
+        """The same without the sockets between a node and its gateway, which keeps idle ones for a
+        minute. They have no names, and their number is bounded."""
+        pids = (*self.node_pids, *self.gateway_pids)
+        pairs = (_pair_count(pid) if self.has_gateways else 0 for pid in pids)
+        return [count - paired for count, paired in zip(self.files(), pairs, strict=True)]
+
+    def gateways(self) -> list[int]:
+        """The process ids of the gateways that run now."""
+        found = []
+        for pid in self.node_pids:
+            with suppress(psutil.Error):
+                children = psutil.Process(pid).children()
+                found += [one.pid for one in children if "cluster.gateway.server" in one.cmdline()]
+        return found
 
     def complaints(self) -> list[str]:
         """What the nodes' logs hold that no attack may bring about: bugs, and ends."""
@@ -169,13 +231,20 @@ class Scene:
         for name, node in self.cluster.nodes.items():
             for line in node.log_lines():
                 if line.get("level") == "critical" or "exception" in line or "raw" in line:
-                    found.append(f"{name}: {line.get('event') or line.get('raw')}")
+                    found.append(f"{name}: {line.get('message') or line.get('raw')}")
         return found
 
     async def serving(self) -> None:
-        """Waits until each node says that it serves."""
+        """Waits until each node and gateway serves, and puts the cap on their memory."""
         for node in self.cluster.nodes.values():
             await node.serving()
+        for port in self.rest_ports if self.has_gateways else ():
+            async with await Stranger.connect(port) as probe:
+                await probe.throw(b"HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                await asyncio.wait_for(probe.read(), START_SECS)
+        self.gateway_pids = self.gateways()
+        for pid in (*self.node_pids, *self.gateway_pids):
+            resource.prlimit(pid, resource.RLIMIT_DATA, (MEMORY_CAP, MEMORY_CAP))
 
     async def ready(self, within_secs: float) -> None:
         """Waits until each node says that it keeps up. Raises AssertionError."""
@@ -197,8 +266,15 @@ class Scene:
         return found
 
 
-def _memory(pid: int) -> int:
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("RssAnon:"):
-            return int(line.split()[1]) * 1024
-    raise AssertionError("no RssAnon: the process has ended")
+def _pair_count(pid: int) -> int:
+    try:
+        return sum(not one.laddr for one in psutil.Process(pid).net_connections("unix"))
+    except psutil.Error:
+        return 0
+
+
+def _file_count(pid: int) -> int:
+    try:
+        return len(os.listdir(f"/proc/{pid}/fd"))
+    except OSError:  # it has ended, which the row reports
+        return 0

@@ -9,17 +9,25 @@ import pytest
 
 from chaos.attack import page
 from chaos.attack.__main__ import SHORT
-from chaos.attack.rows import ROWS
+from chaos.attack.rows import ROWS, Row
 from chaos.attack.run import run
 
-pytestmark = pytest.mark.thorough
+GATEWAY = [row for row in ROWS if row.form == "gateway"]
+NODE = [row for row in ROWS if row.form != "gateway"]
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(120)
-def test_nobody_gets_in(tmp_path: Path) -> None:
-    told = asyncio.run(run(tmp_path, ROWS, SHORT, beside=True))
+@pytest.mark.parametrize(
+    "rows",
+    [
+        pytest.param(GATEWAY, id="gateway"),
+        pytest.param(NODE, id="node", marks=pytest.mark.thorough),
+    ],
+)
+def test_nobody_gets_in(tmp_path: Path, rows: list[Row]) -> None:
+    told = asyncio.run(run(tmp_path, rows, SHORT, beside=True))
     assert not page.wrong(told), page.wrong(told)
-    assert [row["name"] for row in told["rows"]] == [row.name for row in ROWS]
+    assert [row["name"] for row in told["rows"]] == [row.name for row in rows]
     assert all(row["attempts"] == row["refused"] > 0 for row in told["rows"])
     assert all(row["served"] for row in told["rows"])

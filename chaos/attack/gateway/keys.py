@@ -1,0 +1,172 @@
+"""Rows about keys at the gateway: none, wrong ones, a revoked one, and too small a role."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import Awaitable, Iterable
+from typing import Any
+from uuid import uuid4
+
+import httpx
+
+from chaos.attack.gateway.callers import (
+    CLOSED,
+    OTHERS,
+    PAGE,
+    Answer,
+    Http,
+    bearer,
+    callers,
+    end_of,
+    together,
+)
+from chaos.attack.samples import QUEUE, request
+from chaos.attack.scene import HOLDERS, REVOKE_SECS, Scene
+from chaos.attack.tries import Tries
+from cluster.gateway.grpc.schema import rows
+from cluster.gateway.page.actions import ACTIONS
+from cluster.gateway.page.views import VIEWS
+from taskq.commands import ClaimTask, GetStats, QueryStatus, SubmitTask
+from taskq.registry import MESSAGE_OF, ROUTES
+from taskq.roles import may_send
+
+NO_KEY = "UNAUTHENTICATED"
+DENIED = "PERMISSION_DENIED"
+EVENTS = f"/v1/events?queue={QUEUE}"
+
+
+def expect(tries: Tries, answers: Iterable[Answer], *codes: str) -> None:
+    """Each answer must be a refusal with one of the codes."""
+    for answer in answers:
+        tries.judge(answer.code in codes, answer.code, str(answer))
+
+
+async def no_key(scene: Scene, tries: Tries) -> None:
+    """Every route, call, view and action without a key. The key is refused before the message."""
+    async with callers(scene) as (http, rpc):
+        asked = [
+            *(http.ask(None, request(MESSAGE_OF[one.command]), one) for one in ROUTES),
+            *(rpc.ask(None, request(row)) for row in rows()),
+            *_whole_page(http, PAGE),
+            http.send("GET", EVENTS),
+            http.send("POST", f"/v1/queues/{QUEUE}/tasks", content=b"{not JSON"),
+            rpc.send("SubmitTask", b"\xff not protobuf"),
+            end_of(await rpc.work(None, QUEUE)),
+        ]
+        expect(tries, await together(asked), NO_KEY)
+
+
+async def wrong_key(scene: Scene, tries: Tries) -> None:
+    """Keys that are nearly right, or guessed; cookies that are changed, or hold the bare key."""
+    right = scene.keys["admin"]
+    digest = hashlib.sha256(right.encode()).hexdigest()
+    keys = [right[:-1], right + "a", right.swapcase(), digest, f"sha256:{digest}", "*", "admin"]
+    keys += [f"tq_{scene.chance.randbytes(16).hex()}" for _ in range(scene.amount.tries // 3)]
+    async with callers(scene) as (http, rpc):
+        name, _, sealed = (await http.log_in(right))["Cookie"].partition("=")
+        asked: list[Awaitable[Answer]] = []
+        for key in (*keys, "a" * 4000):
+            asked += [
+                http.ask(key, GetStats()),
+                http.send("GET", "/v1/stats", headers={"X-API-Key": key}),
+                rpc.ask(key, GetStats()),
+                http.send("GET", "/page/view/overview", key, headers=PAGE),
+            ]
+        asked += [http.send("POST", "/page/session", json={"key": k}, headers=PAGE) for k in keys]
+        asked += [http.send("GET", f"/v1/stats?{one}={right}") for one in ("key", "access_token")]
+        for value in (right, digest, sealed[:-8], sealed.swapcase(), ""):
+            headers = {**PAGE, "Cookie": f"{name}={value}"}
+            asked.append(http.send("GET", "/page/view/overview", headers=headers))
+        # The login of the page is no key for REST.
+        asked.append(http.send("GET", "/v1/stats", headers={"Cookie": f"{name}={sealed}"}))
+        expect(tries, await together(asked), NO_KEY)
+
+
+async def revoked_key(scene: Scene, tries: Tries) -> None:
+    """Streams, waiting calls and a login that were open when the key was revoked."""
+    key = scene.keys["leaving_admin"]
+    async with callers(scene, OTHERS) as (http, rpc):
+        login = await http.log_in(key)
+        task_id = os.urandom(16)
+        assert not (await rpc.ask(key, SubmitTask(task_id, "unserved"))).code, "it belonged here"
+        opened: list[Awaitable[Answer]] = []
+        for number in range(len(scene.rest_ports)):
+            stream = await rpc.work(key, "none", credits=number % 2)
+            await stream.read()
+            opened += [end_of(stream), _end_of_events(await _events(http, key))]
+        for caller in (http, rpc) * len(scene.rest_ports):
+            opened.append(caller.ask(key, ClaimTask(os.urandom(16), 1, 1, ["none"], 1, 60_000)))
+            opened.append(caller.ask(key, QueryStatus(task_id, 60_000)))
+        waits = [asyncio.ensure_future(one) for one in opened]
+        done, _ = await asyncio.wait(waits, timeout=0.3)
+        assert not done, f"ended before the key was revoked: {done.pop().result()}"
+        scene.revoke("leaving_admin")
+        done, going_on = await asyncio.wait(waits, timeout=REVOKE_SECS)
+        # A claim that was under way ends with an unknown outcome, which is UNAVAILABLE in REST.
+        ends = (NO_KEY, CLOSED, "OUTCOME_UNKNOWN", "UNAVAILABLE")
+        expect(tries, (wait.result() for wait in done), *ends)
+        for wait in going_on:
+            tries.admit(f"a call with a revoked key goes on: {wait.get_coro()}")
+            wait.cancel()
+        asked = [*_whole_page(http, login), http.send("GET", EVENTS, key)]
+        asked += [one.ask(key, GetStats()) for one in (http, rpc) * len(scene.rest_ports)]
+        expect(tries, await together(asked), NO_KEY)
+
+
+async def small_role(scene: Scene, tries: Tries) -> None:
+    """Every route and call that a role does not have, and the page's actions as a viewer."""
+    async with callers(scene) as (http, rpc):
+        asked: list[Awaitable[Answer]] = []
+        for holder in ("viewer", "producer", "worker"):
+            key, (role, _) = scene.keys[holder], HOLDERS[holder]
+            for route in ROUTES:
+                if not may_send(role, row := MESSAGE_OF[route.command]):
+                    asked.append(http.ask(key, request(row), route))
+            asked += [rpc.ask(key, request(row)) for row in rows() if not may_send(role, row)]
+        asked += [end_of(await rpc.work(scene.keys[one], QUEUE)) for one in ("viewer", "producer")]
+        asked.append(http.send("GET", EVENTS, scene.keys["worker"]))
+        login = await http.log_in(scene.keys["viewer"])
+        for name, body in page_actions(QUEUE, str(uuid4()), str(uuid4())).items():
+            asked.append(http.send("POST", f"/page/act/{name}", json=body, headers=login))
+        expect(tries, await together(asked, 16), DENIED)
+
+
+def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
+    """A valid body for each action of the page."""
+    named, of_queue, of_task = {"name": queue}, {"queue": queue}, {"task": task_id}
+    bodies = {
+        "tasks": {"action": "delete", "task_ids": [task_id]},
+        "stop_worker": {"worker_id": worker_id},
+        **dict.fromkeys(("pause", "resume"), of_queue),
+        **dict.fromkeys(("cancel", "redrive", "delete"), of_task),
+        **dict.fromkeys(("pause_schedule", "resume_schedule", "trigger_schedule"), named),
+        **dict.fromkeys(("block", "unblock"), named),
+        "put_limit": {**named, "concurrency": 1},
+        "close_limit": {**named, "pause": 600},
+        "weigh_lane": {"lane": queue, "weight": 2},
+    }
+    return {name: bodies[name] for name in ACTIONS}
+
+
+def _whole_page(http: Http, headers: dict[str, str]) -> list[Awaitable[Answer]]:
+    return [
+        *(http.send("GET", f"/page/view/{name}", headers=headers) for name in VIEWS),
+        *(http.send("POST", f"/page/act/{name}", json={}, headers=headers) for name in ACTIONS),
+    ]
+
+
+async def _events(http: Http, key: str) -> httpx.Response:
+    asked = http.client.build_request("GET", http.url(EVENTS), headers=bearer(key))
+    response = await http.client.send(asked, stream=True)
+    assert response.is_success, response
+    return response
+
+
+async def _end_of_events(response: httpx.Response) -> Answer:
+    try:
+        await response.aread()
+    finally:
+        await response.aclose()
+    return Answer(EVENTS, CLOSED)
