@@ -109,7 +109,7 @@ class Page:
 
     async def scan(self, request: Request) -> Response:
         """One page of a search or a count."""
-        caller = self._sessions.caller(request)
+        caller = await self._sessions.admit(request)
         scan = SCANS.get(request.path_params["scan"])
         if scan is None:
             raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such search")

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 HOSTILE = "<img src=x onerror=alert(1)><b>bold</b>"
 # More than one request acts on.
 DEAD = 600
-KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail*"), "hand": ("worker", "*")}
+KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail*"), "hand": ("worker", "*"), "guest": ("viewer", "*")}
 
 
 def auth() -> dict[str, str]:

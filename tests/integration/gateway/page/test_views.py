@@ -17,6 +17,9 @@ pytestmark = pytest.mark.slow
 
 VIEWS = {
     "#/": "TimeoutError: mail.example.org took longer than # s",
+    "#/tasks?state=dead": "'ann0@example.org'",
+    "#/search?q=ann0": "'ann0@example.org'",
+    "#/names": "shop.thumbnail",
     "#/queues": "No worker",
     "#/queues/reports": "No worker serves queue reports.",
     "#/queues/mails?state=dead": "ann0@example.org",

@@ -1,4 +1,4 @@
-"""Acts on groups of dead tasks, with the real state machine in memory."""
+"""Actions on tasks, with the real state machine in memory."""
 
 from __future__ import annotations
 
@@ -7,39 +7,18 @@ from typing import Any
 import pytest
 
 from cluster.gateway.broker import Caller
-from cluster.gateway.http.problem import Problem
-from cluster.gateway.page.actions import delete, redrive
+from cluster.gateway.http.problem import Problem, problem_from
+from cluster.gateway.page.actions import delete, on_tasks, redrive
 from cluster.gateway.page.asking import Asker
-from cluster.gateway.page.groups import PIECE_COUNT
+from cluster.gateway.page.groups import PIECE_COUNT, count_group
+from cluster.gateway.page.scans import count
 from cluster.gateway.page.shared import Shared
 from taskq import AsyncClient
+from taskq.errors import RequestRefused
 from taskq.testing import Broker
+from tests.unit.gateway.page.rig import asker_of, fail
 
 GROUP = ["send", "ValueError", "page # has no text"]
-
-
-class Door:
-    """The gateway's way to the node, without the node."""
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
-
-    async def call(self, _caller: Caller, command: Any, _secs: float) -> Any:
-        return await self._client.send(command)
-
-
-async def fail(client: AsyncClient, count: int, error: str) -> None:
-    """Makes dead tasks."""
-    for _ in range(count):
-        await client.submit("mail", name="send", max_retries=0)
-    worker = client.worker()
-    while claimed := await worker.claim(["mail"], max_tasks=count):
-        for task in claimed:
-            await worker.fail(task, error)
-
-
-def asker_of(client: AsyncClient) -> Asker:
-    return Asker(Door(client), Caller(None, "192.0.2.7:1"), Shared())  # type: ignore[arg-type]
 
 
 def now_ms(broker: Broker) -> int:
@@ -89,3 +68,71 @@ async def test_what_is_no_act(asked: dict[str, Any]) -> None:
             with pytest.raises(Problem) as caught:
                 await redrive(asker_of(client), asked)
             assert caught.value.status == 400
+
+
+async def test_a_group_is_counted_as_it_is_acted_on() -> None:
+    with Broker() as broker:
+        async with broker.async_client() as client:
+            await fail(client, 2, "ValueError: page 7 has no text")
+            await fail(client, 1, "ValueError: page 7 has no text", queue="other")
+            await fail(client, 1, "ValueError: another cause")
+            asked = dict(zip(("name", "error", "message"), GROUP, strict=True), queue="mail")
+            counted = await count_group(asker_of(client), asked)
+            assert (counted["count"], counted["after"]) == (2, None)
+            broker.advance(5)
+            await fail(client, 1, "ValueError: page 8 has no text")
+            group = {"group": GROUP, "queue": "mail", "until": counted["now"]}
+            assert (await delete(asker_of(client), group))["done"] == 2
+
+
+async def test_a_filter_means_the_tasks_that_were_counted() -> None:
+    with Broker() as broker:
+        async with broker.async_client() as client:
+            await fail(client, 2, "no type", name="")
+            await fail(client, 1, "no type")
+            await fail(client, 1, "ValueError: no type", name="")
+            wanted = {"state": "dead", "unnamed": "1", "error": "", "message": "no type"}
+            counted = await count(asker_of(client), wanted)
+            assert counted["count"] == 2
+            broker.advance(5)
+            await fail(client, 3, "no type", name="")
+            asked = {"action": "delete", "filter": wanted, "as_of": counted["now"]}
+            assert (await on_tasks(asker_of(client), asked))["done"] == 2
+            assert len([task async for task in client.dead()]) == 5
+
+
+async def test_refusals_are_told_as_such() -> None:
+    with Broker() as broker:
+        async with broker.async_client() as client:
+            (dead,) = await fail(client, 1, "ValueError: page 7 has no text", unique="account")
+            newer = await client.submit("mail", name="send", unique="account")
+            asker = asker_of(client)
+            with pytest.raises(RequestRefused, match="the same unique key") as caught:
+                await redrive(asker, {"task": str(dead.id)})
+            assert problem_from(caught.value).status == 409
+            held = ("another task holds the same unique key", 1)
+            told = await redrive(asker, {"group": GROUP, "until": now_ms(broker)})
+            assert (told["done"], told["skipped"]) == (0, [held])
+            ids = [str(dead.id), str(newer.id)]
+            told = await on_tasks(asker, {"action": "redrive", "task_ids": ids})
+            assert told["skipped"] == [held, ("not in a state that allows the action", 1)]
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        {"filter": {"state": "dead"}},
+        {"filter": {"state": "dead"}, "as_of": 0},
+        {"filter": {"state": "dead"}, "as_of": 1 << 70},
+        {"filter": {"state": "gone"}, "as_of": 1},
+        {"filter": {"since": "yesterday"}, "as_of": 1},
+        {"filter": {"state": "dead"}, "as_of": 1, "after": 7},
+        {"filter": [], "as_of": 1},
+        {"task_ids": ["none"]},
+        {"task_ids": 7},
+    ],
+)
+async def test_what_selects_no_tasks(asked: dict[str, Any]) -> None:
+    with pytest.raises(Problem) as caught:
+        await on_tasks(asker_of(None), {"action": "delete", **asked})  # type: ignore[arg-type]
+    assert caught.value.status == 400

@@ -1,0 +1,210 @@
+"""A night on call: find a task, list others like it, and act on exactly those."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import taskq
+from taskq.results import TaskState
+from tests.integration.gateway.page.looking import confirm, looking, settle
+from tests.integration.gateway.page.proxy import NGINX, under_sub_path
+from tests.integration.gateway.page.scenes import (
+    HEBREW,
+    HOUR,
+    TURNING,
+    call,
+    failing,
+    hold,
+    run,
+    submit,
+)
+from tests.integration.gateway.page.test_actions import Office, auth, log_in
+from tests.integration.gateway.rest_node import rest_node
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
+
+pytestmark = pytest.mark.slow
+
+# What a tab does when it is shown again: it refreshes at once.
+REFRESH = "document.dispatchEvent(new Event('visibilitychange'))"
+
+
+@pytest.fixture(scope="module")
+def office(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
+    with (
+        rest_node(tmp_path_factory.mktemp("on-call"), auth()) as (node, _),
+        taskq.Client(f"taskq://boss@{node.served['broker']}") as client,
+    ):
+        failing(client)
+        yield Office(node, client)
+
+
+@contextmanager
+def logged_in(browser: Browser, url: str, key: str = "boss") -> Iterator[Page]:
+    with looking(browser, url) as page:
+        log_in(page, key)
+        page.get_by_role("button", name="Log out").wait_for()
+        yield page
+
+
+def states(handles: list[Any]) -> set[TaskState]:
+    return {one.status().state for one in handles}
+
+
+@pytest.mark.skipif(NGINX is None, reason="no nginx: apt-get install nginx-light")
+def test_from_an_order_to_its_retry_in_three_clicks(
+    browser: Browser, office: Office, tmp_path: Path
+) -> None:
+    with under_sub_path(tmp_path, office.url) as url, logged_in(browser, url) as page:
+        page.get_by_role("heading", name="16 dead, 14 retrying").wait_for()
+        page.evaluate("window.clicks = 0; addEventListener('click', () => clicks++)")
+        page.keyboard.type("/4711\n")
+        tagged = page.locator("section", has_text="Tagged “order_id:4711”")
+        tagged.get_by_role("link", name="shop.charge").click()
+        page.locator(".story").get_by_text("bank.example.org refused").first.wait_for()
+        page.get_by_role("button", name="Retry").click()
+        confirm(page, "Retry")
+        page.locator(".notice .pill.ready").wait_for()
+        assert page.evaluate("clicks") == 3
+        task_id = page.url.rpartition("/")[2]
+    assert office.client.status(task_id).state is TaskState.READY
+
+
+def test_all_that_match_are_those_that_the_question_named(browser: Browser, office: Office) -> None:
+    task = {"queue": "bulk", "name": "sync", "max_retries": 0}
+    run(office.client, [{**task, "unique": "held"}], "KeyError: 1")
+    run(office.client, [task] * 250, "KeyError: 1")
+    submit(office.client, [{**task, "unique": "held", "delay": HOUR}])
+    with logged_in(browser, f"{office.url}#/failures?queue=bulk") as page:
+        page.get_by_role("link", name="251 dead").last.click()
+        assert "error=KeyError" in page.url
+        page.get_by_role("button", name="Retry all that match").click()
+        page.get_by_text("251 dead tasks of sync in queue bulk that failed with “Key").wait_for()
+        later = run(office.client, [task] * 2, "KeyError: 2")
+        confirm(page, "Retry")
+        page.get_by_text("250 tasks are queued again.").wait_for()
+        page.get_by_text("1 skipped: another task holds the same unique key").wait_for()
+        assert states(later) == {TaskState.DEAD}
+
+        page.goto(f"{office.url}#/queues/bulk")
+        page.get_by_role("button", name="Purge bulk").click()
+        page.get_by_text("That is 250 waiting and 1 scheduled.").wait_for()
+        later = submit(office.client, [task])
+        confirm(page, "Purge")
+        page.get_by_text("251 tasks are cancelled.").wait_for()
+        assert states(later) == {TaskState.READY}
+
+
+def test_refreshing_keeps_selection_focus_and_typed_text(browser: Browser, office: Office) -> None:
+    task = {"queue": "later", "name": "remind", "delay": HOUR}
+    first, second = submit(office.client, [{**task, **call(word)} for word in ("one", "two")])
+    with logged_in(browser, f"{office.url}#/tasks") as page:
+        page.get_by_label("Queue", exact=True).fill("later")
+        page.keyboard.press("Enter")
+        page.get_by_role("heading", name="Matching tasks 2").wait_for()
+        assert page.url.endswith("#/tasks?queue=later")
+        page.keyboard.type("-typed")
+        submit(office.client, [task])
+        page.evaluate(REFRESH)
+        page.get_by_role("heading", name="Matching tasks 3").wait_for()
+        assert page.evaluate("document.activeElement.value") == "later-typed"
+        box = page.get_by_role("row", name="'one'").get_by_role("checkbox")
+        box.check()
+        submit(office.client, [task] * 60)
+        with page.expect_response(lambda one: "/view/" in one.url):
+            page.evaluate(REFRESH)
+        assert box.evaluate("one => one.checked && one === document.activeElement")
+        page.get_by_role("button", name="Run now the selected tasks").click()
+        confirm(page, "Run now")
+        page.get_by_text("One task is ready to run.").wait_for()
+        assert (states([first]), states([second])) == ({TaskState.READY}, {TaskState.SCHEDULED})
+        page.get_by_role("heading", name="Matching tasks 63").wait_for()
+        page.get_by_role("link", name="Older").click()
+        page.get_by_role("row", name="'two'").wait_for()
+        assert page.locator("tbody tr").count() == 13
+        page.go_back()
+        page.go_back()
+        page.get_by_role("heading", name="All tasks").wait_for()
+        assert page.get_by_label("Queue", exact=True).input_value() == ""
+
+
+def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) -> None:
+    task = {"queue": "many", "delay": HOUR}
+    submit(office.client, [{**task, **call("a Needle")}] + [task] * 2_500)
+    with logged_in(browser, office.url) as page:
+        second_page = "**/scan/tasks?*after=*"
+        waiting: list[Any] = []
+        page.route(second_page, lambda route: waiting.append(route))
+        page.keyboard.type("/needle\n")
+        page.get_by_text("of about").wait_for()
+        page.get_by_role("button", name="Stop").click()
+        page.get_by_text("Not finished:").wait_for()
+        assert page.get_by_text("No task has").count() == 0
+        page.unroute(second_page)
+        page.get_by_role("button", name="Continue").click()
+        page.get_by_role("row", name="a Needle").wait_for()
+
+
+def test_a_worker_is_stopped_and_its_task_drawn_as_it_is(browser: Browser, office: Office) -> None:
+    (task,) = submit(office.client, [{"queue": "slow", "name": "export"}])
+    hold(office.client, "slow", "night-1")
+    with logged_in(browser, f"{office.url}#/workers") as page:
+        page.get_by_role("button", name="Stop night-1").click()
+        confirm(page, "Stop")
+        page.get_by_role("rowheader", name="night-1 stopping").wait_for()
+        page.get_by_role("link", name="export").click()
+        looks = "all => all.map(one => one.className)"
+        page.get_by_text("Attempt 1 has been running").wait_for()
+        assert page.locator(".story li").evaluate_all(looks) == ["", "running"]
+        task.cancel(force=True)
+        page.get_by_text("Attempt 1 was cancelled").wait_for()
+        assert page.locator(".story li").evaluate_all(looks) == ["", "cancelled", "cancelled"]
+
+
+def test_a_viewer_has_no_buttons_and_text_keeps_its_direction(
+    browser: Browser, office: Office
+) -> None:
+    text = f"{HEBREW}{TURNING}"
+    task = {"queue": "turned", "name": text, "tags": [text], "lane": text, "backoff": HOUR}
+    (handle,) = run(office.client, [task], f"ValueError: {text}")
+    addresses = ["tasks?queue=turned", "names?queue=turned", "failures?queue=turned", "limits"]
+    addresses += ["queues/turned?state=retrying", f"search?q={text}", f"tasks/{handle.id}"]
+    with logged_in(browser, office.url, "guest") as page:
+        for address in ("", "schedules", "workers", *addresses):
+            page.goto(f"{office.url}#/{address}")
+            settle(page)
+            buttons = page.get_by_role("main").get_by_role("button").all_inner_texts()
+            assert set(buttons) <= {"Apply", "Hold", "Refresh", "Stop", "Continue"}, address
+            shown = page.get_by_role("main").inner_text() + page.title()
+            assert "\u202e" not in shown
+            if address in addresses:
+                isolated = "".join(page.locator("main bdi:visible").all_inner_texts())
+                assert page.get_by_role("main").inner_text().count(HEBREW) > 0
+                assert shown.count(HEBREW) - page.title().count(HEBREW) == isolated.count(HEBREW)
+        assert page.title() == f"\u2068{HEBREW}\\u2069\\u202egnp.exe\u2069 · taskq"
+
+
+def test_below_feature_level_3_groups_are_still_acted_on(browser: Browser, office: Office) -> None:
+    dead = run(office.client, [{"queue": "old", "max_retries": 0}] * 2, "no type")
+
+    def at_level_2(route: Any) -> None:
+        found = route.fetch().json()
+        route.fulfill(json={**found, "head": {**found["head"], "feature_level": 2}})
+
+    with logged_in(browser, office.url) as page:
+        page.route("**/page/view/*", at_level_2)
+        page.goto(f"{office.url}#/tasks")
+        page.get_by_text("taskq cluster upgrade").wait_for()
+        page.goto(f"{office.url}#/failures?queue=old")
+        page.get_by_role("button", name="Retry: no type").click()
+        page.get_by_text("Two dead tasks without a name in queue old").wait_for()
+        confirm(page, "Retry")
+        page.unroute_all(behavior="ignoreErrors")
+    assert states(dead) == {TaskState.READY}
+    assert office.audited("RedriveDead")
