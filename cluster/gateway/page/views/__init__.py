@@ -12,28 +12,30 @@ from typing import Any
 
 from cluster.gateway.page.asking import Asked, Asker
 from cluster.gateway.page.survey import Survey
-from cluster.gateway.page.views.failures import failures
-from cluster.gateway.page.views.flow import limits, schedules
-from cluster.gateway.page.views.lookup import lookup
-from cluster.gateway.page.views.names import names
-from cluster.gateway.page.views.overview import cluster, head, overview
-from cluster.gateway.page.views.queues import queue, queues
-from cluster.gateway.page.views.task import task
-from cluster.gateway.page.views.workers import workers
+from cluster.gateway.page.views import (
+    failures,
+    flow,
+    lookup,
+    names,
+    overview,
+    queues,
+    task,
+    workers,
+)
 
 View = Callable[[Asker, Survey, Asked], Awaitable[dict[str, Any]]]
 
 VIEWS: dict[str, View] = {
-    "head": head,
-    "overview": overview,
-    "search": lookup,
-    "queues": queues,
-    "queue": queue,
-    "names": names,
-    "failures": failures,
-    "task": task,
-    "schedules": schedules,
-    "limits": limits,
-    "workers": workers,
-    "cluster": cluster,
+    "head": overview.head,
+    "overview": overview.overview,
+    "search": lookup.lookup,
+    "queues": queues.queues,
+    "queue": queues.queue,
+    "names": names.names,
+    "failures": failures.failures,
+    "task": task.task,
+    "schedules": flow.schedules,
+    "limits": flow.limits,
+    "workers": workers.workers,
+    "cluster": overview.cluster,
 }

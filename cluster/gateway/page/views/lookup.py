@@ -107,7 +107,7 @@ async def _by_tags(asker: Asker, tags: Sequence[str]) -> list[dict[str, Any]]:
     return [
         {"tag": tag, "tasks": list(map(search_row, page.tasks)), "complete": page.after is None}
         for tag, page in zip(tags, pages, strict=True)
-        if page.tasks
+        if page.tasks or page.after is not None
     ]
 
 

@@ -32,7 +32,9 @@ def under_sub_path(folder: Path, url: str) -> Iterator[str]:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    with subprocess.Popen([NGINX, "-e", folder / "nginx.log", "-c", folder / "nginx.conf"]) as nginx:
+    with subprocess.Popen(
+        [NGINX, "-e", folder / "nginx.log", "-c", folder / "nginx.conf"]
+    ) as nginx:
         try:
             until(listens, "nginx listens")
             yield f"http://127.0.0.1:{port}/ops/taskq/"

@@ -23,7 +23,12 @@ pytestmark = pytest.mark.slow
 HOSTILE = "<img src=x onerror=alert(1)><b>bold</b>"
 # More than one request acts on.
 DEAD = 600
-KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail*"), "hand": ("worker", "*"), "guest": ("viewer", "*")}
+KEYS = {
+    "boss": ("admin", "*"),
+    "mailer": ("producer", "mail*"),
+    "hand": ("worker", "*"),
+    "guest": ("viewer", "*"),
+}
 
 
 def auth() -> dict[str, str]:

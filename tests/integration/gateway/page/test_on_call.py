@@ -139,8 +139,7 @@ def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) 
     submit(office.client, [{**task, **call("a Needle")}] + [task] * 2_500)
     with logged_in(browser, office.url) as page:
         second_page = "**/scan/tasks?*after=*"
-        waiting: list[Any] = []
-        page.route(second_page, lambda route: waiting.append(route))
+        page.route(second_page, lambda _route: None)  # it is never answered
         page.keyboard.type("/needle\n")
         page.get_by_text("of about").wait_for()
         page.get_by_role("button", name="Stop").click()

@@ -6,14 +6,10 @@ from typing import Any
 
 import pytest
 
-from cluster.gateway.broker import Caller
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.page.actions import delete, on_tasks, redrive
-from cluster.gateway.page.asking import Asker
 from cluster.gateway.page.groups import PIECE_COUNT, count_group
 from cluster.gateway.page.scans import count
-from cluster.gateway.page.shared import Shared
-from taskq import AsyncClient
 from taskq.errors import RequestRefused
 from taskq.testing import Broker
 from tests.unit.gateway.page.rig import asker_of, fail

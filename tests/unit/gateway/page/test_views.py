@@ -28,7 +28,9 @@ async def test_the_failures_of_a_queue_are_found_behind_those_of_others(
 ) -> None:
     monkeypatch.setattr(failures, "SEEN_MAX", FAILURE_SCAN_MAX)
     await fail(client, 3, "ValueError: card 7 refused", queue="payments")
-    await fail(client, 1, "Traceback\nValueError: card 8 refused\n", queue="payments", max_retries=1)
+    await fail(
+        client, 1, "Traceback\nValueError: card 8 refused\n", queue="payments", max_retries=1
+    )
     await fail(client, FAILURE_SCAN_MAX + 1, "ConnectionError: no server")
     of_all = await view(client, "failures")
     assert not of_all["failures"]["complete"]

@@ -21,7 +21,7 @@ function refresh(page) {
 
 function section(key, title, { tasks, complete }, filter, ...content) {
   return h("section", { key }, h("h2", {}, h("b", {}, title), tasks.length > 0 && h("span", {}, least(tasks.length, complete)),
-    filter && tasks.length > 0 && link(at("tasks", filter), "Open as a list")), content);
+    filter && (tasks.length > 0 || !complete) && link(at("tasks", filter), "Open as a list")), content);
 }
 
 function others({ queues, queue_count: all, name }, q) {
@@ -47,7 +47,8 @@ export const search = {
     if (!q) return empty("Type a tag, a task id or any text into the search box.");
     const { tagged, ids } = found;
     return [
-      tagged.map((one) => section(`tag ${one.tag}`, `Tagged “${own(one.tag)}”`, one, { tag: one.tag }, taskTable(page, one.tasks))),
+      tagged.map((one) => section(`tag ${one.tag}`, `Tagged “${own(one.tag)}”`, one, { tag: one.tag },
+        one.tasks.length ? taskTable(page, one.tasks) : empty("None found so far. The list goes on searching."))),
       ids.tasks.length > 0 && section("ids", `Ids that begin with ${q}`, ids, null, taskTable(page, ids.tasks), !ids.complete && note("Type more of the id to see the others.")),
       !tagged.length && found.tags.length > 0 && h("section", { key: "untagged" }, h("h2", {}, "Tags"),
         empty(`No task is tagged ${listed(found.tags.map((tag) => `“${own(tag)}”`), "or")}.`)),

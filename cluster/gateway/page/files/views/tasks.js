@@ -47,7 +47,8 @@ async function recount(page) {
   page.draw();
 }
 
-const busy = ({ local }) => local.paused || local.selected.size > 0 || Boolean(document.querySelector("dialog, table.tasks :focus"));
+const held = ({ local }) => local.paused || local.selected.size > 0 || Boolean(document.querySelector("table.tasks :focus"));
+const busy = (page) => held(page) || Boolean(document.querySelector("dialog"));
 const cheap = ({ local: { rows, counted } }) => rows.steps <= 1 && !rows.running && (rows.complete || rows.full) && !rows.filter.text && !counted?.running && !(counted?.steps > 1);
 
 function refresh(page) {
@@ -114,7 +115,7 @@ function total(page) {
 
 function freshness(page) {
   const { local } = page;
-  const live = cheap(page) && !local.paused && !local.selected.size;
+  const live = cheap(page) && !held(page);
   const toggle = () => {
     local.paused = live;
     if (!live) load(page);
