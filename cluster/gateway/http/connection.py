@@ -23,6 +23,8 @@ from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 from cluster.gateway.http.problem import PROBLEM_TYPE, problem_of
 
 RETRY_AFTER_SECS = 1
+# At the limit, a connection that has been idle for so long gives way to a new one. Seconds.
+IDLE_SECS_MIN = 1.0
 # Data with more lines than these is parsed over several rounds of the loop, in pieces of this size.
 LINE_COUNT_MAX = 100
 PIECE_SIZE = 512
@@ -39,12 +41,13 @@ class _Flow(FlowControl):
 
 
 class HttpConnection(H11Protocol):
-    """See the module. `count_max`, `timeout_secs` and `waiting_count` are set by the port before
-    the first one. Calls that wait have a bound of their own, so their connections do not count."""
+    """See the module. The attributes of the class are set by the port before the first connection.
+    Calls that wait have a bound of their own, so their connections do not count."""
 
     count_max = 1000
     timeout_secs = 30.0
     waiting_count: Callable[[], int]
+    idle: dict[HttpConnection, float]  # between two requests, since when; the oldest first
 
     def __init__(self, *given: Any, **named: Any) -> None:
         super().__init__(*given, **named)
@@ -54,7 +57,7 @@ class HttpConnection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self.flow = self._flow = _Flow(transport)
-        if len(self.connections) - self.waiting_count() > self.count_max:
+        if len(self.connections) - self.waiting_count() > self.count_max and not self._evict():
             text = (
                 f"the port has reached its limit of {self.count_max} connections"
                 " (api.max_connections)"
@@ -63,7 +66,22 @@ class HttpConnection(H11Protocol):
             return
         self._arriving = self.loop.call_later(self.timeout_secs, self._too_slow)
 
+    def _evict(self) -> bool:
+        """Closes the connection that has been idle for longest, if there is one."""
+        oldest = next(iter(self.idle), None)
+        if oldest is None or self.loop.time() - self.idle[oldest] < IDLE_SECS_MIN:
+            return False
+        del self.idle[oldest]
+        oldest.transport.close()
+        return True
+
+    def on_response_complete(self) -> None:
+        super().on_response_complete()
+        if self._has_answered() and self._arriving is None and not self.transport.is_closing():
+            self.idle[self] = self.loop.time()
+
     def data_received(self, data: bytes) -> None:
+        self.idle.pop(self, None)
         flow = self._flow
         if flow.unparsed:
             flow.unparsed = memoryview(bytes(flow.unparsed) + data)
@@ -105,6 +123,7 @@ class HttpConnection(H11Protocol):
             self._has_arrived()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.idle.pop(self, None)
         self._has_arrived()
         self.resume_writing()
         super().connection_lost(exc)

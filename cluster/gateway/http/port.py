@@ -71,6 +71,7 @@ class HttpPort:
                 "count_max": api.max_connections,
                 "timeout_secs": api.request_timeout_secs,
                 "waiting_count": staticmethod(waiting_count),
+                "idle": {},
             },
         )
         config = uvicorn.Config(

@@ -96,7 +96,9 @@ def problem_from(error: TaskqError) -> Problem:
     if isinstance(error, RequestRefused):
         code = str(error.code)
         status = STATUSES.get(ErrorCode(code), 500) if code in set(ErrorCode) else 500
-        return Problem(status, code, error.message, retry_after=error.retry_after)
+        # Waiting calls beyond their bound must not keep connections instead.
+        headers = {"Connection": "close"} if code == ErrorCode.TOO_MANY_REQUESTS else None
+        return Problem(status, code, error.message, retry_after=error.retry_after, headers=headers)
     if isinstance(error, OutcomeUnknown):
         text = f"{error}; send the same request again to find out"
         return Problem(503, ErrorCode.UNAVAILABLE, text, unknown=True)

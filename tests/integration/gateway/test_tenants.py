@@ -6,8 +6,9 @@ import json
 import signal
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, NamedTuple
 
 import httpx
@@ -118,6 +119,7 @@ def test_waiting_calls_have_bounds_and_end_with_their_clients(site: Site) -> Non
     with site.waiting("boss", *kinds * 3):
         for refused in (rest.get(status), rest.get("/v1/events?queue=q")):
             assert (refused.status_code, refused.headers["Retry-After"]) == (429, "1")
+            assert refused.headers["Connection"] == "close"
             assert "api.max_waiting_calls_per_key" in refused.json()["detail"]
         site.client.submit("ready")
         (run,) = site.claim("ready", wait=100)  # it need not wait
@@ -131,6 +133,18 @@ def test_waiting_calls_have_bounds_and_end_with_their_clients(site: Site) -> Non
     assert site.client.status(task.id).attempt == 0
     for one in (task, slow):
         one.cancel()
+
+
+def test_idle_connections_give_way(site: Site) -> None:
+    def is_served(client: httpx.Client) -> bool:
+        with suppress(httpx.TransportError):  # the refusal may come before the request is sent
+            return client.get(f"{site.rest.base_url}/v1/cluster").status_code == 401
+        return False
+
+    with ExitStack() as stack:
+        for _ in range(8):
+            client = stack.enter_context(httpx.Client())
+            until(partial(is_served, client), "one of more clients than connections is served")
 
 
 def test_retry_after_holds_the_receiver_back_and_a_backlog_is_told(site: Site) -> None:
