@@ -21,7 +21,7 @@ from uuid import UUID, uuid4
 
 from bench.harness.broker import RESTART_SECS, Broker, Cluster
 from bench.report.record import circumstances, save
-from cluster.gateway.page.session import HEADER
+from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.page.views import VIEWS
 from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
@@ -183,7 +183,7 @@ def views(task_id: bytes) -> Iterator[str]:
 
 def _get(url: str) -> None:
     with build_opener(ProxyHandler({})).open(
-        Request(url, headers={HEADER: "1"}), timeout=30
+        Request(url, headers={PAGE_HEADER: "1"}), timeout=30
     ) as response:
         response.read()
 

@@ -17,7 +17,7 @@ from taskq.quorum import relied_on, voters
 from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitCode
 
 # Needs named in words; the rest is counted.
-NAMED_COUNT = 5
+NAMED_COUNT = 3
 # As far as plots go back.
 PAST_HOURS = 6
 # For so long the headline mentions failed runs, also if their tasks are gone or have recovered.

@@ -22,6 +22,7 @@ from taskq.errors import NotFound
 from taskq.limits import KIB, TAG_SIZE_MAX, TASK_NAME_SIZE_MAX
 from taskq.messages.actions import LEVEL, ListTaskNames
 from taskq.messages.search import SearchPage, SearchTasks
+from taskq.results import TaskState
 
 QUEUE_COUNT = 10
 # Tasks that are shown for each tag.
@@ -74,8 +75,10 @@ async def _by_id(asker: Asker, digits: str) -> dict[str, Any]:
 
 async def _tags_for(asker: Asker, text: str) -> list[str]:
     """The text as a tag, and as the value of the labels in use. The index knows whole tags only, so
-    the labels are taken from the newest tasks, and from the newest of each name."""
-    newest = _labels(await asker.ask(SearchTasks(limit=NEWEST_COUNT, payload_size_max=0)))
+    the labels are taken from the newest tasks: dead, retrying, any, and of each name."""
+    states = (TaskState.DEAD.value, TaskState.RETRYING.value, None)
+    questions = [SearchTasks(state=one, limit=NEWEST_COUNT, payload_size_max=0) for one in states]
+    newest = [label for page in await _ask_all(asker, questions) for label in _labels(page)]
     by_name = await asker.now_and_then("labels", partial(_labels_by_name, asker), LABELS_SECS)
     labels = list(dict.fromkeys([*by_name, *newest]))[:LABEL_COUNT_MAX]
     values = [] if text.partition(":")[0] in labels else [f"{one}:{text}" for one in labels]

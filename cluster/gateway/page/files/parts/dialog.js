@@ -12,7 +12,7 @@ export function actButton(page, { about = "", ...ask }, name, given, said) {
     return typeof said === "function" ? said(told) : said;
   };
   const onclick = () => page.confirm({ title: `${label}?`, ...ask }, run);
-  return h("button", { key: name, type: "button", class: ask.danger && "danger", "aria-label": label, onclick }, ask.yes);
+  return h("button", { key: name, type: "button", "aria-label": label, onclick }, ask.yes);
 }
 
 function valueOf({ type, value }) {

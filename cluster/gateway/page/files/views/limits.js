@@ -66,7 +66,7 @@ function section(page, kind, found) {
     kind.cells(one, now).map((cell, index) => h("td", { class: `num ${kind.columns[index][1]}` }, cell)),
     may && h("td", { class: "act" }, h("div", { class: "acts" }, kind.acts(page, one))));
   return h("section", {},
-    h("h2", {}, kind.title, h("span", {}, all, found.count > found.rows.length && `; the ${found.rows.length} busiest${among}`)),
+    h("h2", {}, kind.title, h("span", {}, found.count > found.rows.length ? `the ${found.rows.length} busiest of ${found.complete ? all : `those${among}; ${all} in all`}` : all)),
     found.rows.length
       ? table([["Name"], ...kind.columns.map(([text, look]) => [text, `num ${look}`]), may && [""]], found.rows.map(row), "held")
       : empty(page.asked.find || !found.complete ? `No matches${among}.` : kind.none));

@@ -19,7 +19,8 @@ function row(page, one) {
   const filter = { queue: page.asked.queue, name: one.name, unnamed: one.name ? null : "1" };
   const tasks = (state) => countLink(page, one[state], { ...filter, state }, least(one[state], !page.data.counting));
   const time = (ms) => (one.completed_runs ? duration(ms) : figure(0));
-  const brief = [one.retrying > 0 && `${count(one.retrying)} retrying`, one.failed_runs > 0 && `${count(one.failed_runs)} of ${count(one.failed_runs + one.completed_runs)} runs failed`, one.completed_runs > 0 && `median ${duration(one.p50)}`];
+  const brief = [one.leased > 0 && `${count(one.leased)} running`, one.scheduled > 0 && `${count(one.scheduled)} scheduled`,
+    one.retrying > 0 && `${count(one.retrying)} retrying`, one.failed_runs > 0 && `${count(one.failed_runs)} of ${count(one.failed_runs + one.completed_runs)} runs failed`, one.completed_runs > 0 && `median ${duration(one.p50)}`];
   return h("tr", { key: one.name },
     h("th", { scope: "row" }, h("a", { href: at("tasks", filter) }, short(one.name) || h("span", { class: "soft" }, "No name")), h("small", { class: "narrow" }, brief.filter(Boolean).join(" · "))),
     h("td", { class: "num" }, tasks("ready")),

@@ -138,7 +138,7 @@ function toolbar(page) {
   };
   const buttons = Object.entries(ACTIONS).map(button).filter(Boolean);
   return buttons.length > 0 && h("div", { key: "toolbar", class: `toolbar ${chosen.length ? "selected" : ""}` },
-    h("b", { role: "status" }, chosen.length ? `${count(chosen.length)} selected` : Object.keys(filter).length ? "All that match" : "All tasks"), buttons);
+    h("b", { role: "status" }, chosen.length ? `${count(chosen.length)} selected` : Object.keys(filter).length ? "Act on all that match, or select some" : "Act on all tasks, or select some"), buttons);
 }
 
 export const tasks = {

@@ -32,7 +32,7 @@ function row(page, one, stops) {
       one.leased > 0 && h("small", { class: "narrow" }, running(one, now))),
     h("td", { class: "wide" }, running(one, now)),
     h("td", { class: "num" }, `${count(one.leased)} of ${count(one.concurrency)}`),
-    h("td", { class: "num wide" }, one.failed ? least(one.failed, page.data.complete) : page.data.complete ? figure(0) : h("span", { class: "soft" }, "unknown")),
+    h("td", { class: "num wide" }, one.failed ? least(one.failed, page.data.complete) : page.data.complete ? figure(0) : h("span", { class: "soft" }, "none seen")),
     h("td", { class: "num widest" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
     h("td", { class: "num wide" }, one.memory === null ? figure(0) : size(one.memory)),
     h("td", { class: "num widest" }, `${duration(one.seen)} ago`),
