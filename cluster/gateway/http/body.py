@@ -26,13 +26,16 @@ SCOPE_NAME = "taskq.body"
 # All bodies together may hold so many of the largest, and those of one tenant.
 LARGEST_COUNT_MAX = 4
 TENANT_COUNT_MAX = 2
+# The largest counts as at least so large.
+LARGEST_SIZE_MIN = 4 * MIB
 # A body up to this size is never refused for the sake of others. Connections bound their number.
-SMALL_SIZE = 64 * KIB
+SMALL_SIZE = 16 * KIB
 UNCHECKED_SIZE_MAX = 4 * KIB
 # Work on more bytes than these is heavy.
 HEAVY_SIZE = MIB
 # How long the rest of a refused body may pause. Seconds.
 LINGER_SECS = 1.0
+_PART_SIZE_MIN = 4 * KIB
 
 
 class Bodies:
@@ -46,10 +49,10 @@ class Bodies:
 
     def hold(self, tenant: str, before: int, size: int) -> None:
         """A body holds `size` bytes instead of `before`. Raises Problem if there is no room."""
-        held, more = self._held, size - before
-        own_max = (TENANT_COUNT_MAX if tenant else LARGEST_COUNT_MAX) * self.size_max
+        held, more, largest = self._held, size - before, max(self.size_max, LARGEST_SIZE_MIN)
+        own_max = (TENANT_COUNT_MAX if tenant else LARGEST_COUNT_MAX) * largest
         if more > 0 and (
-            held[tenant] + more > own_max or held.total() + more > LARGEST_COUNT_MAX * self.size_max
+            held[tenant] + more > own_max or held.total() + more > LARGEST_COUNT_MAX * largest
         ):
             text = "too much memory is in use for the bodies of other requests; retry later"
             raise Problem(429, ErrorCode.TOO_MANY_REQUESTS, text)
@@ -68,7 +71,7 @@ class Body:
         self._announced = int(said) if said.isdecimal() else 0
         self._has_more = bool(self._announced) or "transfer-encoding" in headers
         self._awaits_continue = "expect" in headers
-        self._received = self._held = 0
+        self._received = self._size = self._held = 0
 
     async def admit(self, caller: Caller) -> Rights:
         """Checks the key. Raises Problem, or what `Broker.call` raises."""
@@ -91,7 +94,7 @@ class Body:
             message = await self.receive()
             if message["type"] == "http.disconnect":
                 raise ClientDisconnect
-            if parts and len(parts[-1]) < SMALL_SIZE // 16:
+            if parts and len(parts[-1]) < _PART_SIZE_MIN:
                 parts[-1] += message["body"]  # each part costs memory of its own
             elif message["body"]:
                 parts.append(message["body"])
@@ -122,9 +125,14 @@ class Body:
         if not self.is_admitted and size > UNCHECKED_SIZE_MAX:
             text = f"the body of this request is larger than {UNCHECKED_SIZE_MAX} bytes"
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text)
-        if size > max(self._held, SMALL_SIZE):
-            self._bodies.hold(self._tenant, self._held, size)
-            self._held = size
+        self.charge(max(size - self._size, 0))
+
+    def charge(self, more: int) -> None:
+        """The body takes the memory of `more` bytes. Raises Problem if there is no room."""
+        self._size += more
+        if self._size > max(self._held, SMALL_SIZE):
+            self._bodies.hold(self._tenant, self._held, self._size)
+            self._held = self._size
 
     def _check(self, size: int) -> None:
         if size > self._bodies.size_max:
@@ -145,7 +153,7 @@ class Body:
     async def discard(self) -> None:
         """Drops what is still on its way. If the connection were closed with unread data, it
         would be reset, and the client would lose the answer."""
-        size_max = LARGEST_COUNT_MAX * self._bodies.size_max
+        size_max = LARGEST_COUNT_MAX * max(self._bodies.size_max, LARGEST_SIZE_MIN)
         while self._has_more and not self._awaits_continue and self._received < size_max:
             try:
                 async with asyncio.timeout(LINGER_SECS):

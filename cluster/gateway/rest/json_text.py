@@ -11,7 +11,7 @@ import base64
 import json
 import math
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Any
 
 from cluster.gateway.http.pacing import Steps
@@ -26,6 +26,9 @@ WINDOW_SIZE = 4608
 BASE64_SUFFIX = "_base64"
 
 _SHORT_SIZE = 8192
+# A value takes as much memory as so many bytes of text may. So many are charged together.
+_VALUE_SIZE = 16
+_CHARGE_COUNT = 256
 _TOO_DEEP = f"nested more than {DEPTH_MAX} levels deep"
 _SPACE = re.compile(r"[ \t\n\r]*")
 # Of a string, as much as can be read without what follows: no half of an escape or of a pair.
@@ -33,6 +36,8 @@ _CHARACTERS = re.compile(
     r'(?:[^"\\]+|\\[^u]|\\u(?![dD][89abAB])\w{4}|\\u[dD][89abAB]\w\w\\u\w{4})*', re.ASCII
 )
 _ENDINGS = {"{": "},", "[": "],", '"': '",'}
+_AS_SQUARE = bytes.maketrans(b"{}", b"[]")
+_NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 _INCOMPLETE = object()
 
 
@@ -67,7 +72,7 @@ def _finite(text: str) -> float:
 _decoder = json.JSONDecoder(
     object_pairs_hook=_object, parse_constant=_no_number, parse_float=_finite
 )
-_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
 
 def write_json(value: Any) -> bytes:
@@ -94,28 +99,32 @@ def read_json(data: bytes) -> Any:
         raise ValueError("not UTF-8") from None
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
-    _check_depth(value, data, DEPTH_MAX)
+    _check_depth(data, DEPTH_MAX)
     if "\\u" in text:
         write_json(value)
     return value
 
 
-def _check_depth(value: Any, written: bytes, depth_max: int) -> None:
+def _check_depth(written: bytes, depth_max: int) -> None:
     if written.count(b"[") + written.count(b"{") <= depth_max:
         return
-    level = [value]
-    for _ in range(depth_max + 1):
-        inner = [one for one in level if type(one) in (list, dict)]
-        if not inner:
+    outside = written.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2]
+    brackets = b"".join(outside).translate(_AS_SQUARE, _NO_BRACKETS)
+    for _ in range(depth_max):
+        brackets = brackets.replace(b"[]", b"")  # the innermost level
+        if not brackets:
             return
-        level = [item for one in inner for item in (one.values() if type(one) is dict else one)]
-    raise ValueError(_TOO_DEEP)
+    if brackets:
+        raise ValueError(_TOO_DEEP)
 
 
 class Reader:
-    """Reads one text that comes in short `pieces`. Its methods raise ValueError."""
+    """Reads one text that comes in short `pieces`. Its methods raise ValueError. `charge` is told
+    by how many bytes the text should count as longer, for values that became objects."""
 
-    def __init__(self, pieces: Iterator[str]) -> None:
+    def __init__(self, pieces: Iterator[str], charge: Callable[[int], None] | None = None) -> None:
+        self._charge = charge
+        self._charged_count = 0
         self._pieces = pieces
         self._text = ""
         self._at = 0
@@ -176,6 +185,9 @@ class Reader:
         self._value_count += count
         if self._value_count > VALUE_COUNT_MAX:
             raise TooLarge(f"has more than {VALUE_COUNT_MAX} fields")
+        if self._charge is not None and self._value_count >= self._charged_count + _CHARGE_COUNT:
+            self._charge((self._value_count - self._charged_count) * _VALUE_SIZE)
+            self._charged_count = self._value_count
 
     def _scan(self) -> Any:
         """The next value, or `_INCOMPLETE` for a string, array or object that is too long or
@@ -370,7 +382,7 @@ def _checked(value: Any, depth_max: int) -> bytes:
         written = write_json(value)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
-    _check_depth(value, written, depth_max)
+    _check_depth(written, depth_max)
     return written
 
 

@@ -133,7 +133,7 @@ def _value_in(request: Request, parts: deque[bytes], contents: frozenset[str]) -
     charset = yield from encodings.charset_of(request.headers, parts)
     if charset == "utf-8" and len(parts) == 1 and is_short(parts[0]):
         return read_json(parts[0]) if parts[0] else None
-    reader = Reader(encodings.text_of(encodings.drained(parts), charset))
+    reader = Reader(encodings.text_of(encodings.drained(parts), charset), body_of(request).charge)
     return (yield from reader.document(contents))
 
 

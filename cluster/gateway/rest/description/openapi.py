@@ -236,7 +236,7 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         tasks = {"type": "array", "items": one, "minItems": 1, "maxItems": BATCH_COUNT_MAX}
         many = {
             "type": "object",
-            "properties": {"tasks": tasks, "atomic": {"type": "boolean", "default": False}},
+            "properties": {"tasks": tasks, "atomic": {"type": "boolean"}},
             "required": ["tasks"],
             "additionalProperties": False,
         }

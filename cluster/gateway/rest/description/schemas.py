@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -40,7 +41,7 @@ def described(schema: Schema, shape: type, field: str) -> Schema:
 def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, Schema]) -> Schema:
     """The schema of an object that `read_command` takes. Those of records go into `schemas`."""
     fields = [one for one in fields_by_name(shape).values() if one.field not in fixed]
-    properties = {one.name: described(input_schema(one), shape, one.field) for one in fields}
+    properties = {one.name: _property(shape, one) for one in fields}
     required = [one.name for one in fields if one.required]
     for name, kind in kinds_of(shape).items():
         if name in fixed:
@@ -76,6 +77,15 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
         properties["rate"] = {"anyOf": [properties["rate"], _RATE]}
     schema: Schema = {"type": "object", "properties": properties, "additionalProperties": False}
     return {**schema, "required": required} if required else schema
+
+
+def _property(shape: type, field: Field) -> Schema:
+    """Its default is only described. Some generators would make the property required, and others
+    would always send it."""
+    schema = described(input_schema(field), shape, field.field)
+    if "default" in schema:
+        schema["description"] += f" (default: {json.dumps(schema.pop('default'))})"
+    return schema
 
 
 def input_schema(field: Field) -> Schema:
