@@ -1,11 +1,13 @@
 """Whatever is sent by the document that the node serves, the answer is one of the document.
 
 schemathesis makes the requests, good and bad. Half of those that name a task, a claim or a worker
-get one that is there, so that they reach the state of the cluster.
+get one that is there, so that they reach the state of the cluster. With FUZZ_SHORT=1 each route gets
+only a few requests.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from typing import Any
 
@@ -31,6 +33,7 @@ CHECKS = [
     response_headers_conformance,
     response_schema_conformance,
 ]
+IS_SHORT = bool(os.environ.get("FUZZ_SHORT"))
 WAIT_SECS = 0.02
 WORKER = "0197f0a1-b2c3-7d4e-8f90-a1b2c3d4e5f6"
 
@@ -57,7 +60,9 @@ def _schemas(value: Any) -> Iterator[dict[str, Any]]:
             yield from _schemas(one)
 
 
-SCHEMA = schemathesis.openapi.from_dict(document())
+# The phase "coverage" tries every bound of every field, which takes most of the time.
+CONFIG = schemathesis.Config.from_dict({"phases": {"coverage": {"enabled": not IS_SHORT}}})
+SCHEMA = schemathesis.openapi.from_dict(document(), config=CONFIG)
 
 
 @pytest.fixture(scope="module")
@@ -89,6 +94,6 @@ def ask(case: schemathesis.Case, client: httpx.Client) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @SCHEMA.parametrize()
-@settings(max_examples=30, suppress_health_check=list(HealthCheck))
+@settings(max_examples=5 if IS_SHORT else 30, suppress_health_check=list(HealthCheck))
 def test_thousands_of_answers_are_documented(case: schemathesis.Case, client: httpx.Client) -> None:
     ask(case, client)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -172,3 +173,56 @@ def test_a_full_queue_says_when_to_come_again(tmp_path: Path) -> None:
         full = client.post("/v1/queues/q/tasks", json={})
         assert (full.status_code, full.json()["type"]) == (429, "QUEUE_FULL")
         assert int(full.headers["Retry-After"]) >= 1
+
+
+def test_the_same_key_with_another_request_is_refused(client: httpx.Client) -> None:
+    def submit(body: str, **headers: str) -> int:
+        sent = {"Idempotency-Key": "order 18", **headers}
+        return client.post("/v1/queues/twice/tasks", content=body, headers=sent).status_code
+
+    assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n"}') == 201
+    (run,) = client.post("/v1/queues/twice/claims").json()["tasks"]
+    assert run["headers"] == {}
+    client.post(f"/v1/claims/{run['claim']}/complete")
+    trace = f"00-{'1' * 32}-{'2' * 16}-01"
+    assert submit('{"name":"n","ttl":null,"kwargs":{"b":2,"a":1}}', traceparent=trace) == 200
+    assert submit('{"kwargs": {"a": 1, "b": 3}, "name": "n"}') == 409
+    assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n", "delay": 1}') == 409
+
+
+def test_null_for_every_field_that_is_not_set(client: httpx.Client) -> None:
+    document = client.get("/openapi.json").json()
+    nulls = dict.fromkeys(document["components"]["schemas"]["Submit"]["properties"])
+    task = {**nulls, "args": [1], "tags": ["a,b"], "keep_args": True}
+    path = "/v1/queues/nulls"
+    made = client.post(f"{path}/tasks", json={**task, "tasks": None, "atomic": None})
+    assert client.post(f"{path}/tasks", json={**nulls, "tasks": [task]}).json()["answers"][0]["ok"]
+    terms = client.get(f"{made.headers['Location']}/details").json()["terms"]
+    assert terms == {"tags": ["a,b"], "keep_args": True}
+    body = document["paths"]["/v1/queues/{queue}/claims"]["post"]["requestBody"]["content"]
+    nulls = dict.fromkeys(body["application/json"]["schema"]["properties"])
+    (run,) = client.post(f"{path}/claims", json=nulls).json()["tasks"]
+    assert run["payload"] == {"args": [1]}
+
+
+def test_a_long_body_in_tiny_chunks_and_its_claim(client: httpx.Client) -> None:
+    args = [{"n": number, "text": "é" * 9} for number in range(600)]
+    chunks = (part.encode() for part in json.JSONEncoder().iterencode({"args": args}))
+    assert client.post("/v1/queues/long/tasks", content=chunks).status_code == 201
+    (run,) = client.post("/v1/queues/long/claims").json()["tasks"]
+    assert run["payload"] == {"args": args}
+
+
+def test_every_name_can_be_addressed(client: httpx.Client) -> None:
+    keys = [".", "..", "a//b/../c", "-", "%2F"]
+    for key in keys:
+        client.put("/v1/maps/-/key?map=..", json={"key": key, "value": key})
+    for key in keys:
+        query = {"map": "..", "key": key}
+        assert client.get("/v1/maps/-/key", params=query).json()["value"] == key
+        assert client.delete("/v1/maps/-/key", params=query).json()["changed"]
+    for body in ({"value": 1}, {"key": "", "value": 1}):
+        assert client.put("/v1/maps/m/key", json=body).status_code == 400
+    assert client.delete("/v1/maps/m%2Fkeys%2Fk").status_code == 400
+    made = client.post("/v1/queues/-/tasks?queue=.")
+    assert client.get(made.headers["Location"]).json()["queue"] == "."

@@ -49,3 +49,14 @@ def test_requests_of_images_and_links() -> None:
     host = {"host": "127.0.0.1:8080", "sec-fetch-site": "cross-site"}
     assert not admitted({**host, "sec-fetch-mode": "no-cors"})
     assert admitted({**host, "sec-fetch-mode": "navigate"})
+
+
+def test_the_own_page_behind_a_proxy_that_replaces_the_host() -> None:
+    origin = "http://tasks.example.org"
+    sent = {"host": "127.0.0.1:8080", "origin": origin}
+    for sign in ({"sec-fetch-site": "same-origin"}, {"taskq-page": origin}):
+        assert admitted({**sent, **sign}, names=None)
+        assert admitted({**sent, **sign}, names=("tasks.example.org",))
+        assert not admitted({**sent, **sign})  # without keys, the name may have been rebound
+    for sign in ({}, {"taskq-page": "1"}, {"taskq-page": origin, "sec-fetch-site": "same-site"}):
+        assert not admitted({**sent, **sign}, names=None)

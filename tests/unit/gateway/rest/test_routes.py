@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from jsonschema import Draft202012Validator
 
+from cluster.gateway.rest.dead_letters import place_for
 from cluster.gateway.rest.description.openapi import fixed_fields, openapi
 from cluster.gateway.rest.documents import read_command, write_reply
 from taskq import commands
@@ -141,3 +143,25 @@ def test_fields_of_the_path_are_not_asked_for_twice() -> None:
     assert fixed_fields(by_path["POST", "/v1/queues/{queue}/claims"]) == {"queues"}
     assert {"task_id", "token", "ok"} <= fixed_fields(by_path["POST", "/v1/claims/{claim}/fail"])
     assert {ClaimTask, ListTasks} <= {route.command for route in ROUTES}
+
+
+def test_what_generators_of_clients_stumble_over() -> None:
+    def check(schema: Any) -> None:
+        if isinstance(schema, dict):
+            assert schema.get("type") != "array" or "items" in schema
+            if "default" in schema:
+                assert Draft202012Validator(schema).is_valid(schema["default"])
+            assert not any("default" in one for one in schema.get("properties", {}).values())
+            schema = list(schema.values())
+        for inner in schema if isinstance(schema, list) else ():
+            check(inner)
+
+    check(DOCUMENT)
+    assert "claim" in DOCUMENT["components"]["schemas"]["ClaimedTask"]["required"]
+
+
+def test_the_id_of_an_event_names_no_task_of_another_queue() -> None:
+    task: Any = SimpleNamespace(task_id=b"o" * 16)
+    moment = (7).to_bytes(8)
+    assert place_for(task, moment + task.task_id) == moment + task.task_id
+    assert place_for(task, moment + b"t" * 16) == moment + bytes(16)
