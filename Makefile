@@ -79,6 +79,10 @@ FUZZ := tests/integration/gateway/test_fuzz.py
 test-fuzz: $(READY) ## Send thousands of generated requests to the REST port
 	@$(BIN)/python -m pytest $(FUZZ) -q $(ARGS)
 
+.PHONY: test-fuzz-short
+test-fuzz-short: $(READY) ## Send a few generated requests to each REST route
+	@FUZZ_SHORT=1 $(BIN)/python -m pytest $(FUZZ) -q $(ARGS)
+
 # A file stays with one worker, because its tests often judge one long run.
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root

@@ -46,7 +46,7 @@ def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
         assert "change api.rest_port" in line
 
 
-@acts("api.host_names", "api.cors_origins")
+@acts("api.host_names", "api.cors_origins", "api.trusted_proxies")
 @pytest.mark.slow
 def test_names_and_web_sites(tmp_path: Path) -> None:
     site = "https://shop.example.com"
@@ -54,7 +54,10 @@ def test_names_and_web_sites(tmp_path: Path) -> None:
     arguments = [f"--set={path}={value}" for path, value in given.items()]
     _, said = outcome(*arguments, folder=tmp_path)
     assert "an origin must not have a path" in said
-    with rest_node(tmp_path, {**given, "api.cors_origins": site}) as (_, client):
+    given |= {"api.cors_origins": site, "api.trusted_proxies": "10.0.0.0/8"}
+    with rest_node(tmp_path, given) as (_, client):
+        made = client.post("/v1/queues/q/tasks", headers={"X-Forwarded-Prefix": "/taskq"})
+        assert made.headers["Location"].startswith("/v1/")
 
         def status(**headers: str) -> int:
             return client.get("/v1/cluster", headers=headers).status_code

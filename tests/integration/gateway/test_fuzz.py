@@ -1,8 +1,8 @@
 """Whatever is sent by the document that the node serves, the answer is one of the document.
 
 schemathesis makes the requests, good and bad. Half of those that name a task, a claim or a worker
-get one that is there, so that they reach the state of the cluster. With FUZZ_SHORT=1 each route gets
-only a few requests.
+get one that is there, so that they reach the state of the cluster. With FUZZ_SHORT=1 each route
+gets only a few requests.
 """
 
 from __future__ import annotations

@@ -155,7 +155,7 @@ def test_a_registered_worker(client: httpx.Client) -> None:
     again = client.post("/v1/queues/own/claims", json=claim).json()["tasks"]
     assert again == [run]
     beat = client.post(f"/v1/workers/{worker}/heartbeat", json={"tokens": [run["token"], 10**9]})
-    assert beat.json() == {"invalid": [10**9], "cancel": []}
+    assert beat.json() == {"invalid": [10**9], "cancel": [], "stop": False}
     assert client.delete(f"/v1/workers/{worker}").json() == {"released": 1}
 
 

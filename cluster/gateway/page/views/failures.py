@@ -11,6 +11,7 @@ from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, queue_of
 from cluster.gateway.page.survey import Survey
 from taskq.client.waiting import Failure, added_up
 from taskq.commands import ListFailures, ListTasks
+from taskq.limits import FAILURE_SCAN_MAX
 from taskq.machine.reads.failures import split_error
 from taskq.machine.rules.ending import last_line
 from taskq.results import FailureGroup, TaskState, TaskView
@@ -93,12 +94,13 @@ def _alone(view: TaskView) -> FailureGroup:
 async def _latest(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
     command = ListFailures(queue)
     found: list[FailureGroup] = []
-    seen = 0
+    seen = page_count = 0
     while True:
         page = await asker.ask(command)
         found += page.groups
-        seen += page.seen
-        if page.after is None or seen >= seen_max:
+        seen, page_count = seen + page.seen, page_count + 1
+        # For a limited key, `seen` leaves out the tasks of others that a page has passed.
+        if page.after is None or max(seen, (page_count - 1) * FAILURE_SCAN_MAX) >= seen_max:
             return added_up(found), page.after is None
         command = command._replace(after=page.after)
 
