@@ -116,7 +116,7 @@ def test_a_delivery_outlives_its_node(tmp_path: Path) -> None:
             client.submit("orders", notify=url).cancel()
             receiver.take(503)
             receiver.take(None)
-            (busy,) = client.explain(one.id for one in client.tasks(queue=WEBHOOK_QUEUE))
+            (busy,) = client.explain([one.id for one in client.tasks(queue=WEBHOOK_QUEUE)])
             cluster.kill(busy.worker_name.removeprefix("webhooks@"))
             receiver.take()
             until(lambda: client.stats().states["completed"] == 1, "it is delivered")
