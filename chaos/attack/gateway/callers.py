@@ -142,7 +142,8 @@ def _request_of(route: Route, command: Any) -> tuple[str, dict[str, Any]]:
 
 def _fields_of(command: Any, skipped: Iterable[str] = ()) -> dict[str, Any]:
     """The fields that differ from their defaults, as REST names and writes them."""
-    shape, found = type(command), {}
+    shape: Any = type(command)
+    found: dict[str, Any] = {}
     for name, kind in kinds_of(shape).items():
         value = getattr(command, name)
         if name in skipped or value is None or value == shape._field_defaults.get(name):
@@ -159,7 +160,7 @@ def _fields_of(command: Any, skipped: Iterable[str] = ()) -> dict[str, Any]:
 
 def _with_records(command: Any) -> Any:
     """The command with records in place of arrays. Nothing is checked: it may be invalid."""
-    records = ((name, record_in(kind)) for name, kind in kinds_of(type(command)).items())
+    records = ((name, record_in(kind)) for name, kind in kinds_of(command.__class__).items())
     return command._replace(
         **{
             name: [shape(*one) for one in getattr(command, name)]
@@ -218,7 +219,7 @@ class Grpc:
 async def end_of(stream: Any) -> Answer:
     """Reads a worker's stream until it ends, or until it has brought a task."""
     try:
-        while (event := await stream.read()) is not grpc.aio.EOF:
+        while event := await stream.read():
             if event.HasField("task"):
                 stream.cancel()
                 return Answer("Work", "", event.task.queue)

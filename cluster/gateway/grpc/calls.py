@@ -45,7 +45,7 @@ class Calls:
         self._request_secs = request_secs
         self._under_way: dict[asyncio.Timeout, Any] = {}  # with their commands
         self._is_stopping = False
-        self._claim_sizes: dict[bytes, int] = {}
+        self._claim_sizes: dict[tuple[str | None, bytes], int] = {}
         # The library reads the message of a unary call before the handler runs, but not that of a
         # stream. Clients see no difference.
         self.handlers = {
@@ -116,17 +116,17 @@ class Calls:
 
     async def _claim(self, caller: Caller, command: ClaimTask, context: Context) -> bytes:
         """Gives back the tasks that do not fit, and asks for fewer while they stay so large."""
-        sizes, worker_id = self._claim_sizes, command.worker_id
-        if worker_id in sizes:
-            command = command._replace(max_tasks=min(command.max_tasks, sizes[worker_id]))
+        sizes, worker = self._claim_sizes, (caller.key, command.worker_id)
+        if worker in sizes:
+            command = command._replace(max_tasks=min(command.max_tasks, sizes[worker]))
         reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context))
         message = message_of(reply)
         data: bytes = message.SerializeToString()
         if len(data) <= MESSAGE_SIZE_MAX:
             if reply.tasks and len(data) < MESSAGE_SIZE_MAX // 2:
-                sizes.pop(worker_id, None)
+                sizes.pop(worker, None)
             return data
-        count = sizes[worker_id] = fitting_count(message)
+        count = sizes[worker] = fitting_count(message)
         if len(sizes) > CLAIM_SIZES_KEPT:
             del sizes[next(iter(sizes))]
         kept, rest = Claimed(reply.tasks[:count], count), Claimed(reply.tasks[count:], count)
@@ -141,7 +141,7 @@ class Calls:
 
 def _secs_for(command: Any, context: Context) -> float:
     """The time-out for the broker, which adds the time that the command itself may wait."""
-    remaining = context.time_remaining()
+    remaining: float | None = context.time_remaining()
     if remaining is None:
         return TIMEOUT_SECS
     secs = remaining - getattr(command, "wait_ms", 0) / 1000
@@ -150,7 +150,7 @@ def _secs_for(command: Any, context: Context) -> float:
 
 def _asking_for_less(row: Message, command: Any, reply: Any, count: int) -> Any:
     """The question for the first `count` items of a reply; None if there is no shorter one."""
-    if row.shape is GetKeys and count < len(reply.pairs):
+    if isinstance(command, GetKeys) and count < len(reply.pairs):
         # A key may be named more than once, so find the place of each pair in turn.
         place = 0
         for pair in reply.pairs[:count]:

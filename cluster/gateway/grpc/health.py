@@ -38,6 +38,7 @@ class Health:
     def methods(self) -> dict[str, tuple[Any, Any]]:
         """Name -> the class of the request, and the method."""
         request = health_pb2.HealthCheckRequest
+        methods: dict[str, tuple[Any, Any]]
         methods = {"Check": (request, self._check), "Watch": (request, self._watch)}
         if hasattr(health_pb2, "HealthListRequest"):  # older versions of the package lack it
             methods["List"] = (health_pb2.HealthListRequest, self._list)

@@ -19,7 +19,7 @@ from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.health import HEALTH, SERVICES, Health
 from cluster.gateway.grpc.messages import POOL
 from cluster.gateway.grpc.relay import Connection
-from cluster.gateway.grpc.requests import decode
+from cluster.gateway.grpc.requests import decode, next_message
 from cluster.gateway.grpc.statuses import Context, served
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.limits import KIB
@@ -32,6 +32,8 @@ MESSAGE_SIZE_MAX = 4 * KIB
 AHEAD_SIZE_MAX = 128 * KIB
 # Both versions of reflection have the same messages.
 REFLECTIONS = (reflection.SERVICE_NAME, "grpc.reflection.v1.ServerReflection")
+
+_TOO_LARGE = f"a message to this service must not be larger than {MESSAGE_SIZE_MAX} bytes"
 
 # A method: from the messages of a call to its replies.
 Method = Callable[[AsyncIterator[Any]], Any]
@@ -62,19 +64,16 @@ class _Call:
             self._room = AHEAD_SIZE_MAX
             self.connection.meters.add(self._meter)
             try:
-                data = await self._context.read()
+                data = await next_message(self._context)
             finally:
                 self.connection.meters.discard(self._meter)
-            if data is grpc.aio.EOF:
+            if data is None:
                 return
             if len(data) > MESSAGE_SIZE_MAX:
                 if not self.connection.is_trusted:
                     self.connection.close()  # it may have many more, each small until inflated
                 raise RequestRefused(ErrorCode.PAYLOAD_TOO_LARGE, _TOO_LARGE)
             yield decode(kind, data)
-
-
-_TOO_LARGE = f"a message to this service must not be larger than {MESSAGE_SIZE_MAX} bytes"
 
 
 class Keyless:
@@ -86,7 +85,7 @@ class Keyless:
         for file in (health_pb2.DESCRIPTOR, reflection_pb2.DESCRIPTOR):
             POOL.AddSerializedFile(file.serialized_pb)
         listed = (*filter(None, SERVICES), HEALTH, reflection.SERVICE_NAME)
-        servicer = reflection.aio.ReflectionServicer(listed, pool=POOL)
+        servicer = reflection.aio.ReflectionServicer(listed, POOL)  # type: ignore[attr-defined]
         info = self._handler(
             reflection_pb2.ServerReflectionRequest,
             lambda requests: servicer.ServerReflectionInfo(requests, None),
@@ -104,20 +103,18 @@ class Keyless:
         return grpc.stream_stream_rpc_method_handler(handle)
 
     async def _serve(self, context: Context, kind: Any, method: Method) -> None:
-        connection = self._callers.connection_of(context)
+        limit = asyncio.timeout(None)
+        call = _Call(context, self._callers.connection_of(context), limit)
         try:
-            async with asyncio.timeout(None) as limit:
-                call = _Call(context, connection, limit)
-                if not connection.is_trusted:
+            async with limit, aclosing(method(call.messages(kind))) as replies:
+                if not call.connection.is_trusted:
                     self._count(call)
-                try:
-                    async with aclosing(method(call.messages(kind))) as replies:
-                        async for reply in replies:
-                            await context.write(reply.SerializeToString())
-                finally:
-                    self._calls.pop(call, None)
+                async for reply in replies:
+                    await context.write(reply.SerializeToString())
         except TimeoutError:
             raise RequestRefused(ErrorCode.TOO_MANY_REQUESTS, call.why) from None
+        finally:
+            self._calls.pop(call, None)
 
     def _count(self, call: _Call) -> None:
         self._calls[call] = None

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from functools import cache
-from typing import Any, cast
+from typing import Any
 
-import grpc
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError
 
@@ -28,17 +27,23 @@ _VARINT_SIZE_MAX = 10
 _UNPACKED = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
 
 
+async def next_message(context: Context) -> bytes | None:
+    """The next message of a call, still encoded; None after the last one."""
+    data: object = await context.read()
+    return data if isinstance(data, bytes) else None
+
+
 async def first_message(context: Context, secs: float) -> bytes:
     """The first message of a call. Raises RequestRefused."""
     try:
         async with asyncio.timeout(secs):
-            data = await context.read()
+            data = await next_message(context)
     except TimeoutError:
         text = f"the request did not arrive within {secs:g} s (api.request_timeout_secs)"
         raise RequestRefused(ErrorCode.DEADLINE_EXCEEDED, text) from None
-    if data is grpc.aio.EOF:
+    if data is None:
         raise InvalidRequest(ErrorCode.INVALID_REQUEST, "the call has no message")
-    return cast("bytes", data)
+    return data
 
 
 def decode(kind: Any, data: bytes) -> Any:

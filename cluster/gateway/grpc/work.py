@@ -17,13 +17,12 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-import grpc
 import structlog
 
 from cluster.gateway.broker import Broker
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import class_of, command_of, message_of
-from cluster.gateway.grpc.requests import decode, first_message
+from cluster.gateway.grpc.requests import decode, first_message, next_message
 from cluster.gateway.grpc.statuses import RETRY_SECS, Context, node_stops, served
 from cluster.gateway.node_client import NodeClient
 from taskq.client.calls.belief import doubted
@@ -257,7 +256,7 @@ class Stream:
 
     async def _read(self) -> None:
         """Until the client says no more, and has heard what became of its last steps."""
-        while (data := await self._context.read()) is not grpc.aio.EOF:
+        while (data := await next_message(self._context)) is not None:
             self._take_request(decode(class_of("WorkRequest"), data), len(data))
             del data
             # Unread tasks must not stop the reading: a worker may send before it receives.
