@@ -32,6 +32,10 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 8
             return value
         text = plain(value)
         try:
+            if text.isdecimal():
+                self.fail(
+                    f"{value!r} needs a unit, such as {text}s; a date has hyphens", param, ctx
+                )
             if text[4:5] == "-":
                 moment = datetime.fromisoformat(text.upper()).astimezone(UTC)
             else:

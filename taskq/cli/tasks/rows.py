@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
-from taskq.cli.terminal.output import console, show, state_text
+from taskq.cli.terminal.output import PIPE_WIDTH, console, show, state_text
 from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client.operations.search import FoundTask
 from taskq.client.views import TaskStatus
@@ -15,8 +14,10 @@ from taskq.text.visible import visible_line
 # On a narrower terminal, tags, arguments and errors stand below the row of their task.
 _WIDE_MIN = 150
 _ID_SIZE = 36
-# Width of the columns that are always there, but for queue and name.
-_FIRM_SIZE = 70
+# Width of the columns that are always there, but for queue and name; and of those that a pipe
+# has as well.
+_FIRM_SIZE = 75
+_SPARE_SIZE = 31
 
 Row = TaskStatus | FoundTask
 
@@ -40,7 +41,7 @@ def _details(task: Row) -> dict[str, str]:
     }
 
 
-def _cut(text: str, size: int) -> Any:
+def _cut(text: str, size: int) -> str:
     from rich.text import Text
 
     cell = Text(visible_line(text))
@@ -57,7 +58,7 @@ def _show_table(
 
     # The details share what the other columns leave, so that each task has one line.
     room = width - _FIRM_SIZE - max(len(task.queue) for task in tasks)
-    room -= max(cell_len(task.name) for task in tasks)
+    room -= max(cell_len(task.name) for task in tasks) + (width >= PIPE_WIDTH) * _SPARE_SIZE
     needs = {name: max(cell_len(one[name]) for one in details) for name in details[0]}
     sizes: dict[str, int] = {}
     for name in sorted(needs, key=needs.__getitem__):

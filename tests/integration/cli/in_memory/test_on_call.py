@@ -153,6 +153,7 @@ def test_ids(client: Client, taskq: Any) -> None:
         "cancel --all --force",
         "run-now --state ready",
         "cancel --since yesterday",
+        "cancel --since 20270131",
     ],
 )
 def test_an_unclear_selection_changes_nothing(command: str, client: Client, taskq: Any) -> None:
