@@ -23,6 +23,7 @@ from taskq.client.features.maps import AsyncMaps
 from taskq.client.features.run_wait import RunWait
 from taskq.client.features.schedules import AsyncSchedules
 from taskq.client.features.submitter import Submitter
+from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import takes
@@ -204,9 +205,11 @@ class AsyncClient:
         assert command.id is not None
         with sending([command], self.channel.name) as sent:
             if type(command) is NewTask:
-                reply = await self._send_submits(
-                    Enqueue(sent.commands, True), timeout, retry_full=retry_full
-                )
+                batch = Enqueue(sent.commands, True)
+                try:
+                    reply = await self._send_submits(batch, timeout, retry_full=retry_full)
+                except InvalidRequest as error:
+                    raise with_upgrade_hint(error) from None
                 ((_, answer),) = reply.answers  # an atomic one is refused as a whole
                 return AsyncTaskHandle(self, *answer)
             await self.send(sent.commands[0], timeout, retry_full=retry_full)
@@ -261,7 +264,9 @@ class AsyncClient:
                 )
             )
         return [
-            AsyncTaskHandle(self, *answer) if isinstance(answer, tuple) else answer
+            AsyncTaskHandle(self, *answer)
+            if isinstance(answer, tuple)
+            else with_upgrade_hint(answer)
             for answer in answers
         ]
 

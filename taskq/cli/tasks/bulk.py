@@ -100,12 +100,13 @@ class Run:
         have gone on to another state since."""
         with working(self._verb.done, self._total) as work:
             for state in tasks.by_state:
-                if follows and state == "leased":
-                    continue
                 self._call(work, **{**tasks.where, "state": state}, as_of=tasks.as_of)
             if follows and self.done < self._total:
                 # Last, because without a state the action also passes all tasks that have ended.
+                asked = self.stopping
                 self._call(work, **tasks.where, all_tasks=True, as_of=tasks.as_of)
+                twice = min(asked, self.stopping - asked)  # running tasks that were asked before
+                self.done, self.stopping = self.done - twice, self.stopping - twice
         self.skipped = Counter({why: n for why, n in self.skipped.items() if why not in _MOVED})
         if not self.skipped:
             self.errors = {}

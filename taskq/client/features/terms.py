@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from typing import Any
 
 from taskq.commands import SubmitTask
+from taskq.errors import InvalidRequest, TaskqError
 from taskq.limits import TAG_SIZE_MAX
 from taskq.messages.flow import NewTask
 from taskq.primitives.exact import exact
@@ -21,6 +23,14 @@ def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
     except ValueError as error:
         raise ValueError(str(error).replace("_wall_ms", "").replace("_ms", "")) from None
     return tuple.__new__(NewTask, (*command, terms))  # the call takes twice as long
+
+
+def with_upgrade_hint(error: TaskqError) -> TaskqError:
+    """The refusal of a submit, with what to do if the cluster does not know one of its terms."""
+    if isinstance(error, InvalidRequest) and re.search("(no such|unknown) term", error.message):
+        hint = "update all nodes, then run `taskq cluster upgrade`"
+        return InvalidRequest(error.code, f"{error.message}; {hint}")
+    return error
 
 
 def _may_debounce(command: SubmitTask, terms: dict[str, str]) -> bool:

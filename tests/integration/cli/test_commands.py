@@ -137,7 +137,7 @@ def test_lists_right_after_the_leader_was_killed(cluster: Cluster, queue: str) -
     cluster.client.submit(queue)
     dead = cluster.dead()
     cluster.kill_leader()
-    assert cluster.json("workers", "list")["workers"][0]["name"] == "the worker"
+    assert cluster.json("workers list")["workers"][0]["name"] == "the worker"
     (waiting,) = cluster.json("tasks", "--queue", queue)["tasks"]
     assert waiting["state"] == "ready"
     assert dead in [task["id"] for task in cluster.json("dead list")["tasks"]]

@@ -54,7 +54,7 @@ def test_top_and_workers_tell_of_a_worker(work: Any, queue: str, until: Any) -> 
     work.start("worker", "work:sleep", "--queue", queue, "--concurrency", "3", "--name", name)
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "leased")
-    (known,) = [one for one in work.json("workers", "list")["workers"] if one["name"] == name]
+    (known,) = [one for one in work.json("workers")["workers"] if one["name"] == name]
     assert (known["concurrency"], known["leased"]) == (3, 1)
     assert name in work.run("workers").stdout
     document = work.json("top", "--interval", "200ms")

@@ -12,11 +12,14 @@ import pytest
 
 from taskq import commands as c
 from taskq.results import TaskState
+from taskq.testing import Broker
 from tests.integration.client.scripted_node import ScriptedNode
 from tests.integration.client.test_blocking import ThreadedNode
 
 PAGE = Path(__file__).parents[3] / "docs" / "client.md"
 SNIPPETS = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+# The scripted node cannot search.
+SEARCHING = next(place for place, one in enumerate(SNIPPETS) if "client.search" in one)
 
 
 def completing(node: ScriptedNode):
@@ -30,11 +33,18 @@ def completing(node: ScriptedNode):
     return script
 
 
+def test_the_snippet_that_searches(monkeypatch, capsys):
+    with Broker() as broker:
+        monkeypatch.setenv("TASKQ_URL", broker.url)
+        exec(SNIPPETS[SEARCHING], {})
+    assert capsys.readouterr().out.endswith("SCHEDULED ('order_id:4711',) ...\n1 1 {}\n")
+
+
 def test_there_are_snippets():
-    assert len(SNIPPETS) == 6
+    assert len(SNIPPETS) == 7
 
 
-@pytest.mark.parametrize("number", range(len(SNIPPETS)))
+@pytest.mark.parametrize("number", sorted({*range(len(SNIPPETS))} - {SEARCHING}))
 def test_a_snippet_runs(number):
     threaded = ThreadedNode()
     threaded.node.script = completing(threaded.node)

@@ -1,9 +1,19 @@
 import pytest
 
 from taskq import TaskSpec
+from taskq.client.features.terms import with_upgrade_hint
 from taskq.commands import SubmitTask
+from taskq.errors import InvalidRequest
 from taskq.fields import kinds_of
 from taskq.messages.flow import NewTask
+from taskq.terms import read_terms
+
+
+def test_a_term_that_the_cluster_lacks_names_the_upgrade():
+    with pytest.raises(ValueError, match="tags") as caught:
+        read_terms({"tags": "a"}, level=2)
+    error = with_upgrade_hint(InvalidRequest("INVALID_REQUEST", str(caught.value)))
+    assert "taskq cluster upgrade" in str(error)
 
 
 def test_a_new_task_is_a_submit_with_terms():

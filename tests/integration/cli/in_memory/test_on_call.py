@@ -126,11 +126,12 @@ def test_an_action_touches_what_its_question_named(
 
 def test_a_cancel_follows_a_task_that_starts(broker: Broker, taskq: Any, person: Any) -> None:
     client = broker.client()
-    first, _ = (client.submit("q") for _ in range(2))
+    _, second, _ = (client.submit("q") for _ in range(3))
+    client.worker().claim(["q"])
     person.meanwhile = lambda: (broker.advance(1), client.worker().claim(["q"]))
     outcome = taskq("cancel", "--queue", "q")
-    assert outcome.stdout == "1 task cancelled; 1 running task asked to stop.\n"
-    assert first.status().cancel_requested
+    assert outcome.stdout == "1 task cancelled; 2 running tasks asked to stop.\n"
+    assert second.status().cancel_requested
 
 
 def test_ids(client: Client, taskq: Any) -> None:
