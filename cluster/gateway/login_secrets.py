@@ -8,7 +8,6 @@ one. They give no access to anything else.
 from __future__ import annotations
 
 import os
-import sys
 import tempfile
 from collections.abc import Iterable
 from hashlib import sha256
@@ -27,7 +26,7 @@ def _secret_of_hash(key_hash: str) -> bytes:
 
 def new_file() -> int:
     """The descriptor of an empty file for them."""
-    if sys.platform == "linux":  # a container may have no folder that can be written
+    if hasattr(os, "memfd_create"):  # a container may have no folder that can be written
         return os.memfd_create("taskq-logins")
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -49,12 +50,13 @@ from cluster.gateway.rest.requests import (
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.warnings import warning_headers
 from taskq.client.forms import REST, converted
-from taskq.commands import ClaimTask, SubmitTask
-from taskq.errors import ErrorCode
+from taskq.commands import ClaimTask, Ping, SubmitTask
+from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown
 from taskq.messages.maps import Pair, SetKey
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
 
+_PING_SECS = 2.0
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
 
 
@@ -182,7 +184,11 @@ class _Answers:
 
         async def answer() -> Response:
             nonlocal reply
-            reply = await claim(caller, command)
+            try:
+                reply = await claim(caller, command)
+            except OutcomeUnknown:
+                await self._refuse_if_revoked(caller)
+                raise
             return await _response(request, route, reply)
 
         try:
@@ -192,6 +198,12 @@ class _Answers:
                 self._broker.release(caller, reply)
             raise
         return response
+
+    async def _refuse_if_revoked(self, caller: Caller) -> None:
+        """The node drops the calls of a revoked key without an answer. A worker that was told to
+        send its claim again would be misled."""
+        with suppress(ConnectionFailed, OutcomeUnknown):
+            await self._broker.call(caller, Ping(), _PING_SECS)
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         call = self._broker.call(caller, command)

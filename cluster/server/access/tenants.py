@@ -75,6 +75,7 @@ def _ids_in(command: Any) -> list[bytes | None]:
 
 def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
     if type(command) is Enqueue:
-        yield from ((fields[_QUEUE], terms_in(fields)) for fields in command.tasks)
+        members: list[Any] = command.tasks
+        yield from ((fields[_QUEUE], terms_in(fields)) for fields in members)
     elif type(command) in WITH_TIMINGS:
         yield from ((put.queue, put.terms) for put in puts_in(command))
