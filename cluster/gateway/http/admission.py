@@ -31,7 +31,7 @@ PRIVATE_ENDINGS = (
 )
 PAGE_HEADER = "taskq-page"
 # Browsers ask for the page's modules with an origin, and with no header of the page's choice.
-_MODULE = re.compile(r"/page/[0-9a-f]+/[\w-]+\.js")
+_MODULE = re.compile(r"/page/[0-9a-f]+(/[\w-]+)+\.js")
 
 
 class Admission:

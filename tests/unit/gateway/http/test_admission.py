@@ -7,6 +7,7 @@ from starlette.datastructures import Headers
 
 from cluster.gateway.http.admission import Admission
 from cluster.gateway.http.problem import Problem
+from cluster.gateway.page.files import FOLDER
 
 
 def admitted(headers: dict[str, str], names: tuple[str, ...] | None = ()) -> bool:
@@ -60,3 +61,13 @@ def test_the_own_page_behind_a_proxy_that_replaces_the_host() -> None:
         assert not admitted({**sent, **sign})  # without keys, the name may have been rebound
     for sign in ({}, {"taskq-page": "1"}, {"taskq-page": origin, "sec-fetch-site": "same-site"}):
         assert not admitted({**sent, **sign}, names=None)
+
+
+def test_every_module_of_the_page_may_be_asked_for_with_any_origin() -> None:
+    sent = Headers({"host": "127.0.0.1:8080", "origin": "http://tasks.example.org"})
+    modules = list(FOLDER.rglob("*.js"))
+    assert modules
+    for path in modules:
+        Admission(None, ()).check("http", sent, f"/page/01ab/{path.relative_to(FOLDER).as_posix()}")
+    with pytest.raises(Problem):
+        Admission(None, ()).check("http", sent, "/page/view/overview.js")
