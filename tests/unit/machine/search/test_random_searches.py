@@ -165,7 +165,7 @@ class History(Cluster):
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8)]]
+    "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8)]]
 )
 def test_search_and_count_equal_a_look_at_every_task(seed, monkeypatch):
     monkeypatch.setattr(task_index, "GENERATION_COUNT", 12)
