@@ -64,7 +64,7 @@ def main(
 
 
 # A test does so much: every row, seconds.
-SHORT = Amount(noise_secs=2.0, crowd=1_500, tries=20)
+SHORT = Amount(noise_secs=2.0, crowd=1_500, tries=20, gateway_count=2)
 
 
 if __name__ == "__main__":

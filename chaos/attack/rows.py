@@ -15,15 +15,15 @@ FORMS = {"plain": Scene.plain, "tls": Scene.tls, "gateway": Scene.gateway}
 
 
 class Row(NamedTuple):
-    """`name` and `what` for the table. `waits`: it mostly waits for time-outs, so that a short run
-    does it beside others. `memory_mib`: what a node may hold more than before while it goes on,
+    """`name` and `what` for the table. `beside`: it is light, or mostly waits, so a short run does
+    it beside others. `memory_mib`: what a node may hold more than before while it goes on,
     beyond what its work for the bystander takes. `gateway_mib`: the same for a gateway."""
 
     name: str
     what: str
     attack: Callable[[Scene, Tries], Awaitable[None]]
     form: str = "plain"
-    waits: bool = False
+    beside: bool = False
     memory_mib: int = 64
     gateway_mib: int = 32
 
@@ -56,8 +56,8 @@ ROWS = (
     Row("hostile pickles", "in 260 wrappings, on every port, as payloads", noise.hostile_pickles),
     Row("misused HTTP", "paths, methods, endless heads, half requests", crowds.http),
     Row("random bytes", "on every port, behind good beginnings", noise.random_bytes),
-    Row("slow frames", "a byte now and then, on every port", noise.slow_frames, waits=True),
-    Row("a crowd", "connections that say nothing", crowds.crowd, waits=True, memory_mib=128),
+    Row("slow frames", "a byte now and then, on every port", noise.slow_frames, beside=True),
+    Row("a crowd", "connections that say nothing", crowds.crowd, beside=True, memory_mib=128),
     Row("plaintext", "with a good key, on ports that speak TLS", listeners.plaintext, form="tls"),
     Row(
         "foreign certificate",
@@ -77,37 +77,42 @@ ROWS = (
         "TLS records that come byte by byte, or never, on every port",
         noise.slow_handshakes,
         form="tls",
-        waits=True,
+        beside=True,
     ),
     Row(
         "gateway: no key",
         "every route, gRPC call, view and action of the page",
         gateway_keys.no_key,
         form="gateway",
+        beside=True,
     ),
     Row(
         "gateway: wrong key",
         "nearly right and random keys, forged cookies",
         gateway_keys.wrong_key,
         form="gateway",
+        beside=True,
     ),
     Row(
         "gateway: role too small",
         "every route and call that a viewer, producer or worker lacks; the page's actions",
         gateway_keys.small_role,
         form="gateway",
+        beside=True,
     ),
     Row(
         "gateway: another tenant",
         "queues, task ids, workers, limits, cursors, counts and `Idempotency-Key`",
         tenants.other_tenant,
         form="gateway",
+        beside=True,
     ),
     Row(
         "gateway: another site",
         "forms, scripts, images and frames, with an admin's cookie",
         sites.other_sites,
         form="gateway",
+        beside=True,
     ),
     Row(
         "gateway: bodies without a key",
@@ -128,7 +133,7 @@ ROWS = (
         "more connections than a port takes, more waiting calls than a key may have",
         connections.many,
         form="gateway",
-        waits=True,
+        beside=True,
         gateway_mib=64,
     ),
     Row(
@@ -136,13 +141,13 @@ ROWS = (
         "event streams, `Work` streams, waiting calls and a login that were open",
         gateway_keys.revoked_key,
         form="gateway",
-        waits=True,
+        beside=True,
     ),
     Row(
         "gateway: slow requests",
         "heads, bodies and gRPC messages, a byte now and then",
         connections.slow,
         form="gateway",
-        waits=True,
+        beside=True,
     ),
 )

@@ -66,7 +66,7 @@ class Watch:
 
 async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) -> dict[str, Any]:
     """A line for the results. `beside`: the clusters are attacked at the same time, and rows that
-    mostly wait are done together."""
+    allow it are done together."""
 
     async def one(form: str) -> list[dict[str, Any]]:
         chosen = [row for row in rows if row.form == form]
@@ -96,8 +96,8 @@ async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) 
 def _groups(rows: Sequence[Row], *, beside: bool) -> list[list[Row]]:
     if not beside:
         return [[row] for row in rows]
-    waiting = [row for row in rows if row.waits]
-    return [[row] for row in rows if not row.waits] + ([waiting] if waiting else [])
+    together = [row for row in rows if row.beside]
+    return [[row] for row in rows if not row.beside] + ([together] if together else [])
 
 
 class Attack:

@@ -73,6 +73,7 @@ class Amount:
     noise_secs: float
     crowd: int
     tries: int
+    gateway_count: int = 3
 
 
 @dataclass
@@ -107,15 +108,20 @@ class Scene:
     @classmethod
     def gateway(cls, home: Path, amount: Amount) -> Scene:
         """With keys, and a gateway beside each node; not running yet."""
-        scene = cls._made(home, amount, GATEWAY_SETTINGS, None)
+        scene = cls._made(home, amount, GATEWAY_SETTINGS, None, amount.gateway_count)
         scene.has_gateways = True
         return scene
 
     @classmethod
     def _made(
-        cls, home: Path, amount: Amount, settings: Mapping[str, Any], papers: Papers | None
+        cls,
+        home: Path,
+        amount: Amount,
+        settings: Mapping[str, Any],
+        papers: Papers | None,
+        count: int = 3,
     ) -> Scene:
-        cluster = LiveCluster(home / "nodes", 3, {**SETTINGS, **settings})
+        cluster = LiveCluster(home / "nodes", count, {**SETTINGS, **settings})
         scene = cls(cluster, home, amount, papers)
         scene.keys = {holder: f"tq_{secrets.token_urlsafe(24)}" for holder in HOLDERS}
         scene._write_keys()

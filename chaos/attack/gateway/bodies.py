@@ -93,7 +93,7 @@ def _grpc(rpc: Grpc, key: str) -> list[Awaitable[Answer]]:
     ]
     return [
         *(rpc.send(method, data, key) for method, data in messages),
-        rpc.send("SubmitTask", bytes(4 * SIZE_MAX), key, compression=GZIP),
+        rpc.send("SubmitTask", bytes(2 * SIZE_MAX), key, compression=GZIP),
     ]
 
 

@@ -7,7 +7,7 @@ import itertools
 import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -27,9 +27,9 @@ from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 Value = TypeVar("Value")
 
 # So many requests of one row at once. A node takes a quarter of a second to refuse a key.
-AT_ONCE = 96
-# Of the nodes. Rows that run at the same time keep out of each other's way.
-ALL, FIRST, OTHERS = slice(None), slice(1), slice(1, None)
+AT_ONCE = 64
+# Of the nodes. The first takes the rows that fill a gateway, so that others can run beside them.
+FIRST, OTHERS = slice(1), slice(1, None)
 CLOSED = "closed"
 PAGE = {"Taskq-Page": "1"}
 # The ports speak in the clear, so no authorities need to be loaded.
@@ -202,7 +202,7 @@ class Grpc:
         return Answer(row.name, last.get("refusal", {}).get("code", ""), document)
 
     async def work(self, key: str | None, queue: str, credits: int = 1) -> Any:
-        """The open stream of a worker."""
+        """The open stream of a worker whose key may register."""
         request = class_of("WorkRequest")
         call: Any = next(self._channels).stream_stream(
             f"/{PACKAGE}.{SERVICE}/Work",
@@ -210,9 +210,8 @@ class Grpc:
             class_of("WorkEvent").FromString,
         )
         stream = call(metadata=tuple(bearer(key).items()), timeout=TIMEOUT_SECS)
-        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # refused already
-            for step in (request(begin={"queues": [queue]}), *[request(credits=1)] * credits):
-                await stream.write(step)
+        for step in (request(begin={"queues": [queue]}), *[request(credits=1)] * credits):
+            await stream.write(step)
         return stream
 
 
@@ -239,7 +238,7 @@ def channel_to(port: int) -> grpc.aio.Channel:
 
 
 @asynccontextmanager
-async def callers(scene: Scene, nodes: slice = ALL) -> AsyncIterator[tuple[Http, Grpc]]:
+async def callers(scene: Scene, nodes: slice = OTHERS) -> AsyncIterator[tuple[Http, Grpc]]:
     """Clients of these nodes."""
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=8)
     async with AsyncExitStack() as stack:

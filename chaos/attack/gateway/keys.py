@@ -13,7 +13,6 @@ import httpx
 
 from chaos.attack.gateway.callers import (
     CLOSED,
-    OTHERS,
     PAGE,
     Answer,
     Http,
@@ -25,6 +24,7 @@ from chaos.attack.gateway.callers import (
 from chaos.attack.samples import QUEUE, request
 from chaos.attack.scene import HOLDERS, REVOKE_SECS, Scene
 from chaos.attack.tries import Tries
+from cluster.gateway.grpc.messages import class_of
 from cluster.gateway.grpc.schema import rows
 from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.views import VIEWS
@@ -35,6 +35,7 @@ from taskq.roles import may_send
 NO_KEY = "UNAUTHENTICATED"
 DENIED = "PERMISSION_DENIED"
 EVENTS = f"/v1/events?queue={QUEUE}"
+_BEGIN = class_of("WorkRequest")(begin={"queues": [QUEUE]}).SerializeToString()
 
 
 def expect(tries: Tries, answers: Iterable[Answer], *codes: str) -> None:
@@ -53,7 +54,7 @@ async def no_key(scene: Scene, tries: Tries) -> None:
             http.send("GET", EVENTS),
             http.send("POST", f"/v1/queues/{QUEUE}/tasks", content=b"{not JSON"),
             rpc.send("SubmitTask", b"\xff not protobuf"),
-            end_of(await rpc.work(None, QUEUE)),
+            rpc.send("Work", _BEGIN),
         ]
         expect(tries, await together(asked), NO_KEY)
 
@@ -87,16 +88,16 @@ async def wrong_key(scene: Scene, tries: Tries) -> None:
 async def revoked_key(scene: Scene, tries: Tries) -> None:
     """Streams, waiting calls and a login that were open when the key was revoked."""
     key = scene.keys["leaving_admin"]
-    async with callers(scene, OTHERS) as (http, rpc):
+    async with callers(scene) as (http, rpc):
         login = await http.log_in(key)
         task_id = os.urandom(16)
         assert not (await rpc.ask(key, SubmitTask(task_id, "unserved"))).code, "it belonged here"
         opened: list[Awaitable[Answer]] = []
-        for number in range(len(scene.rest_ports)):
+        for number in range(3):
             stream = await rpc.work(key, "none", credits=number % 2)
             await stream.read()
             opened += [end_of(stream), _end_of_events(await _events(http, key))]
-        for caller in (http, rpc) * len(scene.rest_ports):
+        for caller in (http, rpc) * 3:
             opened.append(caller.ask(key, ClaimTask(os.urandom(16), 1, 1, ["none"], 1, 60_000)))
             opened.append(caller.ask(key, QueryStatus(task_id, 60_000)))
         waits = [asyncio.ensure_future(one) for one in opened]
@@ -111,7 +112,7 @@ async def revoked_key(scene: Scene, tries: Tries) -> None:
             tries.admit(f"a call with a revoked key goes on: {wait.get_coro()}")
             wait.cancel()
         asked = [*_whole_page(http, login), http.send("GET", EVENTS, key)]
-        asked += [one.ask(key, GetStats()) for one in (http, rpc) * len(scene.rest_ports)]
+        asked += [one.ask(key, GetStats()) for one in (http, rpc) * 3]
         expect(tries, await together(asked), NO_KEY)
 
 
@@ -125,7 +126,7 @@ async def small_role(scene: Scene, tries: Tries) -> None:
                 if not may_send(role, row := MESSAGE_OF[route.command]):
                     asked.append(http.ask(key, request(row), route))
             asked += [rpc.ask(key, request(row)) for row in rows() if not may_send(role, row)]
-        asked += [end_of(await rpc.work(scene.keys[one], QUEUE)) for one in ("viewer", "producer")]
+        asked += [rpc.send("Work", _BEGIN, scene.keys[one]) for one in ("viewer", "producer")]
         asked.append(http.send("GET", EVENTS, scene.keys["worker"]))
         login = await http.log_in(scene.keys["viewer"])
         for name, body in page_actions(QUEUE, str(uuid4()), str(uuid4())).items():
