@@ -80,6 +80,20 @@ ROWS = (
         beside=True,
     ),
     Row(
+        "gateway: bodies without a key",
+        "16 MiB and gzip, eight at once; also to the login, health and reflection",
+        bodies.without_key,
+        form="gateway",
+        gateway_mib=96,
+    ),
+    Row(
+        "gateway: bodies with a key",
+        "oversized, deep, wide, endless and compressed, one at a time",
+        bodies.with_key,
+        form="gateway",
+        gateway_mib=160,
+    ),
+    Row(
         "gateway: no key",
         "every route, gRPC call, view and action of the page",
         gateway_keys.no_key,
@@ -113,20 +127,6 @@ ROWS = (
         sites.other_sites,
         form="gateway",
         beside=True,
-    ),
-    Row(
-        "gateway: bodies without a key",
-        "16 MiB and gzip, eight at once; also to the login, health and reflection",
-        bodies.without_key,
-        form="gateway",
-        gateway_mib=96,
-    ),
-    Row(
-        "gateway: bodies with a key",
-        "oversized, deep, wide, endless and compressed, one at a time",
-        bodies.with_key,
-        form="gateway",
-        gateway_mib=160,
     ),
     Row(
         "gateway: a crowd",
