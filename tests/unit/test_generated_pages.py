@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import taskq
-from cluster.gateway.rest import page as routes
+from cluster.gateway.rest.description import page as routes
 from taskq.app import reference
 from taskq.protocol import page
 
