@@ -183,8 +183,8 @@ auth:
   #enabled: false
   # Accepted API keys. `taskq keys create` generates a key and its entry. The queues pattern
   # defaults to *. The list is reloaded when the file changes. Allowed: a list of keys, each
-  # with hash (sha256: and 64 hex digits), role (producer, worker or admin), queues (a
-  # pattern) and name (for logs; 1 to 64 characters from A-Z a-z 0-9 . _ -).
+  # with hash (sha256: and 64 hex digits), role (viewer, producer, worker or admin), queues
+  # (a pattern) and name (for logs; 1 to 64 characters from A-Z a-z 0-9 . _ -).
   #api_keys: []
 
 # HTTP requests that notify other programs when a task finishes.

@@ -24,7 +24,8 @@ FEATURES = {
     " webhooks and maps",
     3: "a submit joins only a task that will do its work; fair shares for short-lived lanes;"
     " reservations for tasks that need several limits; the schedules of the latest deploy take"
-    " precedence; tags, kept arguments, and search in the order of time",
+    " precedence; tags, kept arguments, and search in the order of time; actions on many tasks,"
+    " stopping workers, and counts by task name",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

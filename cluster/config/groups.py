@@ -330,8 +330,8 @@ class Auth(Group):
         (),
         "Accepted API keys. `taskq keys create` generates a key and its entry. The queues pattern"
         " defaults to *. The list is reloaded when the file changes.",
-        "a list of keys, each with hash (sha256: and 64 hex digits), role (producer, worker or"
-        " admin), queues (a pattern) and name (for logs; 1 to 64 characters from A-Z a-z 0-9 . _"
+        "a list of keys, each with hash (sha256: and 64 hex digits), role (viewer, producer, worker"
+        " or admin), queues (a pattern) and name (for logs; 1 to 64 characters from A-Z a-z 0-9 . _"
         " -)",
     )
 

@@ -423,6 +423,7 @@ TWO_KEYS = f"""auth:
     - {{name: operators, role: admin, hash: "{A_HASH}"}}
     - {{name: mailer-2, ROLE, hash: "{A_HASH.replace("ab", "cd")}"}}
 """
+ROLES = "viewer, producer, worker or admin"
 IN_MAILER = "taskq.yaml line 5, key mailer-2"
 
 
@@ -431,11 +432,11 @@ IN_MAILER = "taskq.yaml line 5, key mailer-2"
     [
         (
             "role: producr",
-            f"auth.api_keys[1].role = producr ({IN_MAILER}): must be producer, worker or admin",
+            f"auth.api_keys[1].role = producr ({IN_MAILER}): must be {ROLES}",
         ),
         (
             "queues: mail.*",
-            f"auth.api_keys[1].role ({IN_MAILER}): is missing; must be producer, worker or admin",
+            f"auth.api_keys[1].role ({IN_MAILER}): is missing; must be {ROLES}",
         ),
         (
             "role: worker, queue: tq_do-not-show",
@@ -448,7 +449,7 @@ IN_MAILER = "taskq.yaml line 5, key mailer-2"
         ),
         (
             f"role: '{A_HASH}'",
-            f"auth.api_keys[1].role = (hidden) ({IN_MAILER}): must be producer, worker or admin",
+            f"auth.api_keys[1].role = (hidden) ({IN_MAILER}): must be {ROLES}",
         ),
         (
             "role: worker, queues: ''",
