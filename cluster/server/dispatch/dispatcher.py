@@ -53,7 +53,8 @@ _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, En
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
-_LISTINGS.update({ActOnTasks}, *(feature.listings for feature in FEATURES))
+_LISTINGS.update(*(feature.listings for feature in FEATURES))
+_LISTINGS.add(ActOnTasks)
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # It may count the tasks that are before another.
 _DESCRIBE_COST = ROUND_COST // 10
@@ -62,7 +63,7 @@ _ID = commands.SubmitTask._fields.index("id")
 
 # Otherwise the command would stop the node, after it has entered the log.
 for _row in MESSAGES.values():
-    assert _row.sort is not Sort.COMMAND or _row.shape in (*HANDLERS, ActOnTasks), (
+    assert _row.sort is not Sort.COMMAND or _row.shape in HANDLERS or _row.shape is ActOnTasks, (
         f"{_row.name} has no handler: add it to HANDLERS in taskq/machine/machine.py"
     )
     assert _row.sort is not Sort.READ or _row.shape in QUESTIONS, (
