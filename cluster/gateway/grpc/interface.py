@@ -59,7 +59,10 @@ class GrpcInterface:
             ],
         )
         logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
-        self._relay = Relay(api.max_connections, auth_enabled=auth_enabled)
+        # Waiting calls have bounds of their own, and must not keep other clients out.
+        self._relay = Relay(
+            lambda: api.max_connections + context.broker.waiting_count, auth_enabled=auth_enabled
+        )
         callers = Callers(self._relay, KeyCheck(context.broker, auth_enabled=auth_enabled))
         self._calls = Calls(context.broker, callers, api.request_timeout_secs)
         work = Work(context.broker, callers, api.request_timeout_secs, context.stopping)

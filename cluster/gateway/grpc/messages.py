@@ -31,7 +31,7 @@ from cluster.gateway.grpc.schema import (
 )
 from taskq.errors import ErrorCode, InvalidRequest, Refusal
 from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, Text, kinds_of
-from taskq.limits import ERROR_SIZE_MAX, FRAME_SIZE_MAX
+from taskq.limits import ERROR_SIZE_MAX, FRAME_SIZE_MAX, KIB
 from taskq.protocol.revive import revive
 from taskq.registry import Message
 
@@ -174,7 +174,7 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
     if name == "error" and kind == _ANY_ERROR:
         # The cluster keeps only its end. The rest need not go through the log.
         return lambda text: text[-ERROR_SIZE_MAX:]
-    if isinstance(kind, Text) and kind.pattern is None:
+    if isinstance(kind, Text):
         return partial(_text_of, name, kind)
     return lambda value: value
 
@@ -187,7 +187,7 @@ def _list_of(name: str, count_max: int, convert: Callable[[Any], Any], values: A
 
 def _text_of(name: str, kind: Text, text: str) -> str:
     """The node checks it as well, but a text of megabytes should not be copied to get there."""
-    if len(text) > kind.size_max:
+    if len(text) > max(kind.size_max, KIB):
         raise BadField(f"{name}: must be {kind.allowed()}")
     return text
 

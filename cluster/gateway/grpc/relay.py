@@ -113,11 +113,11 @@ class Connection(_End):
 class Relay:
     """See the module. `target` is the address on which the gRPC server must listen.
 
-    At `count_max` connections, a new one replaces the oldest that is not trusted. So clients
+    At `count_max()` connections, a new one replaces the oldest that is not trusted. So clients
     without a key cannot keep the others out.
     """
 
-    def __init__(self, count_max: int, *, auth_enabled: bool) -> None:
+    def __init__(self, count_max: Callable[[], int], *, auth_enabled: bool) -> None:
         self._name = f"taskq-grpc-{secrets.token_hex(8)}"
         self.target = _SCHEME + self._name
         self._count_max = count_max
@@ -154,7 +154,7 @@ class Relay:
 
     def add(self, connection: Connection) -> str:
         """Counts a new connection. Returns its name, which is empty if there is no room."""
-        if len(self._connections) >= self._count_max:
+        if len(self._connections) >= self._count_max():
             strangers = (name for name, one in self._connections.items() if not one.is_trusted)
             if (oldest := next(strangers, None)) is None:
                 return ""

@@ -31,7 +31,7 @@ from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import Keeper
 from taskq.client.leases.link import SessionLink
-from taskq.commands import ExtendLease, Nack, TaskResult
+from taskq.commands import ClaimTask, ExtendLease, Nack, RegisterWorker, TaskResult
 from taskq.errors import (
     ErrorCode,
     InvalidRequest,
@@ -42,6 +42,7 @@ from taskq.errors import (
     Unavailable,
     refuse,
 )
+from taskq.fields import compile_kind, kinds_of
 from taskq.limits import MIB
 from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.results import ClaimedTask, TaskState
@@ -108,7 +109,18 @@ class Work:
         if not first.begin.queues:
             text = "begin: the first message must name the worker's queues"
             raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
+        _check(first.begin)
         return first.begin
+
+
+def _check(begin: Any) -> None:
+    """Its fields go into a registration and into claims. Raises InvalidRequest."""
+    shapes = {"queues": ClaimTask, "lease_ms": ClaimTask}
+    for field, given in begin.ListFields():
+        kind = kinds_of(shapes.get(field.name, RegisterWorker))[field.name]
+        if not compile_kind(kind)(list(given) if field.name == "queues" else given):
+            text = f"begin: {field.name}: must be {kind.allowed().removeprefix('nil or ')}"
+            raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
 
 
 class Stream:

@@ -131,6 +131,11 @@ def test_refusals_say_what_is_wrong(pb: ModuleType, stub: Any) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         list(stub.Work(iter([pb.WorkRequest(credits=1)]), timeout=20))
     assert "begin" in caught.value.details()
+    for field, value in (("lease_ms", -1), ("concurrency", -1), ("name", "n" * 999)):
+        begin = pb.WorkRequest(begin={"queues": ["q"], field: value})
+        stream = stub.Work(iter([begin]), timeout=20)
+        assert stream.code() is StatusCode.INVALID_ARGUMENT
+        assert stream.details().startswith(f"begin: {field}: must be")
 
 
 def test_health_and_reflection(node: tuple[NodeProcess, grpc.Channel]) -> None:

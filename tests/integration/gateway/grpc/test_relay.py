@@ -30,7 +30,7 @@ class Node:
 @asynccontextmanager
 async def served(count_max: int = 10) -> AsyncIterator[tuple[Relay, int]]:
     """Health and reflection behind a relay, and its port."""
-    relay, server = Relay(count_max, auth_enabled=True), grpc.aio.server()
+    relay, server = Relay(lambda: count_max, auth_enabled=True), grpc.aio.server()
     services = keyless.Keyless(Callers(relay, None), Health(Node(), asyncio.Event()))
     server.add_generic_rpc_handlers(services.handlers)
     server.add_insecure_port(relay.target)
