@@ -4,8 +4,8 @@ Each submit asks whether its id is known. Most ids are UUIDv7, which begin with 
 they were made. So nearly all are greater than the greatest one that was ever written. Any other id
 is looked up: a clock that is wrong costs time, and never changes an answer.
 
-Records that ids share are named after their first bytes. Random ids share none, and most of them are
-greater than every such name.
+Records that ids share are named after their first bytes. Random ids share none, and most of them
+are greater than every such name.
 """
 
 from __future__ import annotations

@@ -12,8 +12,7 @@ import click
 from taskq.cli import exits
 from taskq.cli.command import Command, Function, pass_client
 from taskq.cli.tasks.counting import Examined, note_partly_searched
-from taskq.cli.tasks.filters import filter_flags
-from taskq.cli.tasks.labels import suggest_tags
+from taskq.cli.tasks.filters import as_flags, filter_flags
 from taskq.cli.tasks.rows import show_tasks
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import note, print_answer, print_json
@@ -21,6 +20,8 @@ from taskq.cli.terminal.progress import status_line
 from taskq.client import Client
 from taskq.client.operations.search import FoundTask
 from taskq.client.views import TaskStatus
+from taskq.errors import InvalidRequest
+from taskq.text.tag import ANY_LABEL, split_tag
 
 # The conditions that every version can list by.
 _LISTED = {"queue", "state", "name"}
@@ -82,6 +83,7 @@ def search_command(client: Client, words: str | None, where: dict[str, Any], **h
 
     \b
     taskq search --tag order_id:4711
+    taskq search --tag '*:4711'
     taskq search ann@example.org --queue mails --since 2h
     """
     if words is not None:
@@ -89,7 +91,7 @@ def search_command(client: Client, words: str | None, where: dict[str, Any], **h
             raise click.UsageError("TEXT must not be empty, and cannot be combined with --text.")
         where["text"] = words
         if sys.stderr.isatty():  # before a search that may take minutes
-            suggest_tags(client, words)
+            _suggest_tags(client, words)
     _search(client, where, **how)
 
 
@@ -122,11 +124,22 @@ def _search(
     elif found or not interrupted:
         _show(found, where, limit if more else None, "newest first")
         if not found and "tag" in where:
-            suggest_tags(client, where["tag"])
+            _suggest_tags(client, where["tag"])
     note_partly_searched(partly)
     if interrupted:
         note(f"Interrupted: {examined.text}. More may match.")
         raise click.exceptions.Exit(exits.INTERRUPTED)
+
+
+def _suggest_tags(client: Client, value: str) -> None:
+    """Names the tag `order_id:4711` to a user who knows only 4711."""
+    try:
+        tasks = list(client.search(tag=ANY_LABEL + value, limit=50, args=False))
+    except InvalidRequest:  # below feature level 3 there are no tags
+        return
+    for tag in dict.fromkeys(tag for one in tasks for tag in one.tags):
+        if split_tag(tag)[1] == value:
+            note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 
 def _show(

@@ -20,7 +20,7 @@ j <generation 8> <number 8>        ids of tasks that changed and are not in thei
 l                                  up to which id older tasks are in those sets
 I <set 9> <place>                  positions of those tasks whose ids tell no time (`position.py`)
 L                                  up to which id older tasks are in `I` (`timeline.py`)
-G <tag> <queue> 00 <position>      a task with a tag (`tag_index.py`)
+G <value> <queue> 00 <label> <position>    a task with a tag (`tag_index.py`)
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
                                    or of a submit that joined a task -> that task's id
 Z <millisecond 6>                  ids of removed tasks that were in a bundle

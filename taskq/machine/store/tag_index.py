@@ -1,8 +1,8 @@
-"""Tasks by their tags: `G <tag> <queue> <position>`, from the submit of a task to its removal.
+"""Tasks by their tags: `G <value> <queue> <label> <position>`, from the submit to the removal.
 
 A tag of a task has two keys. One names the task's queue, so that a search in some queues never
 meets the tasks of others. The other names none, and has the queue as its value. Both are written
-and deleted without a read.
+and deleted without a read. The value comes first, so that it can be found without its label.
 """
 
 from __future__ import annotations
@@ -15,16 +15,26 @@ from taskq.machine.records.position import POSITION_SIZE, position_of
 from taskq.machine.records.view import View
 from taskq.machine.store.task import Task
 from taskq.terms import read_tags
+from taskq.text.tag import split_tag
 
 # Keys read at once: few at first, because most tags have few tasks.
 _FIRST_COUNT: Final = 8
 _COUNT_MAX: Final = 512
 
 
+def _sized(text: str) -> bytes:
+    """A tag may contain any byte, so each part has its length before it."""
+    data = text.encode()
+    return len(data).to_bytes(2, "big") + data
+
+
+def _value_prefix(value: str, queue: str) -> bytes:
+    return keys.TAGGED + _sized(value) + queue.encode() + b"\0"
+
+
 def _prefix(tag: str, queue: str) -> bytes:
-    """A tag may contain any byte, so its length is before it."""
-    text = tag.encode()
-    return keys.TAGGED + len(text).to_bytes(2, "big") + text + queue.encode() + b"\0"
+    label, value = split_tag(tag)
+    return _value_prefix(value, queue) + _sized(label)
 
 
 def tag_records(task: Task) -> list[tuple[bytes, bytes]]:
@@ -49,6 +59,17 @@ def remove_tags(view: View, task: Task) -> None:
     """Deletes what `add_tags` has written."""
     for key, _ in tag_records(task):
         view.delete(key)
+
+
+def tags_with(view: View, value: str, queue: str | None, count: int) -> list[str]:
+    """At most `count` tags with this value, in one queue or in all. One key is read for each."""
+    prefix, after = _value_prefix(value, queue or ""), b""
+    tags: list[str] = []
+    while len(tags) < count and (found := view.scan(prefix, after or None, 1)):
+        start = found[0][0][:-POSITION_SIZE]
+        tags.append(start[len(prefix) + 2 :].decode() + value)
+        after = start + b"\xff" * POSITION_SIZE
+    return tags
 
 
 def tagged(view: View, tag: str, queue: str | None, before: bytes) -> Iterator[tuple[bytes, str]]:

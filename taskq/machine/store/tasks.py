@@ -165,6 +165,10 @@ class TaskStore:
         assert self.index is not None, "no index"
         return self.index.find_newest(wanted, before)
 
+    def tags_with(self, value: str, queue: str | None, count: int) -> list[str]:
+        """See `tag_index.py`."""
+        return tag_index.tags_with(self._view, value, queue, count)
+
     def tagged(self, tag: str, queue: str | None, before: bytes) -> Iterator[tuple[bytes, str]]:
         """See `tag_index.py`."""
         return tag_index.tagged(self._view, tag, queue, before)

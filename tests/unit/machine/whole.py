@@ -32,6 +32,7 @@ from taskq.machine.store.task import (
 from taskq.machine.store.task_index import sets_of
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from taskq.terms import read_tags
+from taskq.text.tag import split_tag
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
@@ -311,9 +312,11 @@ def _check_tags(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) ->
     """Each tag of a task has a key with its queue, and one without."""
     expected = {}
     for task in tasks:
-        end, queue = b"\0" + position_of(task.id, task.submitted_wall), task.queue.encode()
-        for tag in map(str.encode, read_tags(task.terms.tags if task.terms else "")):
-            start = keys.TAGGED + len(tag).to_bytes(2) + tag
+        position, queue = position_of(task.id, task.submitted_wall), task.queue.encode()
+        for tag in read_tags(task.terms.tags if task.terms else ""):
+            label, value = map(str.encode, split_tag(tag))
+            start = keys.TAGGED + len(value).to_bytes(2) + value
+            end = b"\0" + len(label).to_bytes(2) + label + position
             expected |= {start + end: queue, start + queue + end: b""}
     assert families[keys.TAGGED] == expected
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import islice, repeat, takewhile
+from itertools import groupby, islice, repeat, takewhile
 
 from taskq.limits import LIST_SCAN_MAX
 from taskq.machine.live.feature import Limit
@@ -24,8 +24,9 @@ from taskq.machine.records.position import EARLY_MS, LATE_MS, POSITION_SIZE, pos
 from taskq.machine.store.task import DEAD, EXPIRED, LEASED, READY, RETRYING, SCHEDULED
 from taskq.machine.store.task_index import Wanted
 from taskq.messages.search import Filter
+from taskq.text.tag import ANY_LABEL, split_tag
 
-# Sets or queues that are read side by side. A key with more queues passes the tasks of all.
+# Sets, queues or labels that are read side by side. With more, a search passes the tasks of all.
 _MERGED_COUNT_MAX = 200
 # A tag with many tasks is not used if the rest of the filter leaves less than this part of all.
 _NARROW_SHARE = 8
@@ -51,7 +52,8 @@ class Plan:
         self.total = self.known_count = _count(self._census, self.states)
         self._queues = self._queues_to_read()
         self._sets_have_order = state.tasks.knows_order
-        self.by_tag = wanted.tag is not None and self._prefers_tag(wanted.tag)
+        self._tags = None if wanted.tag is None else self._tags_to_read(wanted.tag)
+        self.by_tag = self._tags is not None and self._prefers_tag()
 
     def _queues_to_read(self) -> list[str | None]:
         """None stands for all."""
@@ -60,13 +62,24 @@ class Plan:
         queues = queues_with_tasks(self._state, self._limit)
         return [None] if queues is None or len(queues) > _MERGED_COUNT_MAX else [*queues]
 
-    def _prefers_tag(self, tag: str) -> bool:
+    def _tags_to_read(self, tag: str) -> list[tuple[str, str | None]] | None:
+        """Each with its queue. None if a value has too many labels."""
+        label, value = split_tag(tag)
+        if label != ANY_LABEL:
+            return [(tag, queue) for queue in self._queues]
+        found: list[tuple[str, str | None]] = []
+        for queue in self._queues:
+            room = _MERGED_COUNT_MAX + 1 - len(found)
+            found += [(one, queue) for one in self._state.tasks.tags_with(value, queue, room)]
+        return found if len(found) <= _MERGED_COUNT_MAX else None
+
+    def _prefers_tag(self) -> bool:
         """Also sets `total` if it does."""
         if self._limit is not None and self._queues == [None]:
             self.total = None  # it would count the tasks of others
             return True
         most = LIST_SCAN_MAX // 2
-        count = sum(1 for _ in islice(self._tagged(tag, b""), most))
+        count = sum(1 for _ in islice(self._tagged(b""), most))
         if count == most and self._sets_have_order and self.known_count is not None:
             in_all = _count(census(self._state, self._queue, None, self._limit), _ALL_STATES)
             if self.known_count * _NARROW_SHARE < (in_all or 0):
@@ -80,7 +93,7 @@ class Plan:
             return True
         if len(after) == POSITION_SIZE:
             return self.by_tag or self._sets_have_order
-        return len(after) == ID_SIZE and self._wanted.tag is None
+        return len(after) == ID_SIZE and not self.by_tag
 
     def candidates(self, after: bytes) -> Iterator[Candidate]:
         """The tasks that may match, the newest first; those behind `after`, unless it is empty."""
@@ -95,15 +108,16 @@ class Plan:
             before = min(after or end, end)
         found: Iterator[Candidate]
         if self.by_tag:
-            found = self._tagged(wanted.tag or "", before)
+            found = self._tagged(before)
         else:
             found = zip(self._by_time(before), repeat(None))
         first = start_of(wanted.since_wall_ms - EARLY_MS)
         return takewhile(lambda candidate: candidate[0] >= first, found)
 
-    def _tagged(self, tag: str, before: bytes) -> Iterator[Candidate]:
-        found = [self._state.tasks.tagged(tag, queue, before) for queue in self._queues]
-        return merge(*found, reverse=True)
+    def _tagged(self, before: bytes) -> Iterator[Candidate]:
+        """A task that has the value under several labels comes once."""
+        found = [self._state.tasks.tagged(tag, queue, before) for tag, queue in self._tags or ()]
+        return (candidate for candidate, _ in groupby(merge(*found, reverse=True)))
 
     def _by_time(self, before: bytes) -> Iterable[bytes]:
         leases = self._state.leases

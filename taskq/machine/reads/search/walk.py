@@ -19,6 +19,7 @@ from taskq.machine.store.task import RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.messages.search import Filter
 from taskq.terms import read_tags
+from taskq.text.tag import has_tag
 
 # Work is counted in steps. Passing an id is one. A record is read in the time of so many; more if
 # its task has a random id, because then it is far from the last one on the disk.
@@ -104,7 +105,7 @@ class Walk:
             and wanted.queue in (None, task.queue)
             and wanted.name in (None, task.name)
             and self._is_in_time(task.submitted_wall)
-            and (wanted.tag is None or wanted.tag in tags_of(task))
+            and (wanted.tag is None or has_tag(tags_of(task), wanted.tag))
         ):
             return False
         if wanted.error is not None or wanted.message is not None:

@@ -30,6 +30,7 @@ FILTERS = {
     "running": lambda w: {"state": TaskState.LEASED.value},
     "name": lambda w: {"name": "f", "state": TaskState.COMPLETED.value},
     "rare tag": lambda w: {"tag": w.one("lane")},
+    "any label": lambda w: {"tag": "*:common"},
     "common tag": lambda w: {"tag": "common"},
     "tag and state": lambda w: {"tag": "common", "state": TaskState.DEAD.value},
     "time": lambda w: {"since_wall_ms": WALL, "until_wall_ms": WALL + 10},

@@ -17,6 +17,7 @@ from taskq.machine.store.task import DEAD, ENDED_STATES, LEASED, RETRYING
 from taskq.messages.actions import ActOnIds
 from taskq.messages.flow import Enqueue
 from taskq.messages.search import Filter
+from taskq.text.tag import has_tag
 from tests.unit.machine.held_back import HeldBack
 from tests.unit.machine.search.cluster import Cluster
 from tests.unit.machine.whole import check_whole, tasks_of
@@ -24,7 +25,7 @@ from tests.unit.machine.whole import check_whole, tasks_of
 pytestmark = pytest.mark.pure
 
 QUEUES, NAMES = ["a.1", "a.2", "b"], ["f", "g", "h"]
-TAGS = ["common", "common", "common", "a,b", "a", "ü \\", "a\0b"]
+TAGS = ["common", "common", "common", "a,b", "a", "x:a", "ü \\", "a\0b"]
 WORDS = ["apple", "Pear", "Müller"]
 ERRORS = {"OSError: disk 7 is full": ("OSError", "disk # is full"), "no pear": ("", "no pear")}
 SCOPES = [None, None, Scope("a.*"), Scope("b")]
@@ -116,7 +117,7 @@ class History(Cluster):
             "queue": chance.choice(QUEUES),
             "state": chance.choice([LEASED, chance.randrange(1, 9), chance.randrange(1, 9)]),
             "name": chance.choice(NAMES),
-            "tag": chance.choice(TAGS),
+            "tag": chance.choice([*TAGS, "*:a"]),
             "since_wall_ms": chance.choice(walls),
             "until_wall_ms": chance.choice(walls),
             "error": error,
@@ -137,7 +138,7 @@ class History(Cluster):
             wanted.queue in (None, task.queue)
             and wanted.state in (None, task.state)
             and wanted.name in (None, task.name)
-            and wanted.tag in (None, *self.given[task.id][0])
+            and (wanted.tag is None or has_tag(self.given[task.id][0], wanted.tag))
             and wanted.since_wall_ms <= task.submitted_wall < (wanted.until_wall_ms or 1 << 60)
             and wanted.error in (None, group[0])
             and wanted.message in (None, group[1])

@@ -43,6 +43,21 @@ def test_invalid_terms_are_refused(terms, words):
         read_terms(terms)
 
 
+def test_a_value_is_found_under_any_label(cluster):
+    tags = (["order:7", "user:7"], ["7"], [":7"], ["order:77"], ["7:order"], ["a:b:7"], ["x:7"])
+    ids = [cluster.submit(tags=some) for some in tags]
+    assert sorted(cluster.find(tag="*:7")) == sorted([*ids[:3], ids[6]])
+    assert [cluster.find(tag=tag) for tag in ("7", "user:7", "*:b:7")] == [
+        [ids[at]] for at in (1, 0, 5)
+    ]
+
+
+def test_a_value_with_too_many_labels_is_found_without_the_index(cluster):
+    ids = [cluster.submit(tags=[f"{at}-{more}:7" for more in range(16)]) for at in range(13)]
+    cluster.submit(tags=["order:8"])
+    assert sorted(cluster.find(tag="*:7")) == sorted(ids)
+
+
 def test_tags_below_their_level_are_refused_with_the_remedy():
     cluster = Cluster(level=2)
     (refusal,) = cluster.apply(Enqueue([cluster.new(tags=["t"])], True))
