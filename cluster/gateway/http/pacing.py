@@ -1,12 +1,14 @@
 """Long work for one request, done in slices between which the loop serves the others.
 
-Such work is a generator that yields whenever it may be interrupted. Heavy work takes turns, and
-rests between its slices while another tenant sends requests.
+Such work is a generator that yields whenever it may be interrupted. The requests of one tenant
+take turns. Heavy work takes turns among all, and rests between its slices while another tenant
+sends requests.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Generator
 from time import monotonic
 from typing import TypeVar
@@ -37,6 +39,7 @@ class Pacer:
 
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
+        self._own_turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._activity = Activity()
         self.note = self._activity.note
 
@@ -45,11 +48,15 @@ class Pacer:
         try:
             _work(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
             while True:
-                await (self.rest(tenant) if heavy else asyncio.sleep(0))
+                await (self.rest(tenant) if heavy else self._give_way(tenant))
                 _work(steps, SLICE_SECS)
         except StopIteration as end:
             value: Value = end.value
             return value
+
+    async def _give_way(self, tenant: str) -> None:
+        async with self._own_turns[tenant]:
+            await asyncio.sleep(0)
 
     async def rest(self, tenant: str) -> None:
         """Returns when it is the turn of the next slice of heavy work."""
