@@ -44,7 +44,7 @@ export const search = {
   },
   draw(page) {
     const { data: found, local: { text }, asked: { q } } = page;
-    if (!q) return empty("Type a tag, a task id or any text into the search box.");
+    if (!q) return h("section", {}, empty("Type a tag, a task id or any text into the search box."));
     const { tagged, ids } = found;
     return [
       tagged.map((one) => section(`tag ${one.tag}`, `Tagged “${own(one.tag)}”`, one, { tag: one.tag },

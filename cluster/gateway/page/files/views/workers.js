@@ -6,7 +6,7 @@ import { h, own } from "../parts/dom.js";
 import { note, nothing, pager, table } from "../parts/pieces.js";
 import { brief, count, duration, figure, least, short, size } from "../parts/words.js";
 
-const COLUMNS = [["Worker"], ["Running", "wide"], ["Busy", "num"], ["Failed", "num wide"], ["CPU", "num widest"], ["Memory", "num wide"], ["Last seen", "num widest"], ["Uptime", "num wide"]];
+const COLUMNS = [["Worker"], ["Running", "wide"], ["Busy", "num"], ["Failed", "num wide"], ["CPU", "num widest"], ["Memory", "num"], ["Last seen", "num widest"], ["Uptime", "num wide"]];
 
 function running(worker, now) {
   const rest = worker.leased - worker.running.length;
@@ -29,12 +29,13 @@ function row(page, one, stops) {
   return h("tr", { key: one.id },
     h("th", { scope: "row" }, short(one.name, 40) || one.id, " ", one.stopping && h("span", { class: "pill stopping" }, "stopping"),
       h("small", { class: "clamp", title: one.id }, [one.name && one.id.slice(0, 12), queues].filter(Boolean).join(" · ")),
+      one.failed > 0 && h("small", { class: "narrow warn" }, `${least(one.failed, page.data.complete)} failed`),
       one.leased > 0 && h("small", { class: "narrow" }, running(one, now))),
     h("td", { class: "wide" }, running(one, now)),
     h("td", { class: "num" }, `${count(one.leased)} of ${count(one.concurrency)}`),
     h("td", { class: "num wide" }, one.failed ? least(one.failed, page.data.complete) : page.data.complete ? figure(0) : h("span", { class: "soft" }, "none seen")),
     h("td", { class: "num widest" }, one.cpu === null ? figure(0) : `${Math.round(one.cpu)} %`),
-    h("td", { class: "num wide" }, one.memory === null ? figure(0) : size(one.memory)),
+    h("td", { class: "num" }, one.memory === null ? figure(0) : size(one.memory)),
     h("td", { class: "num widest" }, `${duration(one.seen)} ago`),
     h("td", { class: "num wide" }, brief(now - one.since)),
     stops && h("td", { class: "act" }, stopButton(page, one, name)));
