@@ -33,7 +33,7 @@ export function short(text, most = 60) {
   const letters = [...text];
   if (letters.length <= most) return own(text);
   const end = Math.floor(most / 3);
-  return h("span", { title: own(text) }, own(`${letters.slice(0, most - end - 1).join("")}…${letters.slice(-end).join("")}`));
+  return h("span", { class: "cut", title: own(text) }, own(`${letters.slice(0, most - end - 1).join("")}…${letters.slice(-end).join("")}`));
 }
 
 export const taskName = (task) => (task.name ? own(task.name) : task.id);

@@ -3,7 +3,7 @@
 import { at } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
 import { countLink, empty, findField, link, note, numbered, table, upgradeNotice } from "../parts/pieces.js";
-import { count, counted, duration, figure, least, short, upper } from "../parts/words.js";
+import { count, counted, duration, figure, least, short } from "../parts/words.js";
 
 const COLUMNS = [
   ["Name", "name", ""], ["Waiting", "ready", "num"], ["Scheduled", "scheduled", "num widest"], ["Running", "leased", "num wide"], ["Retrying", "retrying", "num wide"], ["Dead", "dead", "num"],
@@ -50,7 +50,7 @@ export const names = {
       found.length ? table(COLUMNS.map(([text, order, kind]) => [title(text, order), kind]), found.map((one) => row(page, one)))
         : empty(!whole ? "None found so far." : find ? "No matching names." : "No tasks yet."),
       counting && note("Tasks from before the upgrade are still being counted."),
-      unlisted > 0 && note(`${upper(counted(unlisted, "task"))} ${unlisted === 1 ? "is" : "are"} in no row, because there are too many different names.`),
+      unlisted > 0 && note(`At least ${counted(unlisted, "task")} ${unlisted === 1 ? "is" : "are"} in no row, because there are too many different names.`),
       found.length > 0 && note("Runs are counted from when the name first appeared. Run times are of completed runs; the median and the 95th percentile are estimates."),
       numbered(page.data, (number) => to({ page: number })));
   },

@@ -11,6 +11,8 @@ export const NO_QUEUES = "No queues yet. A queue is created by its first task.";
 // A node records so many queues in each minute.
 const RECORDED_COUNT = 200;
 const UNRECORDED = `A queue is recorded only in the minutes in which it is among the ${RECORDED_COUNT} busiest, so rates and failed runs are at least as shown.`;
+// The latest minute of an hour may not be over yet.
+const HOUR_STEPS = 59;
 // Longer than the time between two looks of a hidden tab.
 const LOOK_GAP_MS = 45_000;
 
@@ -59,9 +61,11 @@ const unrecorded = (page) => page.head.queues > RECORDED_COUNT || page.restricte
 
 export function queueTable(page, queues, orderAt = null) {
   const title = (text, by) => (orderAt && by ? h("a", { href: orderAt(by), "aria-current": page.asked.by === by && "true" }, text) : text);
+  const minutes = queues[0].completed.length;
+  const remarks = [minutes < HOUR_STEPS && `Rates and failed runs are of whole minutes; ${minutes} of the last hour ${minutes === 1 ? "is" : "are"} recorded.`, unrecorded(page) && UNRECORDED].filter(Boolean);
   return [
     table([...COLUMNS.map(([text, by, kind]) => [title(text, by), kind]), page.may("act") && [""]], queues.map((one) => row(page, one))),
-    unrecorded(page) && h("div", { class: "wide" }, note(UNRECORDED)),
+    remarks.length > 0 && h("div", { class: "wide" }, note(remarks.join(" "))),
   ];
 }
 

@@ -6,7 +6,7 @@ import { h, own } from "../parts/dom.js";
 import { empty, link, note, upgradeNotice } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
-import { count, least, listed, short } from "../parts/words.js";
+import { count, least, listed, short, upper } from "../parts/words.js";
 
 // Pages of arguments that are searched unasked, although a tag or an id was found.
 const STEPS_BESIDE = 3;
@@ -32,6 +32,17 @@ function others({ queues, queue_count: all, name }, q) {
       all > queues.length && link(at("queues", { find: q }), `All ${count(all)} matching queues`)));
 }
 
+// The tasks with the text, but for those that are shown above.
+function containing(page, text, above) {
+  const { q } = page.asked;
+  const tasks = text.tasks.filter((task) => !above.some(({ id }) => id === task.id));
+  const other = above.length ? "other " : "";
+  return section("text", upper(`${other}tasks with this text`), { tasks, complete: text.complete }, { text: q }, scanStatus(text),
+    tasks.length > 0 && taskTable(page, tasks),
+    !tasks.length && text.full && !text.complete && empty("The first matches are shown above. The list has the rest."),
+    !tasks.length && text.complete && empty(`No ${other}task has “${own(q)}” in its tags, arguments or errors. Completed tasks keep their arguments only with the option keep_args.`));
+}
+
 export const search = {
   tab: "tasks",
   title: (page) => (page.asked.q ? `Search for “${own(page.asked.q)}”` : "Search"),
@@ -54,9 +65,7 @@ export const search = {
         empty(`No task is tagged ${listed(found.tags.map((tag) => `“${own(tag)}”`), "or")}.`)),
       others(found, q),
       !page.canSearch() && upgradeNotice(page, "Searching tags, arguments and errors"),
-      text && section("text", "In arguments and errors", text, { text: q }, scanStatus(text),
-        text.tasks.length > 0 && taskTable(page, text.tasks),
-        !text.tasks.length && text.complete && empty(`No task has “${own(q)}” in its arguments or errors. Completed tasks keep their arguments only with the option keep_args.`)),
+      text && containing(page, text, [...tagged, ids].flatMap((one) => one.tasks)),
     ];
   },
 };

@@ -87,7 +87,7 @@ function filters(page) {
     h("label", {}, "State", h("select", { name: "state", value: filter.state ?? "", onchange: (event) => event.target.form.requestSubmit() },
       h("option", { value: "" }, "Any"), Object.entries(STATES).map(([value, text]) => h("option", { value }, upper(text))))),
     field("Queue", "queue"), field("Task name", "name"), field("Tag", "tag"),
-    time("Submitted since", "since"), time("Submitted before", "until"), field("Text in arguments or errors", "text"),
+    time("Submitted since", "since"), time("Submitted before", "until"), field("Text in tags, arguments or errors", "text"),
     h("div", { class: "acts" }, h("button", { class: "main" }, "Apply"),
       !page.local.unfolded && h("button", { key: "more", type: "button", class: "narrow", onclick: unfold }, "More filters"),
       Object.keys(filter).length > 0 && h("a", { class: "link", href: at("tasks") }, "Clear")),
