@@ -33,6 +33,11 @@ pytestmark = pytest.mark.slow
 
 # What a tab does when it is shown again: it refreshes at once.
 REFRESH = "document.dispatchEvent(new Event('visibilitychange'))"
+NOT_ISOLATED = """() => {
+    const copy = document.querySelector("main").cloneNode(true);
+    for (const one of copy.querySelectorAll("bdi, pre")) one.remove();
+    return copy.textContent;
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -180,12 +185,10 @@ def test_a_viewer_has_no_buttons_and_text_keeps_its_direction(
             settle(page)
             buttons = page.get_by_role("main").get_by_role("button").all_inner_texts()
             assert set(buttons) <= {"Apply", "Hold", "Refresh", "Stop", "Continue"}, address
-            shown = page.get_by_role("main").inner_text() + page.title()
-            assert "\u202e" not in shown
             if address in addresses:
-                isolated = "".join(page.locator("main bdi:visible").all_inner_texts())
-                assert page.get_by_role("main").inner_text().count(HEBREW) > 0
-                assert shown.count(HEBREW) - page.title().count(HEBREW) == isolated.count(HEBREW)
+                assert page.get_by_role("main").get_by_text(HEBREW).count() > 0, address
+            assert "\u202e" not in page.get_by_role("main").text_content() + page.title()
+            assert HEBREW not in page.evaluate(NOT_ISOLATED), address
         assert page.title() == f"\u2068{HEBREW}\\u2069\\u202egnp.exe\u2069 · taskq"
 
 
