@@ -63,11 +63,9 @@ class Asker:
         found: History = await self._shared.take(name, lambda: self.ask(command), PAST_SECS)
         return found
 
-    async def now_and_then(
-        self, name: Hashable, make: Callable[[], Awaitable[Any]], age_secs: float = COSTLY_SECS
-    ) -> Any:
-        """What costs the node more than other questions: made anew only after `age_secs`."""
-        return await self._shared.take((self.caller.key, name, self.stale), make, age_secs)
+    async def now_and_then(self, name: Hashable, make: Callable[[], Awaitable[Any]]) -> Any:
+        """What costs the node more than other questions: made anew only after `COSTLY_SECS`."""
+        return await self._shared.take((self.caller.key, name, self.stale), make, COSTLY_SECS)
 
     async def ask(self, command: Any) -> Any:
         """The reply to a question. Raises what `Broker.call` raises."""

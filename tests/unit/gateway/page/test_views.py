@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from cluster.gateway.page.sentences import CLOSE, OPEN, why_text
-from cluster.gateway.page.views import failures, flow, lookup, workers
+from cluster.gateway.page.views import failures, flow, workers
 from taskq import AsyncClient
 from taskq.limits import EXPLAIN_COUNT_MAX, FAILURE_SCAN_MAX
 from taskq.results import Cause, WaitCode
@@ -75,7 +75,7 @@ async def test_a_bare_value_finds_its_tags(client: AsyncClient) -> None:
     old = await client.submit("shop", name="charge", tags=["order_id:4711"])
     bare = await client.submit("shop", name="send", tags=["4711"])
     await client.submit("shop", name="send", tags=["47110", "user:47"])
-    await client.submit_many([{"queue": "shop", "name": "other"}] * lookup.NEWEST_COUNT)
+    await client.submit_many([{"queue": "shop", "name": "other"}] * 60)
     for text, wanted in {
         "4711": {"4711": [str(bare.id)], "order_id:4711": [str(old.id)]},
         " order_id:4711 ": {"order_id:4711": [str(old.id)]},

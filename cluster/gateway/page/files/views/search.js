@@ -6,7 +6,7 @@ import { h, own } from "../parts/dom.js";
 import { empty, link, note, upgradeNotice } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
-import { count, least, listed, short, upper } from "../parts/words.js";
+import { count, least, short, upper } from "../parts/words.js";
 
 // Pages of arguments that are searched unasked, although a tag or an id was found.
 const STEPS_BESIDE = 3;
@@ -61,8 +61,8 @@ export const search = {
       tagged.map((one) => section(`tag ${one.tag}`, `Tagged “${own(one.tag)}”`, one, { tag: one.tag },
         one.tasks.length ? taskTable(page, one.tasks) : empty("None found so far. The list goes on searching."))),
       ids.tasks.length > 0 && section("ids", `Ids that begin with ${q}`, ids, null, taskTable(page, ids.tasks), !ids.complete && note("Type more of the id to see the others.")),
-      !tagged.length && found.tags.length > 0 && h("section", { key: "untagged" }, h("h2", {}, "Tags"),
-        empty(`No task is tagged ${listed(found.tags.map((tag) => `“${own(tag)}”`), "or")}.`)),
+      !tagged.length && page.canSearch() && h("section", { key: "untagged" }, h("h2", {}, "Tags"),
+        empty(`No task has “${own(q)}” as a tag, or as the value of a tag.`)),
       others(found, q),
       !page.canSearch() && upgradeNotice(page, "Searching tags, arguments and errors"),
       text && containing(page, text, [...tagged, ids].flatMap((one) => one.tasks)),
