@@ -130,6 +130,7 @@ class Noise:
         self._receivers = receivers
         self._body = largest_body()
         self._sent_size = 0
+        self._sending = asyncio.Lock()
 
     async def waiting(self, group: asyncio.TaskGroup) -> None:
         """Half of the calls wait for a task to claim, half for the end of a task."""
@@ -151,7 +152,8 @@ class Noise:
     async def bodies(self, _: asyncio.TaskGroup) -> None:
         """The largest bodies, without a pause."""
         while True:
-            reply = await self._tenant.ask("POST", "/v1/queues/noisy.large/tasks", self._body)
+            async with self._sending:
+                reply = await self._tenant.ask("POST", "/v1/queues/noisy.large/tasks", self._body)
             assert all("task_id" in one for one in reply["answers"]), reply
             self._sent_size += len(self._body)
 
@@ -168,7 +170,8 @@ class Noise:
                 await asyncio.sleep(SETTLE_SECS)
                 pipe.send("noisy")
                 await asyncio.to_thread(pipe.recv)
-                raise InterruptedError
+                async with self._sending:  # the last body counts, too
+                    raise InterruptedError
         except* InterruptedError:
             self._tenant.close()
         return self._sent_size / (time.perf_counter() - began)

@@ -29,8 +29,9 @@ REST_FACTOR = 19
 REST_SECS_MAX = 2.0
 # A command rests no longer than this in all, so that it keeps its deadline and its leases.
 PATIENCE_SECS = 10.0
-# A tenant counts as active for so long after a request.
-ACTIVE_SECS = 2.0
+# A tenant counts as active for so long after a request. If it were short, one that sends a request
+# now and then would meet the node in the middle of a flood each time.
+ACTIVE_SECS = 30.0
 
 
 class Activity:
