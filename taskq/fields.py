@@ -186,6 +186,10 @@ class ListOf(Kind):
         )
 
 
+class Selection(ListOf):
+    """A list that is empty if it is not given. JSON can tell the two apart, and refuses `[]`."""
+
+
 class NodeAddress(ListOf):
     """Two strings: a node's id and its "host:port"."""
 

@@ -30,7 +30,11 @@ def why_invalid(command: ActOnTasks) -> Refusal | None:
         if wanted == _NO_FILTER and not command.all_tasks and command.after is None:
             return None
         text = "task_ids: cannot be combined with a filter, all_tasks or after"
-    elif command.all_tasks or wanted._replace(text=wanted.text or None) != _NO_FILTER:
+    elif command.if_state is not None:
+        text = "if_state: requires task_ids"
+    elif wanted.text == "":
+        text = "text: must not be empty"
+    elif command.all_tasks or wanted != _NO_FILTER:
         return None
     else:
         text = "no tasks are selected: give task_ids or a filter, or set all_tasks"
@@ -63,8 +67,9 @@ class Selection:
                 return self._search(machine, self._answer)
         while self._ids:
             piece, self._ids = self._ids[:ACT_COUNT_MAX], self._ids[ACT_COUNT_MAX:]
-            if covered := self._covered(machine, piece, self._answer):
-                return self._entry(covered, [])
+            covered = self._covered(machine, piece, self._answer)
+            if covered:
+                return self._entry(covered, self._versions(machine, covered))
         # In the order of the request: it must not show which of the missing tasks belong to others.
         places = {task_id: place for place, task_id in enumerate(command.task_ids)}
         self._answer.skipped.sort(key=lambda one: places.get(one.task_id, 0))
@@ -93,6 +98,14 @@ class Selection:
                 answer.skipped.append(not_found(task_id))
         return covered
 
+    def _versions(self, machine: Machine, ids: list[bytes]) -> list[int]:
+        """What each task must be for `if_state`. The entry skips one that is in another state."""
+        wanted = self._command.if_state
+        if wanted is None:
+            return []
+        tasks = map(machine.state.tasks.load, ids)
+        return [version_of(wanted, 0 if task is None else task.attempt) for task in tasks]
+
     def _search(self, machine: Machine, answer: Acted) -> ActOnIds | Acted | Refusal:
         command = self._command
         wanted = filter_of(command)._asdict()
@@ -118,6 +131,6 @@ class Selection:
         """Whether a task is no longer meant once its state has changed. Cancelling all tasks with a
         tag also means those that have begun to run since."""
         command = self._command
-        conditions = (command.state, command.error, command.message, command.text or None)
+        conditions = (command.state, command.if_state, command.error, command.message, command.text)
         is_repeatable = command.action in (Action.CANCEL, Action.DELETE)
         return not is_repeatable or any(one is not None for one in conditions)

@@ -7,7 +7,7 @@ from typing import Annotated, NamedTuple
 
 from taskq import limits
 from taskq.commands import ListLimit, MaybeQueue, Stale
-from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text
+from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Selection, Text
 from taskq.messages.search import (
     Now,
     OfError,
@@ -115,7 +115,7 @@ class ActOnTasks(NamedTuple):
 
     action: ActionName
     task_ids: Annotated[
-        list[bytes], ListOf(Id(), limits.BATCH_COUNT_MAX), "ids of the tasks, instead of a filter"
+        list[bytes], Selection(Id(), limits.BATCH_COUNT_MAX), "ids of tasks, instead of a filter"
     ] = []
     queue: OfQueue = None
     state: OfState = None
@@ -131,6 +131,9 @@ class ActOnTasks(NamedTuple):
     )
     as_of_wall_ms: AsOf = 0
     after: Cursor = None
+    if_state: Annotated[
+        OfState, "with `task_ids`: skip tasks in another state, or in this one only since `as_of`"
+    ] = None
 
 
 @message(0x65, Sort.INTERNAL, since=LEVEL)

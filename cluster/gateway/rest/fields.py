@@ -87,6 +87,9 @@ def reader_of(kind: Kind) -> Reader:
     match kind:
         case Maybe(inner):
             return _nullable(reader_of(inner))
+        case kinds.Selection():
+            reader = _list(kinds.ListOf(kind.inner, kind.count_max, 1))
+            return Reader(reader.schema, reader.allowed, lambda ids: reader.read(ids or None))
         case kinds.ListOf():
             return _list(kind)
         case kinds.MapOf():
@@ -197,7 +200,8 @@ def _read_seconds(value: Any) -> int:
 def _read_time(value: Any) -> int:
     if not isinstance(value, str) or not _TIME.fullmatch(value):
         raise ValueError
-    return (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
+    wall_ms = (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
+    return wall_ms or 1  # in a filter, 0 would mean any time
 
 
 def _read_id(value: Any) -> bytes:

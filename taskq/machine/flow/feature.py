@@ -10,7 +10,7 @@ from taskq.machine.flow.deadlocks import deadlocked
 from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.enqueue import enqueue
 from taskq.machine.flow.submits.joined import keep_longer
-from taskq.machine.flow.submits.unique import after_run, drop_kept_keys
+from taskq.machine.flow.submits.unique import after_run, drop_kept_keys, forget_holder
 from taskq.machine.flow.submits.webhooks import submit_notices
 from taskq.machine.live.feature import Feature, Limit, Lines
 from taskq.machine.live.state import State
@@ -120,6 +120,7 @@ FLOW = Feature(
     started=hooks.started,
     stopped=hooks.stopped,
     ended=hooks.ended,
+    erased=forget_holder,
     redrive=hooks.redrive,
     replaced_by=after_run,
     paused=lambda state, queue: state.memory(Flow).end_reservations_in(queue),

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 # The fields of `Feature` that `State.tell` calls, and those that `State.ask` calls.
-Move = Literal["submitted", "readied", "started", "stopped", "ended", "removed"]
+Move = Literal["submitted", "readied", "started", "stopped", "ended", "erased", "removed"]
 Asked = Literal["redrive", "replaced_by", "paused", "keeps_id", "cause", "deadlocked"]
 
 
@@ -113,11 +113,13 @@ class Feature(NamedTuple):
     watches_all: Callable[[State], bool] | None = None
     # Moves, told before the task is saved. `submitted`: it has no state yet. `started`, `stopped`:
     # a run, which has the task's token. `ended`: it is in a final state. `removed`: it is deleted.
+    # `erased`: before that, if an operator deletes it and it is not dead.
     submitted: Callable[[State, Task], None] | None = None
     readied: Callable[[State, Task], None] | None = None
     started: Callable[[State, Task], None] | None = None
     stopped: Callable[[State, Task], None] | None = None
     ended: Callable[[State, Task], None] | None = None
+    erased: Callable[[State, Task], None] | None = None
     removed: Callable[[State, Task], None] | None = None
     # Prepares a dead task for its redrive, or refuses that.
     redrive: Callable[[State, Task], Refusal | None] | None = None

@@ -68,7 +68,9 @@ def not_found(task_id: bytes) -> SkippedTask:
 def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
     if command.versions and command.versions[position] != version_of(task.state, task.attempt):
         return True
-    since_wall = _entered_wall(task) if command.by_state else task.submitted_wall
+    # A debounced submit makes a waiting task another one, under the same id.
+    by_state = command.by_state or (task.terms is not None and task.terms.debounce_ms > 0)
+    since_wall = _entered_wall(task) if by_state else task.submitted_wall
     return is_later(since_wall, command.as_of_wall_ms, state.wall)
 
 
@@ -116,6 +118,7 @@ def _delete(state: State, task: Task) -> SkippedTask | None:
     if task.state == DEAD:
         remove_dead(state, task)
     else:
+        state.tell("erased", task)
         remove_ended(state, task)
     return None
 

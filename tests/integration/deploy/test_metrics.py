@@ -51,6 +51,8 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> set[tuple[str, frozenset[t
     issued = issue(home / "certs", {"node1": ["127.0.0.1"]}, (), days=1)
     (mine,) = issued.nodes
     settings = {
+        "api.enable_rest": True,
+        "api.rest_port": 0,
         "api.enable_tls": True,
         "api.cert_file": mine.cert_file,
         "api.key_file": mine.key_file,

@@ -55,5 +55,5 @@ def test_the_rules_of_a_task() -> None:
     task = app.task(retry_on=[OSError], give_up_on=FileNotFoundError)(lambda: None)
     assert app.worker_rules(task.name)._replace(types=NETWORK.types) == NETWORK
     with pytest.raises(TypeError, match="retry_on: must be exception classes, not 'OSError'"):
-        app.task(retry_on="OSError")  # type: ignore[call-overload]
+        app.task(retry_on="OSError")(print)  # type: ignore[call-overload]
     assert taskq.Retry.__module__ == "taskq"

@@ -135,7 +135,7 @@ def test_another_format_is_refused_whatever_follows(version: Any) -> None:
     assert len(received.refusal.message) < 200
 
 
-@pytest.mark.parametrize("kind", [0, 3, 0x0F, 0x5F, 0x60, 0x61, 0x62, 0x70, 0x7F, 0x82, 0x90, 0xFF])
+@pytest.mark.parametrize("kind", [0, 4, 0x0F, 0x5F, 0x60, 0x61, 0x62, 0x70, 0x7F, 0x82, 0x90, 0xFF])
 def test_unknown_internal_pushed_and_answer_types_are_no_requests(kind: int) -> None:
     received = _request(kind, FORMAT, 5, 0, [])
     assert isinstance(received, Rejected)
@@ -232,7 +232,7 @@ HOSTILE_ANSWERS = [
     (0xFF, [1, 5, ["QUEUE_FULL", "m", 0, 1]]),
     (0xE0, [1, 5, []]),  # an answer to a log entry
     (0xF0, [1, 5, []]),  # an answer to a push
-    (0x83, [1, 5, []]),
+    (0x84, [1, 5, []]),
     (0x80, [1, 5, []]),
     (0x10, [1, [TASK_ID, "q"]]),  # a request in place of a push
     (0x60, [1, [1]]),

@@ -153,6 +153,16 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
         flow.records.count -= 1
 
 
+def forget_holder(state: State, task: Task) -> None:
+    """An operator deletes an ended task. If it keeps its key, the next submit must not join it."""
+    hold = _hold_of(state, task)
+    if hold is not None and hold.kept_until and hold.holder == task.id and task.terms is not None:
+        flow, key = state.memory(Flow), key_in(task.queue, task.terms.unique)
+        flow.kept_keys.remove(hold.kept_until, key)
+        state.view.delete(KEY + key)
+        flow.records.count -= 2
+
+
 def drop_kept_keys(state: State, count_max: int) -> int:
     """Deletes the records of keys whose time is over; returns how many."""
     flow = state.memory(Flow)

@@ -222,3 +222,34 @@ def test_a_task_that_kept_its_arguments_runs_again(desk, state, size):
     desk.do(commands.Configure({"retention_ms": 0}), commands.Retain())
     (run,) = desk.claim(queue=desk.status(task_id).queue)
     assert run.payload == payload
+
+
+def test_a_submit_does_not_join_a_deleted_task(desk):
+    terms = {"unique": "k", "unique_for_ms": 100_000}
+    first = desk.new_id(**terms)
+    desk.complete(*desk.claim())
+    assert desk.submit(**terms)[0] == first
+    desk.act("delete", first)
+    assert desk.state(desk.new_id(**terms)) == "ready"
+
+
+def test_a_submit_that_is_debounced_after_the_count_is_left_alone(desk):
+    terms = {"unique": "k", "debounce_ms": 100_000}
+    task_id = desk.new_id(**terms)
+    as_of = desk.moment()
+    desk.submit(tags="late", **terms)
+    assert desk.outcome("delete", tag="late", as_of_wall_ms=as_of) == (0, ["changed"])
+    assert desk.state(task_id) == "scheduled"
+
+
+def test_ids_with_a_state_skip_tasks_that_have_left_it(desk):
+    ids = [desk.one_in("dead") for _ in range(2)]
+    desk.do(commands.RedriveDead(ids[:1]))
+    acted = desk.act("delete", *ids, if_state=DEAD)
+    assert (acted.done, [one.reason for one in acted.skipped]) == (1, ["changed"])
+    assert desk.state(ids[0]) == "ready"
+
+
+@pytest.mark.parametrize("fields", [{"if_state": DEAD}, {"text": ""}])
+def test_an_empty_selection_or_text_does_not_mean_the_whole_queue(desk, fields):
+    assert desk.act("delete", queue="q", **fields).code == "INVALID_REQUEST"

@@ -125,8 +125,11 @@ def test_an_atomic_submit_takes_all_or_none(twins, others, code):
 def test_each_end_is_told_and_nobody_else_can_tell_one(twins):
     task_id, _ = twins.submit(notify="https://example.org/")
     twins.bury(*twins.claim())
-    twins.do(RedriveDead([task_id]), Configure({"queue_depth_threshold": 1}))
-    twins.complete(*twins.claim())
+    twins.do(RedriveDead([task_id]), Configure({"queue_depth_threshold": 2}))
+    (run,) = twins.claim()
+    twins.submit(queue="other")
+    twins.submit(queue="other")  # the cluster is full
+    twins.complete(run)
     told = [json.loads(one.payload) for one in twins.claim(queue=WEBHOOK_QUEUE)]
     assert [one["state"] for one in told] == ["dead", "completed"]
     assert {one["task_id"] for one in told} == {shown(task_id)}

@@ -24,7 +24,7 @@ def test_every_message_that_a_client_may_send_has_a_handler() -> None:
     wanted = {
         c for c, row in MESSAGES.items() if row.sort in (Sort.COMMAND, Sort.READ, Sort.CLUSTER)
     }
-    assert wanted | {0x02} == set(rig.server.dispatcher.handlers)
+    assert wanted | {0x02, 0x03} == set(rig.server.dispatcher.handlers)
 
 
 def test_a_missing_id_is_made_here_in_batches_as_well() -> None:
