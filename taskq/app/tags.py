@@ -15,11 +15,12 @@ from typing import Any, Protocol
 
 from taskq.app.arguments import Arguments
 from taskq.app.key_text import sets_as_lists, text_of
-from taskq.client.features.terms import as_label, short_tag
+from taskq.client.features.terms import as_label
 from taskq.client.warning import warn_caller
 from taskq.functions.codec import json_data
 from taskq.limits import TAGS_PER_TASK_MAX, TERM_SIZE_MAX
 from taskq.terms import write_tags
+from taskq.text.tag import short_tag
 
 Tag = str | int | Callable[..., Any]
 Tags = Tag | Sequence[Tag]

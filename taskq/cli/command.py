@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,6 +23,7 @@ from taskq.client.network.tls import VARIABLES
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
+    NotFound,
     PermissionDenied,
     RequestRefused,
     TaskError,
@@ -39,6 +41,8 @@ OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 
 # The name under which click's context holds the id of the command's task.
 _TASK_ID = "taskq.task_id"
+# Celery's ids are UUIDs of version 4, and those that taskq makes of version 7.
+_RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 Item = TypeVar("Item")
@@ -169,6 +173,9 @@ def sentence(error: BaseException) -> str:
         if error.code == ErrorCode.UNAUTHENTICATED:
             hint = f" Set the key in {KEY_VARIABLE}, or in the URL: taskq://KEY@host:port."
         return f"Not allowed: {text}.{hint}"
+    if isinstance(error, NotFound) and (found := _RANDOM_TASK_ID.search(text)):
+        hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
+        return f"{text[:1].upper()}{text[1:]}. {hint}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
         return f"{text[:1].upper()}{text[1:]}" + ("" if text.endswith((".", "]", "\n")) else ".")
     if isinstance(error, OSError) and error.strerror:

@@ -9,6 +9,7 @@ from cluster.gateway.http.problem import Problem
 from cluster.gateway.rest.fields import fields_of
 from taskq.errors import ErrorCode
 from taskq.messages.search import Filter
+from taskq.text.tag import short_tag
 
 # The name in the address -> the field.
 _FIELDS = {
@@ -19,6 +20,8 @@ _FIELDS = {
 def filter_from(given: Mapping[str, Any]) -> Filter:
     """`unnamed` selects the tasks whose name is empty. Raises Problem for an invalid condition."""
     values: dict[str, Any] = {"name": ""} if given.get("unnamed") else {}
+    if isinstance(given.get("tag"), str):
+        given = {**given, "tag": short_tag(given["tag"])}
     for name, field in _FIELDS.items():
         if given.get(name) is not None:
             try:

@@ -21,7 +21,7 @@ from taskq.client import Client
 from taskq.client.operations.search import FoundTask
 from taskq.client.views import TaskStatus
 from taskq.errors import InvalidRequest
-from taskq.text.tag import ANY_LABEL, split_tag
+from taskq.text.tag import ANY_LABEL, has_value
 
 # The conditions that every version can list by.
 _LISTED = {"queue", "state", "name"}
@@ -138,7 +138,7 @@ def _suggest_tags(client: Client, value: str) -> None:
     except InvalidRequest:  # below feature level 3 there are no tags
         return
     for tag in dict.fromkeys(tag for one in tasks for tag in one.tags):
-        if split_tag(tag)[1] == value:
+        if has_value(tag, value):
             note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 

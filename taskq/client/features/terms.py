@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from typing import Any
 
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
-from taskq.limits import TAG_SIZE_MAX
 from taskq.messages.flow import NewTask
 from taskq.primitives.exact import exact
 from taskq.terms import read_terms, write_tags
@@ -70,15 +68,6 @@ def as_tags(value: Any, name: str) -> str:
     except UnicodeEncodeError:
         raise ValueError(f"{name}: must not contain a lone surrogate") from None
     return text
-
-
-def short_tag(tag: str) -> str:
-    """The tag; if it is too long, its beginning and a digest of all of it. Stored tags have this
-    form, so it must stay the same from version to version."""
-    if len(tag) <= TAG_SIZE_MAX:
-        return tag
-    digest = hashlib.sha256(tag.encode(errors="backslashreplace")).hexdigest()[:16]
-    return f"{tag[: TAG_SIZE_MAX - len(digest) - 1]}~{digest}"
 
 
 def as_flag(value: Any, name: str) -> str:

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.moment import Duration, datetime_of, wall_ms
-from taskq.client.features.terms import as_label, as_text, short_tag
+from taskq.client.features.terms import as_label, as_text
 from taskq.client.forms import PYTHON, converted
 from taskq.client.operations.steps import Request, Steps, Stream, next_page
 from taskq.client.views import arguments_of, state_of
@@ -18,6 +18,7 @@ from taskq.limits import KIB
 from taskq.messages.search import CountTasks, SearchTasks
 from taskq.primitives.exact import exact
 from taskq.results import TaskState
+from taskq.text.tag import short_tag
 
 # Bytes of a payload that a found task has.
 _PAYLOAD_SIZE_MAX = 4 * KIB

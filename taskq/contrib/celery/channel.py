@@ -10,6 +10,7 @@ import logging
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid4
 
@@ -21,8 +22,15 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.commands import Ack, ListQueues, Nack, TaskResult
-from taskq.contrib.celery.envelope import HEADER, LIFETIME_HEADER, Outgoing, publishing, unpack
+from taskq.commands import Ack, ExplainQueues, ListQueues, Nack, TaskResult
+from taskq.contrib.celery.envelope import (
+    HEADER,
+    LIFETIME_HEADER,
+    Outgoing,
+    eta_of,
+    publishing,
+    unpack,
+)
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
@@ -41,6 +49,8 @@ CLOSE_SECONDS = 5.0
 _NO_TAG = 0
 # A `drain_events` that has just asked for a message waits this long, whatever its time-out.
 _ANSWER_SECONDS = 0.1
+# The cluster is not asked about a task whose `eta` is so near.
+_EARLY_SECONDS = 1.0
 # RabbitMQ's name for "the replies to this channel".
 _DIRECT_REPLY = "amq.rabbitmq.reply-to"
 # A message that could not be sent on is not claimed again at once.
@@ -390,6 +400,8 @@ class Channel(virtual.Channel):
             return None
         if LIFETIME_HEADER in task.headers and self._has_expired(queue, task):
             return None
+        if self._is_early(task, eta_of(fields)):
+            fields["headers"]["eta"] = datetime.now(UTC).isoformat()
         fields["properties"]["delivery_tag"] = task.token
         fields["properties"]["delivery_info"]["redelivered"] = task.attempt > 1
         message = self.Message(fields, channel=self)
@@ -399,6 +411,19 @@ class Channel(virtual.Channel):
         else:
             self._unacknowledged[task.token] = queue, task
         return None if lost else message
+
+    def _is_early(self, task: ClaimedTask, eta_wall_ms: int | None) -> bool:
+        """Whether an operator has made a task ready before its `eta`, until which Celery would hold
+        it. The cluster's clock decides, because this machine's may be behind."""
+        if eta_wall_ms is None or eta_wall_ms <= (time.time() + _EARLY_SECONDS) * 1000:
+            return False
+        question = ExplainQueues([task.queue])
+        try:
+            answer = self._wait(self._location.client.call(question, self._session.seconds()))
+        except (TaskqError, OperationalError) as error:
+            _log.warning("%s was delivered before its eta, and waits for it: %s", task.name, error)
+            return False
+        return bool(answer.wall_ms < eta_wall_ms)
 
     def _has_expired(self, queue: str, task: ClaimedTask) -> bool:
         """Whether the lifetime of a message is over. Then it is sent on."""

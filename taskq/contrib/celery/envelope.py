@@ -23,9 +23,9 @@ from taskq.client.identifier import new_task_id
 from taskq.commands import SubmitTask
 from taskq.contrib.celery.options import Options
 from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TASK_NAME_SIZE_MAX
+from taskq.text.celery_call import CELERY_ID_HEADER
 
-# Tasks with this header are messages of kombu. Its value is Celery's id of the task, if any.
-HEADER = "celery-id"
+HEADER = CELERY_ID_HEADER
 # Milliseconds from the submit until a message goes to its queue's dead-letter exchange.
 LIFETIME_HEADER = "celery-lifetime"
 TRANSIENT = 1  # a delivery mode of AMQP
@@ -114,7 +114,7 @@ def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> Submi
         name=str(headers.get("task", ""))[:TASK_NAME_SIZE_MAX],
         payload=_pack(message),
         priority=options.priority_of(properties.get("priority")),
-        run_at_wall_ms=_eta(headers.get("eta")) if _is_task(message) else None,
+        run_at_wall_ms=eta_of(message),
         ttl_ms=_ttl_ms(message),
         max_retries=1,  # for the first requeue
         backoff_ms=0,
@@ -147,8 +147,10 @@ def _pack(message: dict[str, Any]) -> bytes:
     return b"\n".join((json.dumps(head).encode(), str_to_bytes(message["body"] or b"")))
 
 
-def _eta(text: Any) -> int | None:
-    """None for a date that is invalid or has no time zone: the worker decides what it means."""
+def eta_of(message: dict[str, Any]) -> int | None:
+    """Until when the cluster keeps a task. None for a date that is invalid or has no time zone: the
+    worker decides what it means."""
+    text = message["headers"].get("eta") if _is_task(message) else None
     try:
         return None if text is None else wall_ms(datetime.fromisoformat(text), "eta")
     except (TypeError, ValueError):

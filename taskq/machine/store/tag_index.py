@@ -15,7 +15,7 @@ from taskq.machine.records.position import POSITION_SIZE, position_of
 from taskq.machine.records.view import View
 from taskq.machine.store.task import Task
 from taskq.terms import read_tags
-from taskq.text.tag import split_tag
+from taskq.text.tag import short_value, split_tag
 
 # Keys read at once: few at first, because most tags have few tasks.
 _FIRST_COUNT: Final = 8
@@ -29,7 +29,7 @@ def _sized(text: str) -> bytes:
 
 
 def _value_prefix(value: str, queue: str) -> bytes:
-    return keys.TAGGED + _sized(value) + queue.encode() + b"\0"
+    return keys.TAGGED + _sized(short_value(value)) + queue.encode() + b"\0"
 
 
 def _prefix(tag: str, queue: str) -> bytes:

@@ -62,6 +62,22 @@ def test_eta_waits_in_the_broker_and_heartbeats_outlast_the_lease() -> None:
         assert [one.delivery_info["redelivered"] for one in (message, again)] == [False, True]
 
 
+def test_an_operator_finds_a_delayed_task_and_runs_it_now() -> None:
+    with Broker() as broker, make_app(broker.url) as app, app.connection_for_read() as connection:
+        client, eta = broker.client(), broker.now + timedelta(days=30)
+        sent = app.send_task("a", (4711,), {"who": "Müller"}, eta=eta)
+        app.send_task("b", ("pin",), eta=eta, argsrepr="(***,)")
+        assert {one.args for one in client.search()} == {"4711, who='Müller'", "***"}
+        assert client.actions.run_now(text="4711, who='müller'").done == 1
+        (early,) = take(connection)
+        assert datetime.fromisoformat(early.headers["eta"]) <= datetime.now(UTC)
+        early.ack()
+        until(lambda: client.count(text=sent.id, state="completed").count == 1)
+        broker.advance(timedelta(days=30))  # as if the cluster's clock were ahead
+        (due,) = take(connection)
+        assert datetime.fromisoformat(due.headers["eta"]) == eta
+
+
 def test_what_becomes_of_messages(app: Any, client: Client, prefix: str) -> None:
     queue = f"{prefix}.celery"
     foreign = client.submit(queue, b"[]", name="foreign")

@@ -76,8 +76,8 @@ def test_hidden_arguments_are_shown_only_on_purpose() -> None:
 def test_no_argument_makes_a_submit_fail() -> None:
     made = task(tags=["items", "order_id"])
     (one,), (other,) = (made.s("x" * 5_000 + end).tags for end in "ab")
-    assert (len(one), one != other) == (TAG_SIZE_MAX, True)
-    for items in (list(range(99)), [f"{n}{',' * 300}" for n in range(9)]):
+    assert (len(one) <= TAG_SIZE_MAX, one != other) == (True, True)
+    for items in (list(range(99)), [f"{n}{',' * 300}" for n in range(15)]):
         with pytest.warns(UserWarning, match="charge: tags: some are left out"):
             spec = made.s(7, items)
         assert (spec.tags[0], len(spec.tags) <= TAGS_PER_TASK_MAX) == ("order_id:7", True)

@@ -45,3 +45,32 @@ def test_the_beginning_of_a_long_payload_is_shown_as_it_is() -> None:
         assert text.startswith('{"args": ["')
         assert text.endswith("...")
         assert "\\" not in text
+
+
+def envelope(positional: str, named: str) -> bytes:
+    headers = {"task": "pay", "argsrepr": positional, "kwargsrepr": named, "origin": "host"}
+    return json.dumps({"headers": headers}).encode() + b"\n\x80body"
+
+
+@pytest.mark.parametrize(
+    ("positional", "named", "text"),
+    [
+        ("()", "{}", ""),
+        ("(4711,)", "{'who': 'Müller'}", "4711, who='Müller'"),
+        ("[(1,), [2]]", "{}", "(1,), [2]"),
+        ("()", "{'a': {'b': 1}, 'c': [{}]}", "a={'b': 1}, c=[{}]"),
+        ("()", r"{'a': '}\'b\': ', 'c': 1}", r"a='}\'b\': ', c=1"),
+        ("<secret>", "<secret>", "<secret>, <secret>"),
+    ],
+)
+def test_a_celery_task_is_shown_as_its_call(positional: str, named: str, text: str) -> None:
+    payload = envelope(positional, named)
+    assert shown_arguments(payload, len(payload), {"celery-id": "7"}) == text
+
+
+def test_a_celery_task_may_be_cut_anywhere() -> None:
+    payload = envelope("('\N{SLICE OF PIZZA}\"',)", "{'n': 1}")
+    for size in range(payload.index(b"("), len(payload)):
+        text = shown_arguments(payload[:size], len(payload), {"celery-id": "7"})
+        assert text.endswith("...") or text == "'\N{SLICE OF PIZZA}\"', n=1"
+        assert (b"headers" in text.encode(), "\\" in text) == (False, False)

@@ -32,7 +32,7 @@ from taskq.machine.store.task import (
 from taskq.machine.store.task_index import sets_of
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from taskq.terms import read_tags
-from taskq.text.tag import split_tag
+from taskq.text.tag import short_value, split_tag
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
@@ -314,7 +314,7 @@ def _check_tags(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) ->
     for task in tasks:
         position, queue = position_of(task.id, task.submitted_wall), task.queue.encode()
         for tag in read_tags(task.terms.tags if task.terms else ""):
-            label, value = map(str.encode, split_tag(tag))
+            label, value = split_tag(tag)[0].encode(), short_value(split_tag(tag)[1]).encode()
             start = keys.TAGGED + len(value).to_bytes(2) + value
             end = b"\0" + len(label).to_bytes(2) + label + position
             expected |= {start + end: queue, start + queue + end: b""}

@@ -16,10 +16,10 @@ from cluster.gateway.page.rows import described_row, search_row
 from cluster.gateway.page.survey import Survey
 from taskq.commands import DescribeTask, FindTasks
 from taskq.errors import NotFound
-from taskq.limits import KIB, TAG_SIZE_MAX, TASK_NAME_SIZE_MAX
+from taskq.limits import KIB, TASK_NAME_SIZE_MAX
 from taskq.messages.actions import LEVEL
 from taskq.messages.search import SearchTasks
-from taskq.text.tag import ANY_LABEL, split_tag
+from taskq.text.tag import ANY_LABEL, has_value, short_tag
 
 QUEUE_COUNT = 10
 # Tasks that are shown for each tag.
@@ -64,14 +64,12 @@ async def _by_id(asker: Asker, digits: str) -> dict[str, Any]:
 async def _by_tags(asker: Asker, text: str) -> list[dict[str, Any]]:
     """The tasks with the text as a tag, or as the value of a tag. If these are many, the last entry
     is for any label, because older tasks may have other labels."""
-    if len(ANY_LABEL + text) > TAG_SIZE_MAX:
-        tags = [text] if len(text) <= TAG_SIZE_MAX else []
-    else:
-        page = await asker.ask(SearchTasks(tag=ANY_LABEL + text, payload_size_max=0))
-        found = (tag for row in page.tasks for tag in row.tags if split_tag(tag)[1] == text)
-        tags = list(dict.fromkeys([text, *found]))
-        if page.after is not None or len(tags) > TAG_COUNT:
-            tags[TAG_COUNT:] = [ANY_LABEL + text]
+    anywhere = short_tag(ANY_LABEL + text)
+    page = await asker.ask(SearchTasks(tag=anywhere, payload_size_max=0))
+    found = (tag for row in page.tasks for tag in row.tags if has_value(tag, text))
+    tags = list(dict.fromkeys([short_tag(text), *found]))
+    if page.after is not None or len(tags) > TAG_COUNT:
+        tags[TAG_COUNT:] = [anywhere]
     questions = [SearchTasks(tag=tag, limit=ROW_COUNT) for tag in tags]
     pages = await asyncio.gather(*map(asker.ask, questions))
     return [

@@ -16,6 +16,7 @@ import msgpack
 from taskq.limits import KIB
 from taskq.messages.search import SEARCHED_SIZE_MAX
 from taskq.text.call import written_call
+from taskq.text.celery_call import CELERY_ID_HEADER, celery_call
 
 # A backslash that begins no escape of JSON.
 _STRAY = re.compile(r'\\(?![/"bfnrt]|u[0-9a-fA-F]{4})')
@@ -27,6 +28,8 @@ _TEXT_COST = 1_000
 _ESCAPES_COST = 4
 _DECODING_COST = 16
 _UNPACKING_COST = 64
+# The same for a character of the arguments of a Celery task.
+_CALL_COST = 256
 # Of longer msgpack only the strings are searched.
 _PACKED_SIZE_MAX = 32 * KIB
 _WORD_COUNT_MAX = 4
@@ -69,6 +72,9 @@ class Needle:
         if self.was_partial or not (is_packed or all(word in folded for word in self._words)):
             return False
         self.work += (_UNPACKING_COST if is_packed else _DECODING_COST) * len(payload)
+        if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
+            self.work += _CALL_COST * len(call[0])
+            return self.is_in(call[0])
         try:
             value = _unpacked(payload) if is_packed else _read_json(text)
             if self.is_in(written_call(value) or repr(value)):

@@ -19,6 +19,7 @@ from taskq.machine.store.task import RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.messages.search import Filter
 from taskq.terms import read_tags
+from taskq.text.celery_call import CELERY_ID_HEADER
 from taskq.text.tag import has_tag
 
 # Work is counted in steps. Passing an id is one. A record is read in the time of so many; more if
@@ -116,6 +117,9 @@ class Walk:
 
     def _contains(self, task: Task, needle: Needle) -> bool:
         if (task.reason or task.terms) and needle.is_in("\0".join([task.reason, *tags_of(task)])):
+            return True
+        celery_id = task.headers.get(CELERY_ID_HEADER)  # it outlasts the payload
+        if celery_id and needle.is_in(celery_id):
             return True
         payload = self.payload_of(task)
         if payload and needle.is_in_payload(payload, task.headers):

@@ -6,6 +6,7 @@ import asyncio
 import json
 import shlex
 import signal
+import uuid
 from typing import Any
 
 import pytest
@@ -65,6 +66,16 @@ def test_the_value_of_a_tag_is_enough(client: Client, taskq: Any) -> None:
     client.submit_many([{"queue": "q", "name": "other"}] * 60)
     assert "taskq search --tag order_id:4711" in taskq("tasks", "--tag", "4711").stderr
     assert [task.id for task in client.search(text=4711)] == [handle.id]
+
+
+@pytest.mark.parametrize("command", ["status", "result", "cancel"])
+def test_the_id_of_a_celery_task_leads_to_its_message(
+    command: str, client: Client, taskq: Any
+) -> None:
+    celery_id = str(uuid.uuid4())
+    handle = client.submit("celery", headers={"celery-id": celery_id})
+    assert taskq(command, celery_id).stderr.endswith(f"taskq search {celery_id}\n")
+    assert str(handle.id) in taskq("search", celery_id).stdout
 
 
 def test_times(broker: Broker, client: Client, taskq: Any) -> None:

@@ -11,6 +11,7 @@ from taskq.machine.records import keys
 from taskq.messages.flow import Enqueue
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.terms import read_tags, read_terms, write_tags
+from taskq.text.tag import short_tag
 from tests.unit.machine.search.cluster import Cluster
 from tests.unit.machine.whole import check_whole
 
@@ -41,6 +42,15 @@ def test_a_tag_is_any_text(tags):
 def test_invalid_terms_are_refused(terms, words):
     with pytest.raises(ValueError, match=words):
         read_terms(terms)
+
+
+@pytest.mark.parametrize("size", [1, 100, 101, 191, 192, 198, 199, 200, 201, 999])
+def test_a_shortened_tag_is_found_by_its_text_and_by_its_value(size, cluster):
+    value, labels = "v" * size, ["", "a:", "order_id:", "l" * 150 + ":", "l" * 300 + ":"]
+    ids = [cluster.submit(tags=[short_tag(label + value)]) for label in labels]
+    cluster.submit(tags=[short_tag(f"order_id:{value[:-1]}w")])
+    assert sorted(cluster.find(tag=short_tag(f"*:{value}"))) == sorted(ids)
+    assert [cluster.find(tag=short_tag(label + value)) for label in labels] == [[i] for i in ids]
 
 
 def test_a_value_is_found_under_any_label(cluster):
