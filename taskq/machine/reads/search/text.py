@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+import unicodedata
 from collections.abc import Mapping
 
 import msgpack
@@ -40,10 +41,12 @@ class Needle:
     `was_partial`: the last payload was too large to be searched completely."""
 
     def __init__(self, text: str) -> None:
-        self._text = text.casefold()
+        # Both forms of accented letters. Normalizing a payload instead may take quadratic time.
+        composed = _fold(unicodedata.normalize("NFC", text))
+        self._forms = {_fold(text), composed, _fold(unicodedata.normalize("NFD", text))}
         # JSON that lacks one of these words lacks the text in every form. Only escapes and `None`
         # are spelled differently.
-        words = [] if "\\" in text else re.findall(r"\w+", self._text)
+        words = [] if "\\" in text else re.findall(r"[a-z0-9_]+", composed)
         self._words = [word for word in dict.fromkeys(words) if word not in "none"][
             :_WORD_COUNT_MAX
         ]
@@ -52,11 +55,14 @@ class Needle:
 
     def is_in(self, text: str) -> bool:
         """Whether a text contains it."""
-        return self._text in self._folded(text)
+        return self._is_in_folded(self._folded(text))
+
+    def _is_in_folded(self, folded: str) -> bool:
+        return any(form in folded for form in self._forms)
 
     def _folded(self, text: str) -> str:
         self.work += len(text) + _TEXT_COST
-        return text.casefold()
+        return _fold(text)
 
     def is_in_payload(self, payload: bytes, headers: Mapping[str, str]) -> bool:
         """Whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain it."""
@@ -64,10 +70,10 @@ class Needle:
         self.was_partial = len(payload) > (_PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX)
         text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
         folded = self._folded(text)
-        if self._text not in folded and "\\" in text:
+        if "\\" in text and not self._is_in_folded(folded):
             self.work += _ESCAPES_COST * len(text)
             folded = self._folded(_unescaped(text))
-        if self._text in folded:
+        if self._is_in_folded(folded):
             return True
         if self.was_partial or not (is_packed or all(word in folded for word in self._words)):
             return False
@@ -82,6 +88,11 @@ class Needle:
             return self.is_in(json.dumps(value, ensure_ascii=False, default=repr))
         except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
             return False
+
+
+def _fold(text: str) -> str:
+    """Without case. The Turkish capital I with a dot becomes `i`."""
+    return text.casefold().replace("i\u0307", "i")
 
 
 def _unescaped(text: str) -> str:

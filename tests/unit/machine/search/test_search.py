@@ -10,6 +10,7 @@ from taskq import commands
 from taskq.errors import ErrorCode
 from taskq.limits import HIDE_ARGS_HEADER, MIB
 from taskq.machine.reads.search import plan, walk
+from taskq.machine.reads.search.text import Needle
 from taskq.machine.records import keys
 from taskq.machine.store import task_index
 from taskq.machine.store.task import CANCELLED, COMPLETED, READY
@@ -196,3 +197,15 @@ def test_of_long_msgpack_only_the_strings_are_searched():
     task_id = cluster.submit(payload=msgpack.packb([4711, *[0] * 40_000, "last"]), headers=PACKED)
     assert cluster.find(text="last") == [task_id]
     assert [page.partly_searched for page in cluster.pages(CountTasks(text="4711"))] == [1]
+
+
+@pytest.mark.parametrize(
+    ("text", "payload"),
+    [
+        ("Mu\u0308ller", "M\u00fcller"),
+        ("m\u00fcller", "MU\u0308LLER"),
+        ("istanbul", "\u0130stanbul"),
+    ],
+)
+def test_the_form_of_an_accent_does_not_matter(text, payload):
+    assert Needle(text).is_in_payload(payload.encode(), {})
