@@ -433,11 +433,16 @@ class WorkerPage(NamedTuple):
     after: Cursor
 
 
+# A node sends false. The client or gateway that repeated the request sets it.
+Repeated = Annotated[Flag, "true: an answer was lost and the request repeated; more may be done"]
+
+
 class Purged(NamedTuple):
     """What a purge cancelled."""
 
     cancelled: Annotated[Count, "how many tasks were cancelled"]
     more: Annotated[Flag, "true: the limit was reached; send the request again"]
+    repeated: Repeated = False
 
 
 class MemberRole(StrEnum):

@@ -28,6 +28,7 @@ from taskq.results import (
     Count,
     Cursor,
     Flag,
+    Repeated,
     TaskId,
     TaskName,
     Total,
@@ -94,6 +95,7 @@ class Acted(NamedTuple):
     after: Cursor
     as_of_wall_ms: Annotated[AsOf, "the time to give with the next page"]
     stopping: Annotated[Count, "tasks among `done` that still run, and were asked to stop"] = 0
+    repeated: Repeated = False
 
 
 @route("POST /v1/actions/run-now", "Run scheduled and retrying tasks now", action="run_now")

@@ -43,7 +43,7 @@ _REASONS: dict[str, str] = {
     SkipReason.NOT_FOUND: "no longer kept",
     SkipReason.WRONG_STATE: "not in a state that allows the action",
     SkipReason.RUNNING: "still running",
-    SkipReason.CHANGED: "changed after the question was asked",
+    SkipReason.CHANGED: "changed in the meantime",
     SkipReason.KEY_HELD: "another task holds the same unique key",
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
 }
@@ -58,23 +58,25 @@ Action = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
 
 
 async def on_tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Carries out `action` on `task_ids`, or on one page of the tasks that matched `filter` at the
-    time `as_of`."""
-    given = {"action": asked.get("action")}
-    if "task_ids" in asked:
-        command = command_of(ActOnTasks, {**given, "task_ids": asked["task_ids"]})
-    else:
-        wanted, as_of = asked.get("filter"), asked.get("as_of")
-        if not isinstance(wanted, dict) or type(as_of) is not int or not 0 < as_of <= WALL_MS_MAX:
-            text = "expected: task_ids, or filter and as_of"
-            raise Problem(400, ErrorCode.INVALID_REQUEST, text)
+    """Carries out `action` on the `task_ids` that have been in `state` since the time `as_of`, or
+    on one page of the tasks that matched `filter` at that time."""
+    given, as_of = {"action": asked.get("action")}, asked.get("as_of")
+    if type(as_of) is not int or not 0 < as_of <= WALL_MS_MAX:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "as_of must be a time in milliseconds")
+    if asked.get("task_ids") and asked.get("state"):
+        given |= {"task_ids": asked["task_ids"], "if_state": asked["state"]}
+        command = command_of(ActOnTasks, given, as_of_wall_ms=as_of)
+    elif "task_ids" not in asked and isinstance(wanted := asked.get("filter"), dict):
         page = {"as_of_wall_ms": as_of, "after": cursor_of(asked.get("after"))}
         command = command_of(ActOnTasks, given, **filter_from(wanted)._asdict(), **page)
+    else:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "expected: task_ids and state, or filter")
     acted: Acted = await asker.act(command)
     reasons = [(one.reason, one.message) for one in acted.skipped]
     return {
         "done": acted.done,
         "asked": acted.stopping,
+        "repeated": acted.repeated,
         "skipped": _skipped(reasons, single=len(command.task_ids) == 1),
         "after": cursor_text(acted.after),
     }

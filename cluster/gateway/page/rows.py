@@ -26,14 +26,16 @@ def error_line(run: Attempt) -> str:
     return _line(run.error.rstrip().rpartition("\n")[2])
 
 
-def search_row(row: TaskRow) -> dict[str, Any]:
-    """A task that a search found, with its tags and the beginning of its arguments."""
+def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:
+    """A task that a search found, with its tags and the beginning of its arguments. An action
+    on it gives `as_of`, the time at which it was read."""
     found = converted(row, PAGE)
     text = None if row.payload is None else shown_arguments(row.payload, row.size, row.headers)
     return {name: found[name] for name in (*_FIELDS, "tags", "due", "cancel_requested")} | {
         "error": _line(row.reason),
         "arguments": text and _line(text),
         "arguments_hidden": row.payload_hidden,
+        "as_of": wall_ms,
     }
 
 
@@ -47,7 +49,7 @@ def described_row(details: TaskDetails) -> dict[str, Any]:
         payload=details.payload,
         payload_hidden=details.payload_hidden,
     )
-    return search_row(row)
+    return search_row(row, details.wall_ms)
 
 
 def _line(text: str) -> str:

@@ -22,7 +22,7 @@ async def tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
     limit = min(number_of(asked.get("limit"), PAGE_COUNT), PAGE_COUNT)
     wanted = filter_from(asked)._asdict()
     page = await asker.ask(SearchTasks(**wanted, after=cursor_of(asked.get("after")), limit=limit))
-    return {"tasks": [search_row(row) for row in page.tasks], **_progress(page)}
+    return {"tasks": [search_row(row, page.wall_ms) for row in page.tasks], **_progress(page)}
 
 
 async def count(asker: Asker, asked: Asked) -> dict[str, Any]:

@@ -11,11 +11,13 @@ import click
 from taskq.cli.command import DURATION, CommandGroup, confirm, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.queues.reasons import reasons_of
-from taskq.cli.tasks.bulk import CANCEL, WAITING, Counted, Run, count_tasks
+from taskq.cli.tasks.bulk import CANCEL, INEXACT, WAITING, Counted, Run, count_tasks
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.progress import working
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
+from taskq.client.operations.actions import purge
+from taskq.client.operations.steps import waited
 from taskq.client.views import QueueStatus
 from taskq.client.waiting import WaitReason
 from taskq.commands import GetCluster
@@ -145,14 +147,18 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
             confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
         run = Run(client, CANCEL, tasks.total)
         run.on_counted(tasks)
-        count = run.done
+        count, exact = run.done, run.exact
     else:
         if not yes:
             question = f"Cancel all waiting tasks of {name} ({count_text(waiting)} at the moment)?"
             confirm(question, "purge", "purged")
         with working("cancelled", waiting) as work:
-            count = client.purge_queue(name, progress=work.reach)
-    _done(as_json, name, "purged", count=count)
+            result = waited(purge)(client, name, work.reach)
+        count, exact = result.done, result.exact
+    text = f"Queue {name} purged, {'' if exact else 'at least '}{counted(count, 'task')} cancelled."
+    print_answer({"queue": name, "done": "purged", "count": count, "exact": exact}, text, as_json)
+    if not exact:
+        note(INEXACT)
 
 
 def _waiting_tasks(client: Client, name: str) -> Counted | None:
@@ -188,6 +194,5 @@ def delete_queues(
     ctx.exit(code)
 
 
-def _done(as_json: bool, name: str, what: str, **more: Any) -> None:
-    counts = "".join(f", {counted(value, 'task')} cancelled" for value in more.values())
-    print_answer({"queue": name, "done": what, **more}, f"Queue {name} {what}{counts}.", as_json)
+def _done(as_json: bool, name: str, what: str) -> None:
+    print_answer({"queue": name, "done": what}, f"Queue {name} {what}.", as_json)

@@ -9,12 +9,11 @@ from uuid import UUID
 import click
 
 from taskq.cli.command import Command, confirm, for_each, pass_client
-from taskq.cli.tasks.bulk import CANCEL, DELETE, REDRIVE, RUN_NOW, Run, Verb, act_on_filter
+from taskq.cli.tasks.bulk import CANCEL, DELETE, REDRIVE, RUN_NOW, Run, Verb, act_on_filter, look_up
 from taskq.cli.tasks.filters import filter_flags
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole
 from taskq.cli.terminal.output import print_json, print_text
 from taskq.cli.terminal.progress import working
-from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
 
 _EPILOG = (
@@ -55,10 +54,14 @@ def _act(
         act_on_filter(client, verb, where, yes=yes, as_json=as_json)
         return
     task_ids = list(dict.fromkeys(all_whole(client, given)))
-    if verb is DELETE and not yes:
-        confirm(f"Delete {counted(len(task_ids), 'task')}?", "delete", "deleted")
     run = Run(client, verb, len(task_ids))
-    run.on_ids(task_ids)
+    if verb is DELETE and not yes:
+        tasks = look_up(client, task_ids)
+        if tasks.by_state:
+            confirm(f"Delete {tasks}?", "delete", "deleted")
+        run.on_seen(tasks)
+    else:
+        run.on_ids(task_ids)
     run.report(as_json)
 
 
@@ -118,7 +121,8 @@ def redrive_command(**how: Any) -> None:
 def delete_command(**how: Any) -> None:
     """Delete tasks permanently, with their results.
 
-    Waiting tasks are cancelled first. Running tasks stay.
+    Waiting tasks are cancelled first. Running tasks stay, and so do tasks that change their state
+    while the question is open.
     """
     _act(DELETE, **how)
 

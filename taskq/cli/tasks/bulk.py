@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -19,6 +19,8 @@ from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
 from taskq.client import Client
 from taskq.client.operations.actions import ActionResult
+from taskq.client.operations.search import cluster_time
+from taskq.client.operations.steps import waited
 from taskq.messages.actions import Action, SkipReason
 
 WAITING = ("scheduled", "ready", "retrying")
@@ -26,6 +28,7 @@ _ENDED = ("completed", "dead", "cancelled", "expired")
 # Tasks of a filter that were skipped for these reasons no longer are what the question named.
 _MOVED = {SkipReason.CHANGED, SkipReason.NOT_FOUND, SkipReason.WRONG_STATE, SkipReason.RUNNING}
 _ERROR_COUNT_SHOWN = 20
+INEXACT = "The number may be too low: an answer was lost, and its request was sent again."
 
 
 class Verb(NamedTuple):
@@ -79,11 +82,33 @@ def count_tasks(client: Client, where: Mapping[str, Any], states: Sequence[str])
     return Counted(where, by_state, counts[states[0]].as_of)
 
 
+@dataclass(frozen=True)
+class Seen:
+    """Tasks by the state in which they were at `as_of`."""
+
+    by_state: Mapping[str, Sequence[UUID]]
+    missing: Sequence[UUID]
+    as_of: datetime
+
+    def __str__(self) -> str:
+        return str(Counted({}, {one: len(ids) for one, ids in self.by_state.items()}, self.as_of))
+
+
+def look_up(client: Client, task_ids: Sequence[UUID]) -> Seen:
+    """The present states of tasks, for a question about them."""
+    as_of = waited(cluster_time)(client)
+    by_state, missing = defaultdict(list), []
+    for task_id, task in zip(task_ids, client.statuses(task_ids, args=False), strict=True):
+        (missing if task is None else by_state[task.state.name.lower()]).append(task_id)
+    return Seen(by_state, missing, as_of)
+
+
 class Run:
     """One action on `total` tasks, in one call of the client or in several."""
 
     def __init__(self, client: Client, verb: Verb, total: int) -> None:
         self.done = self.stopping = 0
+        self.exact = True
         self.errors: dict[UUID, str] = {}
         self.skipped: Counter[str] = Counter()
         self._act = getattr(client.actions, verb.action.value)
@@ -94,6 +119,15 @@ class Run:
         """Acts on these tasks."""
         with working(self._verb.done, self._total) as work:
             self._call(work, task_ids=task_ids)
+
+    def on_seen(self, tasks: Seen) -> None:
+        """Acts on those of the tasks that have not changed since they were seen."""
+        for task_id in tasks.missing:
+            self.skipped[SkipReason.NOT_FOUND.value] += 1
+            self.errors[task_id] = f"there is no task {task_id}"
+        with working(self._verb.done, self._total) as work:
+            for state, task_ids in tasks.by_state.items():
+                self._call(work, task_ids=task_ids, state=state, as_of=tasks.as_of)
 
     def on_counted(self, tasks: Counted, *, follows: bool = False) -> None:
         """Acts on the tasks that were counted, state by state. With `follows`, also on those that
@@ -110,7 +144,7 @@ class Run:
         self.skipped = Counter({why: n for why, n in self.skipped.items() if why not in _MOVED})
         if not self.skipped:
             self.errors = {}
-        if (rest := self._total - self.done - self.skipped.total()) > 0:
+        if self.exact and (rest := self._total - self.done - self.skipped.total()) > 0:
             self.skipped[SkipReason.CHANGED.value] = rest
 
     def _call(self, work: Work, **selection: Any) -> None:
@@ -121,6 +155,7 @@ class Run:
 
         result: ActionResult = self._act(**selection, progress=progress)
         self.done += result.done
+        self.exact = self.exact and result.exact
         self.stopping += result.stopping
         self.skipped.update(result.skipped)
         self.errors.update(result.errors)
@@ -132,7 +167,10 @@ class Run:
             text += f"; {counted(self.stopping, 'running task')} asked to stop"
         document = {"action": self._verb.action.value, "selected": self._total, "done": self.done}
         rest = {"stopping": self.stopping, "skipped": self.skipped, "errors": self.errors}
-        print_answer(document | rest, f"{text}.", as_json)
+        text = text if self.exact else f"At least {text}"
+        print_answer(document | rest | {"exact": self.exact}, f"{text}.", as_json)
+        if not self.exact:
+            note(f"{INEXACT} It may have acted on tasks that are now reported as skipped.")
         for error in list(self.errors.values())[:_ERROR_COUNT_SHOWN]:
             note(f"{error[:1].upper()}{error[1:]}.")
         if self.skipped and (not self.errors or self.skipped.total() > _ERROR_COUNT_SHOWN):

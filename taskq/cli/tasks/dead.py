@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from datetime import datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -27,9 +29,13 @@ from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line, working
 from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
+from taskq.client.operations.search import cluster_time
+from taskq.client.operations.steps import waited
 from taskq.client.views import TaskStatus
+from taskq.commands import GetCluster
 from taskq.errors import TaskqError
 from taskq.functions.failure import first_line
+from taskq.messages.actions import LEVEL
 from taskq.results import TaskState
 
 # Ids in one request. It limits the work of one log entry.
@@ -175,10 +181,19 @@ def delete_dead(
 ) -> None:
     """Delete dead tasks permanently."""
     wanted = _chosen(client, given, queue, every)
+    delete: Any = client.delete_dead
     if wanted and not yes:
+        if client.call(GetCluster()).level >= LEVEL:
+            delete = partial(_delete_unchanged, client, waited(cluster_time)(client))
         confirm(f"Delete {counted(len(wanted), 'dead task')}?", "delete", "deleted")
-    answers = _in_chunks(client.delete_dead, wanted, "deleted")
+    answers = _in_chunks(delete, wanted, "deleted")
     ctx.exit(_tell("deleted", wanted, answers, as_json))
+
+
+def _delete_unchanged(client: Client, as_of: datetime, ids: list[UUID]) -> list[TaskqError | None]:
+    """As `delete_dead`, but tasks that have died again since `as_of` stay."""
+    errors = client.actions.delete(ids, state="dead", as_of=as_of).errors
+    return [Failure(errors[one]) if one in errors else None for one in ids]
 
 
 def _chosen(client: Client, given: tuple[Given, ...], queue: str | None, every: bool) -> list[UUID]:

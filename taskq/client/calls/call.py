@@ -25,8 +25,9 @@ from taskq.errors import (
     Refusal,
     as_exception,
 )
+from taskq.messages.actions import Acted
 from taskq.registry import MESSAGE_OF, Sort
-from taskq.results import BatchReply
+from taskq.results import BatchReply, Purged
 
 # The cluster recognises repeats for at least 600 s. The client stops repeating earlier, because a
 # request may take long on a slow network.
@@ -155,8 +156,11 @@ class Call:
 
     def succeed(self, reply: Any) -> None:
         """Ends the call with its reply."""
-        if self.unknown and type(reply) is BatchReply:
-            reply = doubt_batch(self.command, reply)
+        if self.unknown:
+            if type(reply) is BatchReply:
+                reply = doubt_batch(self.command, reply)
+            elif type(reply) in (Acted, Purged):  # they do not count what the lost attempt did
+                reply = reply._replace(repeated=True)
         self.future.set_result(reply)
         # `Deadlines` keeps ended calls for a while. Request, reply and caller can be freed now.
         self.future = _ENDED

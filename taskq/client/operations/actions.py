@@ -33,6 +33,8 @@ class ActionResult:
       running, changed, key_held, no_arguments. A later version may add reasons.
     - `errors`: a sentence for each skipped task. For a filter it has only the first 1,000.
     - `seen`: tasks that were examined.
+    - `exact`: false if an answer was lost, as when the leader fails. The tasks of that request are
+      missing from `done`, and may be among `skipped`.
     """
 
     done: int = 0
@@ -40,6 +42,7 @@ class ActionResult:
     skipped: Mapping[str, int] = field(default_factory=dict)
     errors: Mapping[UUID, str] = field(default_factory=dict)
     seen: int = 0
+    exact: bool = True
 
 
 class _Sum:
@@ -61,6 +64,7 @@ class _Sum:
             skipped=dict(Counter(before.skipped) + Counter(one.reason for one in page.skipped)),
             errors=self._errors,
             seen=before.seen + page.seen,
+            exact=before.exact and not page.repeated,
         )
         if self._progress is not None:
             self._progress(self.result)
@@ -96,12 +100,13 @@ def _operation(action: Action, about: str) -> _Operation:
         **where: Unpack[TaskFilter],
     ) -> Steps[ActionResult]:
         fields = filter_fields(where)
-        if (task_ids is None) != bool(fields or all_tasks):
+        conditions = fields.keys() if task_ids is None else fields.keys() - {"state"}
+        if (task_ids is None) != bool(conditions or all_tasks):
             raise ValueError("pass either task_ids, or conditions such as tag, or all_tasks=True")
         as_of_wall_ms = 0 if as_of is None else max(wall_ms(as_of, "as_of"), 1)
         command = ActOnTasks(action.value, [], as_of_wall_ms=as_of_wall_ms)
         if task_ids is not None:
-            ids = _ids_of(task_ids)
+            ids, command = _ids_of(task_ids), command._replace(if_state=fields.get("state"))
             total = _Sum(len(ids), progress)
             for start in range(0, len(ids), ACT_COUNT_MAX):
                 piece = command._replace(task_ids=ids[start : start + ACT_COUNT_MAX])
@@ -147,7 +152,8 @@ class Actions:
 
     Each method takes either `task_ids`, or the conditions of `Client.search`, or `all_tasks=True`.
     Tasks that are submitted or come to match after the call has begun are left alone. With the
-    `as_of` of a `Client.count`, so are those that came after that count.
+    `as_of` of a `Client.count`, so are those that came after that count. With
+    `task_ids`, `state` leaves alone tasks that are in another state, or entered it after `as_of`.
 
     The cluster works page by page, and `timeout` is for each page. `progress` gets the result so
     far after each page. If a call raises, the earlier pages stay done.
@@ -167,15 +173,22 @@ def purge_queue(
 ) -> Steps[int]:
     """Cancels all waiting and scheduled tasks of a queue, and returns how many there were. It may
     take several requests; each has `timeout` as its deadline, and after each `progress` gets the
-    number so far."""
-    count = 0
+    number so far. The number is too low if an answer was lost, as when the leader fails."""
+    return (yield from purge(name, progress, timeout)).done
+
+
+def purge(
+    name: str, progress: Callable[[int], object] | None = None, timeout: Duration | None = None
+) -> Steps[ActionResult]:
+    """As `purge_queue`, with a result that says whether the number is exact."""
+    count, exact = 0, True
     while True:
         purged = yield Request(PurgeQueue(name), timeout)
-        count += int(purged.cancelled)
+        count, exact = count + int(purged.cancelled), exact and not purged.repeated
         if progress is not None:
             progress(count)
         if not purged.more:
-            return count
+            return ActionResult(done=count, seen=count, exact=exact)
 
 
 def stop_worker(worker_id: str | bytes | UUID, *, timeout: Duration | None = None) -> Steps[int]:

@@ -163,6 +163,12 @@ def search(
         limit = None if limit is None else limit - len(page.tasks)
 
 
+def cluster_time() -> Steps[datetime]:
+    """The `as_of` for an action on tasks that are read next."""
+    page = yield Request(SearchTasks(limit=1, payload_size_max=0), None)
+    return _with_page(None, page, 0).as_of
+
+
 def count(
     *,
     progress: Callable[[TaskCount], object] | None = None,

@@ -94,7 +94,7 @@ def test_waiting_tasks_are_cancelled_and_purged(work: Any, queue: str) -> None:
     shown = next(q for q in work.json("queues", "list")["queues"] if q["name"] == queue)
     assert (shown["ready_high"], shown["scheduled"]) == (1, 1)
     purged = work.json("queues", "purge", queue, "--yes")
-    assert purged == {"queue": queue, "done": "purged", "count": 2}
+    assert purged == {"queue": queue, "done": "purged", "count": 2, "exact": True}
     for task_id in (second, third):
         assert work.json("status", task_id)["state"] == "cancelled"
     listed = work.json("tasks", "--queue", queue, "--state", "cancelled")

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 import pytest
 
 from taskq.client.calls.call import REPEAT_WINDOW_SECONDS, Call
-from taskq.commands import ClaimTask, GetStats, QueryStatus, SubmitTask, SubmitTasks
+from taskq.commands import ClaimTask, GetStats, PurgeQueue, QueryStatus, SubmitTask, SubmitTasks
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -17,7 +17,8 @@ from taskq.errors import (
     refuse,
 )
 from taskq.limits import DEDUP_WINDOW_MS_DEFAULT
-from taskq.results import BatchReply, Submitted, TaskPage
+from taskq.messages.actions import Acted, ActOnTasks
+from taskq.results import BatchReply, Purged, Submitted, TaskPage
 
 FULL = refuse(ErrorCode.QUEUE_FULL, "full", 10)
 NO_LEADER = refuse(ErrorCode.NO_LEADER, "an election is on")
@@ -29,6 +30,19 @@ def call(command=None, deadline: float = 30.0, **how) -> Call:
 
 def error_of(ended: Call) -> BaseException | None:
     return ended.future.exception(timeout=0)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [(PurgeQueue("q"), Purged(3, False)), (ActOnTasks("delete"), Acted(3, [], 3, None, 0))],
+)
+def test_a_count_says_whether_an_answer_was_lost(command, reply, is_lost):
+    sent = call(command)
+    future = sent.future
+    sent.wants_another_attempt(NO_LEADER._replace(unknown=is_lost))
+    sent.succeed(reply)
+    assert future.result() == reply._replace(repeated=is_lost)
 
 
 def test_repeats_end_before_the_cluster_forgets():

@@ -73,7 +73,11 @@ async def _by_tags(asker: Asker, text: str) -> list[dict[str, Any]]:
     questions = [SearchTasks(tag=tag, limit=ROW_COUNT) for tag in tags]
     pages = await asyncio.gather(*map(asker.ask, questions))
     return [
-        {"tag": tag, "tasks": list(map(search_row, page.tasks)), "complete": page.after is None}
+        {
+            "tag": tag,
+            "tasks": [search_row(row, page.wall_ms) for row in page.tasks],
+            "complete": page.after is None,
+        }
         for tag, page in zip(tags, pages, strict=True)
         if page.tasks or page.after is not None
     ]

@@ -33,6 +33,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     found = {
         **converted(view, PAGE),
         **brief(view),
+        "as_of": details.wall_ms,
         "terms": shown_terms(details.terms),
         "attempts": [attempt(one) | {"line": error_line(one)} for one in view.attempts],
         "arguments": arguments,

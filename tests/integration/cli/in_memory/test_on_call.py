@@ -14,8 +14,9 @@ import pytest
 import taskq as library
 from taskq.cli.terminal import progress
 from taskq.client import Client
+from taskq.commands import PurgeQueue
 from taskq.errors import ConnectionFailed, ErrorCode, InvalidRequest
-from taskq.messages.actions import ACT_COUNT_MAX
+from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks
 from taskq.testing import Broker
 from tests.unit.cli.documented import check
 
@@ -143,6 +144,47 @@ def test_a_cancel_follows_a_task_that_starts(broker: Broker, taskq: Any, person:
     outcome = taskq("cancel", "--queue", "q")
     assert outcome.stdout == "1 task cancelled; 2 running tasks asked to stop.\n"
     assert second.status().cancel_requested
+
+
+@pytest.mark.parametrize("command", ["delete", "dead delete"])
+def test_tasks_that_change_during_the_question_stay(
+    command: str, broker: Broker, client: Client, taskq: Any, person: Any
+) -> None:
+    same, dead_again, redriven = (kill(client) for _ in range(3))
+
+    def colleague() -> None:
+        broker.advance(1)
+        client.redrive([dead_again])
+        worker = client.worker()
+        worker.fail(*worker.claim(["deadly"]), "again")
+        client.redrive([redriven])
+
+    person.meanwhile = colleague
+    outcome = taskq(*command.split(), same, dead_again, redriven)
+    assert (outcome.exit_code, outcome.stdout) == (1, "1 task deleted.\n")
+    assert person.questions == ["Delete 3 dead tasks?"]
+    assert {str(task.id) for task in client.search()} == {dead_again, redriven}
+
+
+@pytest.mark.parametrize(
+    "command", ["run-now --all --yes", "queues purge q --yes", "queues purge q"]
+)
+def test_a_number_is_a_lower_bound_after_a_lost_answer(
+    command: str, client: Client, taskq: Any, person: Any, monkeypatch: Any
+) -> None:
+    submit_many(client)
+    call, lost = Client.call, []
+
+    def lose_one(own: Client, request: Any, *rest: Any) -> Any:
+        if lost or not isinstance(request, ActOnTasks | PurgeQueue):
+            return call(own, request, *rest)
+        lost.append(call(own, request, *rest))
+        return call(own, request, *rest)._replace(repeated=True)
+
+    monkeypatch.setattr(Client, "call", lose_one)
+    outcome = taskq(*command.split())
+    assert (outcome.exit_code, client.count(state="scheduled").count) == (0, 0)
+    assert ("at least" in outcome.stdout.lower(), "Left alone" in outcome.stderr) == (True, False)
 
 
 def test_ids(client: Client, taskq: Any) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import taskq
 from taskq.results import TaskState
+from taskq.text.tag import short_tag
 from tests.integration.gateway.page.looking import confirm, looking, settle
 from tests.integration.gateway.page.proxy import NGINX, under_sub_path
 from tests.integration.gateway.page.scenes import (
@@ -139,6 +140,27 @@ def test_refreshing_keeps_selection_focus_and_typed_text(browser: Browser, offic
         assert page.get_by_label("Queue", exact=True).input_value() == ""
 
 
+def test_selected_tasks_that_have_changed_stay(browser: Browser, office: Office) -> None:
+    client, tag = office.client, "order:" + "7" * 300
+    task = {"queue": "seen", "delay": HOUR, "tags": [short_tag(tag)]}
+    changed, *_ = submit(client, [task, task, {**task, "delay": None}])
+    with logged_in(browser, f"{office.url}#/search?q={'7' * 300}") as page:
+        page.get_by_role("heading", name="Tagged").wait_for()
+        page.goto(f"{office.url}#/tasks?tag={tag}")
+        page.get_by_label("Select all tasks on this page").check()
+        page.get_by_role("button", name="Delete the selected tasks").click()
+        client.actions.run_now([changed.id])
+        confirm(page, "Delete")
+        page.get_by_text("2 tasks are deleted.").wait_for()
+        page.get_by_text("1 skipped").wait_for()
+        assert [one.id for one in client.search(queue="seen")] == [changed.id]
+        lost = {"done": 0, "asked": 0, "skipped": [], "after": None, "repeated": True}
+        page.route("**/act/tasks", lambda route: route.fulfill(json=lost))
+        page.get_by_role("button", name="Cancel all that match").click()
+        confirm(page, "Cancel tasks")
+        page.get_by_text("An answer of the cluster was lost.").wait_for()
+
+
 def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) -> None:
     task = {"queue": "many", "delay": HOUR}
     submit(office.client, [{**task, **call("a Needle")}] + [task] * 2_500)
@@ -149,7 +171,7 @@ def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) 
         page.get_by_text("of about").wait_for()
         page.get_by_role("button", name="Stop").click()
         page.get_by_text("Not finished:").wait_for()
-        assert page.get_by_text("No task has").count() == 0
+        assert page.get_by_text("in its tags, arguments or errors").count() == 0
         page.unroute(second_page)
         page.get_by_role("button", name="Continue").click()
         page.get_by_role("row", name="a Needle").wait_for()

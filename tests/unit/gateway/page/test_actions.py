@@ -110,8 +110,9 @@ async def test_refusals_are_told_as_such() -> None:
             told = await redrive(asker, {"group": GROUP, "until": now_ms(broker)})
             assert (told["done"], told["skipped"]) == (0, [held])
             ids = [str(dead.id), str(newer.id)]
-            told = await on_tasks(asker, {"action": "redrive", "task_ids": ids})
-            assert told["skipped"] == [held, ("not in a state that allows the action", 1)]
+            seen = {"task_ids": ids, "state": "dead", "as_of": now_ms(broker)}
+            told = await on_tasks(asker, {"action": "redrive", **seen})
+            assert told["skipped"] == [held, ("changed in the meantime", 1)]
 
 
 @pytest.mark.parametrize(
@@ -124,8 +125,11 @@ async def test_refusals_are_told_as_such() -> None:
         {"filter": {"since": "yesterday"}, "as_of": 1},
         {"filter": {"state": "dead"}, "as_of": 1, "after": 7},
         {"filter": [], "as_of": 1},
-        {"task_ids": ["none"]},
-        {"task_ids": 7},
+        {"task_ids": ["none"], "state": "dead", "as_of": 1},
+        {"task_ids": 7, "state": "dead", "as_of": 1},
+        {"task_ids": [], "state": "dead", "as_of": 1},
+        {"task_ids": ["0" * 32], "as_of": 1},
+        {"task_ids": ["0" * 32], "state": "dead"},
     ],
 )
 async def test_what_selects_no_tasks(asked: dict[str, Any]) -> None:

@@ -15,6 +15,7 @@ export const ACTIONS = {
   delete: { yes: "Delete", states: ["ready", "scheduled", "retrying", "dead", "completed", "cancelled", "expired"], will: "will be deleted permanently, including the arguments", done: "deleted", danger: true },
 };
 const RUNNING = " A running task is asked to stop, and may still run to completion.";
+const INEXACT = "An answer of the cluster was lost. More tasks may have been changed, also among the skipped ones.";
 
 const when = (text) => new Date(text).toLocaleString("en-GB");
 
@@ -40,26 +41,37 @@ class Outcome {
   done = 0;
   asked = 0; // running tasks that were asked to stop
   skipped = new Map();
+  exact = true; // no answer was lost
 
   constructor(action, named) {
     Object.assign(this, { action, named });
   }
 
-  add({ done, asked = 0, skipped }) {
+  add({ done, asked = 0, skipped, repeated }) {
+    this.exact &&= !repeated;
     this.done += done - asked;
     this.asked += asked;
     for (const [reason, tasks] of skipped) this.skipped.set(reason, (this.skipped.get(reason) ?? 0) + tasks);
   }
+
+  // Throws the error with what was done before. A request that was not refused may have been carried out.
+  fail = (error) => {
+    const refused = error.status < 500;
+    const before = this.done ? ` Before that: ${this.said(true).text}` : "";
+    this.exact &&= refused;
+    throw new Error(error.message + before);
+  };
 
   get handled() {
     return [...this.skipped.values()].reduce((sum, one) => sum + one, this.done + this.asked);
   }
 
   said(stopped) {
-    const are = (tasks) => `${upper(counted(tasks, "task"))} ${tasks === 1 ? "is" : "are"}`;
+    const are = (tasks) => `${upper(`${this.exact ? "" : "at least "}${counted(tasks, "task")}`)} ${tasks === 1 ? "is" : "are"}`;
     const rest = this.named - this.handled;
     const details = [...this.skipped].map(([reason, tasks]) => `${count(tasks)} skipped: ${own(reason)}`);
-    if (rest > 0) details.push(stopped ? `${count(rest)} left unchanged: the action was stopped` : `${count(rest)} skipped: no longer matching`);
+    if (!this.exact) details.push(INEXACT);
+    else if (rest > 0) details.push(stopped ? `${count(rest)} left unchanged: the action was stopped` : `${count(rest)} skipped: no longer matching`);
     const text = [(this.done > 0 || !this.asked) && `${are(this.done)} ${ACTIONS[this.action].done}.`, this.asked > 0 && `${are(this.asked)} asked to stop.`];
     return { text: text.filter(Boolean).join(" "), details, level: details.length ? "warn" : "good" };
   }
@@ -113,9 +125,7 @@ export function onMatching(page, action, filter, { states = statesOf(action, fil
       while (part.count && !part.finished) {
         if (stopped()) return outcome.said(true);
         tell(`${count(outcome.handled)} of ${count(outcome.named)} done.`, outcome.handled, outcome.named);
-        const told = await way.act(action, part.filter, now, part.after).catch((error) => {
-          throw new Error(outcome.done ? `${error.message} Before that: ${outcome.said(true).text}` : error.message);
-        });
+        const told = await way.act(action, part.filter, now, part.after).catch(outcome.fail);
         outcome.add(told);
         Object.assign(part, { after: told.after, finished: !told.after });
       }
@@ -125,6 +135,16 @@ export function onMatching(page, action, filter, { states = statesOf(action, fil
 
   const text = `All ${kind(parts)}s${conditions(filter)} ${will}.`;
   page.confirm({ title: `${yes} these tasks?`, text, yes: action === "cancel" ? "Cancel tasks" : yes, danger, prepare, ...changes }, run);
+}
+
+// Acts on tasks that were read together in one state, unless they have changed since.
+const actOnSeen = (action, tasks) => act("tasks", { action, task_ids: tasks.map((task) => task.id), state: tasks[0].state, as_of: tasks[0].as_of });
+
+// The same for one task. Throws if it is left alone.
+export async function actOnOne(action, task) {
+  const told = await actOnSeen(action, [task]);
+  if (told.skipped.length) throw new Error(`${upper(told.skipped[0][0])}.${told.repeated ? ` ${INEXACT}` : ""}`);
+  return told;
 }
 
 // Asks whether to act on exactly these tasks, each in the state in which it is shown.
@@ -141,10 +161,17 @@ export function onTasks(page, action, tasks, then = () => {}) {
   ];
   const noun = chosen.length === 1 ? "task" : "tasks";
   const title = `${yes.replace(/ now$/, "")} ${chosen.length === 1 ? "this" : "these"} ${noun}${action === "run_now" ? " now" : ""}?`;
+  const outcome = new Outcome(action, chosen.length);
+  const groups = new Map();
+  for (const task of chosen) {
+    const key = `${task.state} ${task.as_of}`;
+    groups.set(key, [...(groups.get(key) ?? []), task]);
+  }
   page.confirm({ title, text, yes: action === "cancel" ? `Cancel ${noun}` : yes, danger }, async () => {
-    const outcome = new Outcome(action, chosen.length);
-    outcome.add(await act("tasks", { action, task_ids: chosen.map((task) => task.id) }));
-    if (single && outcome.skipped.size) throw new Error(`${upper([...outcome.skipped.keys()][0])}.`);
+    for (const [key, some] of groups) {
+      outcome.add(await (single ? actOnOne(action, some[0]) : actOnSeen(action, some)).catch(outcome.fail));
+      groups.delete(key);
+    }
     then();
     return outcome.said(false);
   });

@@ -2,7 +2,7 @@
 
 import { at, go, queueAt } from "../parts/address.js";
 import { act } from "../parts/ask.js";
-import { onTasks } from "../parts/bulk.js";
+import { actOnOne, onTasks } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
 import { tagList } from "../parts/task_table.js";
@@ -59,7 +59,7 @@ function acts(page) {
   const { task } = page.data;
   const button = (text, onclick, look) => h("button", { key: text, type: "button", class: look, onclick }, text);
   const ask = (yes, name, question, said, then = () => {}) => button(yes, () => page.confirm({ yes, ...question }, async () => {
-    const told = await act(name, { task: task.id });
+    const told = await (task.state === "dead" && page.canSearch() ? actOnOne(name, task) : act(name, { task: task.id }));
     then();
     return typeof said === "function" ? said(told) : said;
   }), question.danger ? "danger" : "main");
