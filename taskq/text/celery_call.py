@@ -19,6 +19,8 @@ _STRING = rb'": ?"((?:[^"\\]|\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])*+)("?)'
 _POSITIONAL = re.compile(rb'"argsrepr' + _STRING)
 _NAMED = re.compile(rb'"kwargsrepr' + _STRING)
 _TOKEN = re.compile(r"""'(?P<name>\w+)': |'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|[][(){}]""")
+# How the body of a task without a chain, a chord or callbacks ends.
+_NO_CANVAS = b', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
 
 
 def celery_call(payload: bytes) -> tuple[str, bool] | None:
@@ -31,6 +33,12 @@ def celery_call(payload: bytes) -> tuple[str, bool] | None:
     parts = [_positional(_text(positional)), "" if named is None else _named(_text(named))]
     is_whole = len(head) < len(payload[:_READ_SIZE_MAX]) or bool(named and named[2])
     return ", ".join(filter(None, parts)), is_whole
+
+
+def celery_body(payload: bytes) -> bytes:
+    """The serialized arguments, without the words that every message has."""
+    body = payload.partition(b"\n")[2]
+    return body.removesuffix(_NO_CANVAS) + b"]" if body.endswith(_NO_CANVAS) else body
 
 
 def _text(found: re.Match[bytes]) -> str:

@@ -15,6 +15,7 @@ from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole
 from taskq.cli.terminal.output import print_json, print_text
 from taskq.cli.terminal.progress import working
 from taskq.client import Client
+from taskq.errors import RequestRefused
 
 _EPILOG = (
     "With a filter or --all, it counts the tasks and asks. Tasks that come to match after the count"
@@ -40,7 +41,18 @@ def _check(given: tuple[Given, ...], where: Mapping[str, Any], every: bool) -> N
         raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
 
 
-def _act(
+def _act(verb: Verb, **how: Any) -> None:
+    """If the cluster is too old, the error names a command that it has."""
+    try:
+        _select_and_act(verb, **how)
+    except RequestRefused as error:
+        if verb not in (REDRIVE, DELETE) or "taskq cluster upgrade" not in error.message:
+            raise
+        hint = f"for dead tasks, `taskq dead {verb.action.value}` works at every level"
+        raise type(error)(error.code, f"{error.message}; {hint}") from None
+
+
+def _select_and_act(
     verb: Verb,
     client: Client,
     given: tuple[Given, ...],
@@ -83,7 +95,7 @@ def cancel_command(client: Client, given: tuple[Given, ...], force: bool, **how:
     elif force:
         raise click.UsageError("--force requires task ids.")
     else:
-        _act(CANCEL, client, given, **how)
+        _act(CANCEL, client=client, given=given, **how)
 
 
 def _cancel_each(client: Client, task_ids: tuple[UUID, ...], *, force: bool, as_json: bool) -> None:

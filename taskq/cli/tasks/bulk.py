@@ -97,7 +97,8 @@ class Seen:
 def look_up(client: Client, task_ids: Sequence[UUID]) -> Seen:
     """The present states of tasks, for a question about them."""
     as_of = waited(cluster_time)(client)
-    by_state, missing = defaultdict(list), []
+    by_state: dict[str, list[UUID]] = defaultdict(list)
+    missing: list[UUID] = []
     for task_id, task in zip(task_ids, client.statuses(task_ids, args=False), strict=True):
         (missing if task is None else by_state[task.state.name.lower()]).append(task_id)
     return Seen(by_state, missing, as_of)
@@ -190,7 +191,9 @@ def act_on_filter(
         raise click.UsageError(f"--state: this action applies to {list_text(allowed)} tasks.")
     tasks = count_tasks(client, where, [where["state"]] if "state" in where else verb.states)
     if tasks.total and not yes:
-        confirm(f"{verb.question.format(tasks)}?", "go ahead", verb.done)
+        needs_args = verb is REDRIVE and "dead" not in tasks.by_state
+        caveat = " (only those with keep_args can run again)" if needs_args else ""
+        confirm(f"{verb.question.format(tasks)}{caveat}?", "go ahead", verb.done)
     run = Run(client, verb, tasks.total)
     run.on_counted(tasks, follows=verb is CANCEL and "state" not in where)
     run.report(as_json)

@@ -27,7 +27,8 @@ def with_upgrade_hint(error: TaskqError) -> TaskqError:
     """The refusal of a submit, with what to do if the cluster does not know one of its terms."""
     if isinstance(error, InvalidRequest) and re.search("(no such|unknown) term", error.message):
         hint = "update all nodes, then run `taskq cluster upgrade`"
-        return InvalidRequest(error.code, f"{error.message}; {hint}")
+        if "taskq cluster upgrade" not in error.message:
+            return InvalidRequest(error.code, f"{error.message}; {hint}")
     return error
 
 

@@ -173,7 +173,10 @@ def purge_queue(
 ) -> Steps[int]:
     """Cancels all waiting and scheduled tasks of a queue, and returns how many there were. It may
     take several requests; each has `timeout` as its deadline, and after each `progress` gets the
-    number so far. The number is too low if an answer was lost, as when the leader fails."""
+    number so far. The number is too low if an answer was lost, as when the leader fails.
+
+    Tasks that are submitted during the purge may be cancelled too. To leave them alone, use
+    `actions.cancel` with `queue`, `state` and `as_of`."""
     return (yield from purge(name, progress, timeout)).done
 
 

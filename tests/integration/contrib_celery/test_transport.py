@@ -68,6 +68,7 @@ def test_an_operator_finds_a_delayed_task_and_runs_it_now() -> None:
         sent = app.send_task("a", (4711,), {"who": "Müller"}, eta=eta)
         app.send_task("b", ("pin",), eta=eta, argsrepr="(***,)")
         assert {one.args for one in client.search()} == {"4711, who='Müller'", "***"}
+        assert [client.count(text=one).count for one in ("origin", "chord", "pin")] == [0, 0, 1]
         assert client.actions.run_now(text="4711, who='müller'").done == 1
         (early,) = take(connection)
         assert datetime.fromisoformat(early.headers["eta"]) <= datetime.now(UTC)

@@ -1,6 +1,6 @@
 """Whether a payload contains a text, in any of the forms in which users see arguments.
 
-as it is                   also the envelope of Celery, and the strings of any binary format
+as it is                   also the strings of any binary format
 without escapes            `M\\u00fcller` is Müller
 decoded and written again  as a call, `order_id=4711`, and as JSON, `"order_id": 4711`
 """
@@ -17,7 +17,7 @@ import msgpack
 from taskq.limits import KIB
 from taskq.messages.search import SEARCHED_SIZE_MAX
 from taskq.text.call import written_call
-from taskq.text.celery_call import CELERY_ID_HEADER, celery_call
+from taskq.text.celery_call import CELERY_ID_HEADER, celery_body, celery_call
 
 # A backslash that begins no escape of JSON.
 _STRAY = re.compile(r'\\(?![/"bfnrt]|u[0-9a-fA-F]{4})')
@@ -66,6 +66,11 @@ class Needle:
 
     def is_in_payload(self, payload: bytes, headers: Mapping[str, str]) -> bool:
         """Whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain it."""
+        if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
+            self.work += _CALL_COST * len(call[0])
+            if self.is_in(call[0]):
+                return True
+            payload = celery_body(payload)  # the call has only the beginning of long arguments
         is_packed = "msgpack" in headers.get("content-type", "").lower()
         self.was_partial = len(payload) > (_PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX)
         text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
@@ -78,9 +83,6 @@ class Needle:
         if self.was_partial or not (is_packed or all(word in folded for word in self._words)):
             return False
         self.work += (_UNPACKING_COST if is_packed else _DECODING_COST) * len(payload)
-        if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
-            self.work += _CALL_COST * len(call[0])
-            return self.is_in(call[0])
         try:
             value = _unpacked(payload) if is_packed else _read_json(text)
             if self.is_in(written_call(value) or repr(value)):

@@ -14,6 +14,7 @@ import pytest
 import taskq as library
 from taskq.cli.terminal import progress
 from taskq.client import Client
+from taskq.client.features.terms import with_upgrade_hint
 from taskq.commands import PurgeQueue
 from taskq.errors import ConnectionFailed, ErrorCode, InvalidRequest
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks
@@ -187,6 +188,12 @@ def test_a_number_is_a_lower_bound_after_a_lost_answer(
     assert ("at least" in outcome.stdout.lower(), "Left alone" in outcome.stderr) == (True, False)
 
 
+def test_a_redrive_of_cancelled_tasks_warns(client: Client, taskq: Any, person: Any) -> None:
+    client.submit("q").cancel()
+    taskq("redrive", "--state", "cancelled")
+    assert "only those with keep_args" in person.questions[0]
+
+
 def test_ids(client: Client, taskq: Any) -> None:
     dead, ready = kill(client), str(client.submit("q").id)
     outcome = taskq("redrive", dead[:-2], ready, "--json")
@@ -285,10 +292,13 @@ def test_asyncio(broker: Broker, client: Client) -> None:
     asyncio.run(main())
 
 
-def test_an_older_node_is_told_to_upgrade(client: Client, monkeypatch: Any) -> None:
+def test_an_older_node_is_told_to_upgrade(client: Client, taskq: Any, monkeypatch: Any) -> None:
     def refuse(*_: Any) -> None:
         raise InvalidRequest(ErrorCode.UNKNOWN_MESSAGE.value, "message type 0x56")
 
-    monkeypatch.setattr(client, "call", refuse)
+    monkeypatch.setattr(Client, "call", refuse)
     with pytest.raises(InvalidRequest, match="taskq cluster upgrade"):
         client.count()
+    assert "taskq dead redrive" in taskq("redrive", str(uuid.uuid4())).stderr
+    refusal = InvalidRequest("INVALID_REQUEST", "unknown term: run `taskq cluster upgrade`")
+    assert str(with_upgrade_hint(refusal)).count("taskq cluster upgrade") == 1

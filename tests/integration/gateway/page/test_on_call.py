@@ -151,7 +151,7 @@ def test_selected_tasks_that_have_changed_stay(browser: Browser, office: Office)
         page.get_by_role("button", name="Delete the selected tasks").click()
         client.actions.run_now([changed.id])
         confirm(page, "Delete")
-        page.get_by_text("2 tasks are deleted.").wait_for()
+        page.get_by_text("Two tasks are deleted.").wait_for()
         page.get_by_text("1 skipped").wait_for()
         assert [one.id for one in client.search(queue="seen")] == [changed.id]
         lost = {"done": 0, "asked": 0, "skipped": [], "after": None, "repeated": True}
@@ -159,6 +159,21 @@ def test_selected_tasks_that_have_changed_stay(browser: Browser, office: Office)
         page.get_by_role("button", name="Cancel all that match").click()
         confirm(page, "Cancel tasks")
         page.get_by_text("An answer of the cluster was lost.").wait_for()
+
+
+def test_a_filter_that_is_typed(browser: Browser, office: Office) -> None:
+    submit(office.client, [{"queue": "typed"}])
+    address = "#/tasks?queue=typed&state=waiting&since=2020-01-01T00:00:00+01:00"
+    with logged_in(browser, office.url + address) as page:
+        page.get_by_role("heading", name="Matching tasks 1").wait_for()
+        page.get_by_label("Tag", exact=True).fill("order:1")
+        page.get_by_role("button", name="Delete all that match").click()
+        page.get_by_role("dialog").get_by_text("Apply the filter first").wait_for()
+        page.keyboard.press("Escape")
+        page.get_by_label("Tag", exact=True).fill("")
+        page.get_by_role("button", name="Delete all that match").click()
+        confirm(page, "Delete")
+        page.get_by_text("One task is deleted.").wait_for()
 
 
 def test_a_search_in_arguments_can_be_stopped(browser: Browser, office: Office) -> None:

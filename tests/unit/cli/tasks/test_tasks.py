@@ -18,7 +18,7 @@ from taskq.client.views import (
     WorkerStatus,
 )
 from taskq.errors import ConnectionFailed, NotFound, RequestRefused, TaskCancelled, TaskFailed
-from taskq.results import Stats, TaskState, TaskView
+from taskq.results import Purged, Stats, TaskState, TaskView
 
 ID = UUID("01a1ff6f-bbeb-731f-b19e-83b329d0fd11")
 NOW = datetime(2026, 11, 21, 12, 0, 0, 123000, tzinfo=UTC)
@@ -307,11 +307,11 @@ def test_redrive_needs_exactly_one_choice(arguments: list[str], fake: Any, taskq
 
 
 def test_delete_asks_first(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"dead": [status()], "delete_dead": [None]}
+    fake.answers |= {"dead": [status()], "delete_dead": [None], "call": SimpleNamespace(level=2)}
     outcome = taskq("dead", "delete", "--all", stdin="y\n")  # not a terminal: nobody is there
     assert outcome.exit_code == 1
     assert "Pass --yes to delete" in outcome.stderr
-    assert [name for name, *_ in fake.calls] == ["dead"]
+    assert [name for name, *_ in fake.calls] == ["dead", "call"]
     assert taskq("dead", "delete", "--all", "--yes").stdout == "1 task deleted.\n"
 
 
@@ -323,12 +323,14 @@ def test_queues_are_shown_by_tier(fake: Any, taskq: Any) -> None:
 
 
 def test_purge_asks_first(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"queues": [queue(ready_low=2, scheduled=1)], "purge_queue": 3}
+    fake.answers |= {"queues": [queue(ready_low=2, scheduled=1)]}
     fake.answers["call"] = SimpleNamespace(level=2)
     outcome = taskq("queues", "purge", "mails")
     assert outcome.exit_code == 1
     assert "Pass --yes to purge" in outcome.stderr
     assert [name for name, *_ in fake.calls] == ["queues", "call"]
+    fake.answers["call"] = Purged(3, False)
+    fake._client = property(lambda own: own)  # operations look for it
     assert taskq("queues", "purge", "mails", "--yes").stdout == (
         "Queue mails purged, 3 tasks cancelled.\n"
     )

@@ -15,6 +15,8 @@ export const ACTIONS = {
   delete: { yes: "Delete", states: ["ready", "scheduled", "retrying", "dead", "completed", "cancelled", "expired"], will: "will be deleted permanently, including the arguments", done: "deleted", danger: true },
 };
 const RUNNING = " A running task is asked to stop, and may still run to completion.";
+const NEEDS_ARGUMENTS = " Cancelled and expired tasks run again only if they have the option keep_args.";
+const needsArguments = (action, { state }) => action === "redrive" && ["cancelled", "expired"].includes(state);
 const INEXACT = "An answer of the cluster was lost. More tasks may have been changed, also among the skipped ones.";
 
 const when = (text) => new Date(text).toLocaleString("en-GB");
@@ -67,7 +69,7 @@ class Outcome {
   }
 
   said(stopped) {
-    const are = (tasks) => `${upper(`${this.exact ? "" : "at least "}${counted(tasks, "task")}`)} ${tasks === 1 ? "is" : "are"}`;
+    const are = (tasks) => `${this.exact ? upper(counted(tasks, "task")) : `At least ${count(tasks)} ${tasks === 1 ? "task" : "tasks"}`} ${tasks === 1 ? "is" : "are"}`;
     const rest = this.named - this.handled;
     const details = [...this.skipped].map(([reason, tasks]) => `${count(tasks)} skipped: ${own(reason)}`);
     if (!this.exact) details.push(INEXACT);
@@ -117,7 +119,7 @@ export function onMatching(page, action, filter, { states = statesOf(action, fil
     if (!all.count) return { text: `There is no ${kind(parts)}${conditions(filter)}${parts.length > 4 ? " that is not running" : ""}.`, yes: null };
     const some = parts.filter((part) => part.count);
     const each = some.length > 1 && ` That is ${listed(some.map((part) => `${count(part.count)} ${STATES[part.filter.state]}`), "and")}.`;
-    return { text: [`${upper(counted(all.count, kind(some)))}${conditions(filter)} ${will}.`, each, some.some((part) => part.filter.state === "leased") && RUNNING] };
+    return { text: [`${upper(counted(all.count, kind(some)))}${conditions(filter)} ${will}.`, each, some.some((part) => part.filter.state === "leased") && RUNNING, needsArguments(action, filter) && NEEDS_ARGUMENTS] };
   }
 
   async function run({ tell, stopped }) {
@@ -157,6 +159,7 @@ export function onTasks(page, action, tasks, then = () => {}) {
   const text = [
     single ? `The task ${taskName(tasks[0])} ${will}.` : `${upper(counted(chosen.length, "selected task"))} ${will}.`,
     chosen.some((task) => task.state === "leased") && RUNNING,
+    !single && chosen.some((task) => needsArguments(action, task)) && NEEDS_ARGUMENTS,
     others > 0 && ` The other ${others === 1 ? "one is" : `${count(others)} are`} ${listed(otherStates, "or")}, and will not change.`,
   ];
   const noun = chosen.length === 1 ? "task" : "tasks";

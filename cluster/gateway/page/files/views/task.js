@@ -114,7 +114,7 @@ export const task = {
     const gone = one.arguments === null && one.size > 0 ? "Not kept after the task has finished. The option keep_args keeps them." : "None.";
     const details = [
       ["Queue", link(queueAt(one.queue), short(one.queue))], ["Priority", one.priority], ["Retries", `${count(one.retries)} of ${count(one.max_retries)}`],
-      ["Arguments", size(one.size)], ["Id", h("code", {}, one.id)],
+      ["Size of the arguments", size(one.size)], ["Id", h("code", {}, one.id)],
       ...Object.entries(one.terms).map(([name, value]) => [upper(name.replaceAll("_", " ")), term(name, value)]),
       ...Object.entries(one.headers).map(([name, value]) => [own(name), own(value)]),
     ];

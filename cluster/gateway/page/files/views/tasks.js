@@ -64,17 +64,29 @@ function localTime(text) {
   return Number.isNaN(date.getTime()) ? "" : new Date(date - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
 }
 
+// The conditions in the fields of the form.
+function typed(filter) {
+  const read = ({ name, type, value }) => {
+    if (type !== "datetime-local") return value === filter[name] ? value : value.trim();
+    return value === localTime(filter[name]) ? filter[name] : value && new Date(value).toISOString();
+  };
+  const fields = [...document.querySelector("form.filter").elements].filter((one) => one.name);
+  return Object.fromEntries(fields.map((one) => [one.name, read(one)]));
+}
+
+// The filter in the form must be the one that the action uses.
+function onAll(page, action, filter) {
+  const isApplied = Object.entries(typed(filter)).every(([name, value]) => (value ?? "") === (filter[name] ?? ""));
+  if (isApplied) return onMatching(page, action, filter);
+  return page.confirm({ title: "Apply the filter first", text: "The filter has changes that are not applied. Press Apply, check the list, and try again.", yes: null });
+}
+
 function filters(page) {
   const filter = filterOf(page);
   const to = (change) => at("tasks", { ...filter, ...change });
   const apply = (event) => {
     event.preventDefault();
-    const read = ({ name, type, value }) => {
-      if (type !== "datetime-local") return value.trim();
-      return value === localTime(filter[name]) ? filter[name] : value && new Date(value).toISOString();
-    };
-    const fields = [...event.currentTarget.elements].filter((one) => one.name);
-    go(to(Object.fromEntries(fields.map((one) => [one.name, read(one)]))));
+    go(to(typed(filter)));
   };
   const field = (label, name, more = {}) => h("label", { class: [more.type, !filter[name] && name !== "tag" && !page.local.unfolded && "wide"].filter(Boolean).join(" ") }, label, h("input", { name, value: filter[name] ?? "", dir: "auto", autocomplete: "off", spellcheck: "false", ...more }));
   const time = (label, name) => field(label, name, { type: "datetime-local", value: localTime(filter[name]), max: "9999-12-31T23:59" });
@@ -132,7 +144,7 @@ function toolbar(page) {
   const chosen = rows.tasks.filter((task) => selected.has(task.id));
   const button = ([action, { yes, states, danger }]) => {
     if (!page.may("act") || !statesOf(action, filter).length) return null;
-    const onclick = () => (chosen.length ? onTasks(page, action, chosen, () => selected.clear()) : onMatching(page, action, filter));
+    const onclick = () => (chosen.length ? onTasks(page, action, chosen, () => selected.clear()) : onAll(page, action, filter));
     const disabled = chosen.length > 0 && !chosen.some((task) => states.includes(task.state));
     return h("button", { key: action, type: "button", class: danger && "danger", disabled, "aria-label": `${yes} ${chosen.length ? "the selected tasks" : "all that match"}`, onclick }, yes);
   };
