@@ -22,7 +22,7 @@ NODE = [row for row in ROWS if row.form != "gateway"]
     "rows",
     [
         pytest.param(GATEWAY, id="gateway"),
-        pytest.param(NODE, id="node", marks=pytest.mark.thorough),
+        pytest.param(NODE, id="node"),
     ],
 )
 def test_nobody_gets_in(tmp_path: Path, rows: list[Row]) -> None:
