@@ -22,7 +22,8 @@ from cluster.gateway.node_client import NodeClient
 from cluster.gateway.rest.json_text import write_json
 from cluster.gateway.webhooks.event import Ended, body_of, signed
 from cluster.gateway.webhooks.guard import NotAllowed
-from cluster.gateway.webhooks.receivers import Later, Receivers
+from cluster.gateway.webhooks.places import Later
+from cluster.gateway.webhooks.receivers import PARKED_COUNT_MAX, Receivers
 from cluster.gateway.webhooks.sender import (
     Declined,
     Gone,
@@ -52,6 +53,8 @@ LEASE_SECS = 30.0
 PAUSE_SECS = 1.0
 # The gateway has two seconds to stop: for what is under way, and then to release the rest.
 STOP_STEP_SECS = 0.9
+# Deliveries to slow receivers that may be held besides, so that the claims get to those behind.
+SLOW_COUNT_MAX = PARKED_COUNT_MAX + 500
 # With these, `Retry-After` speaks for the receiver as a whole.
 OVERLOADED = (429, 503)
 
@@ -73,9 +76,12 @@ class WebhookDispatcher:
         link.session.worker_id = GATEWAY_WORKER_MARK + os.urandom(16 - len(GATEWAY_WORKER_MARK))
         # One receiver never has all of this node's places.
         share = max(1, settings.concurrency * 3 // 4)
-        self._receivers = Receivers(min(RECEIVER_CONCURRENCY, share))
+        self._receivers = Receivers(
+            min(RECEIVER_CONCURRENCY, share), settings.concurrency, self._slowed
+        )
+        self._concurrency = settings.concurrency
         holder = Holder(
-            room=lambda: settings.concurrency - len(self._keeper.held),
+            room=self._room,
             take=self._take,
             stop=self._stop_delivery,
             answered=self._answered,
@@ -97,6 +103,13 @@ class WebhookDispatcher:
         await self._keeper.until(lambda: not self._keeper.held, STOP_STEP_SECS)
         await self._keeper.close(0.0, STOP_STEP_SECS)
         await self._client.close()
+
+    def _room(self) -> int:
+        slow_count = min(self._receivers.slow_count, SLOW_COUNT_MAX)
+        return max(0, self._concurrency + slow_count - len(self._keeper.held))
+
+    def _slowed(self) -> None:
+        self._keeper.changed.set()
 
     def _claim(self) -> None:
         if not self._is_stopping:

@@ -8,14 +8,21 @@ back to the queue for a while, so that it takes no place from the deliveries to 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from cluster.config.webhooks import Origin
+from cluster.gateway.webhooks.places import SLOW_SECS, Later, Pace, Places
 
 # How long a delivery waits here for its turn, and after that in the queue. Seconds.
 TURN_SECS = 1.0
 LATER_SECS = 5.0
+# How long it waits for one of the node's places. Meanwhile it fills its receiver's lane, so the
+# cluster hands out no more of that backlog. Seconds.
+PLACE_SECS = 60.0
+# If more deliveries to slow receivers than these wait, further ones do only until the reserve has
+# been freed. The worker must not hold too many leases.
+PARKED_COUNT_MAX = 8000
 # A receiver that gave no response so many times in a row is down. It is tried four times a second.
 DOWN_COUNT = 32
 DOWN_GAP_SECS = 0.25
@@ -26,19 +33,12 @@ PAUSE_SECS_MAX = 300.0
 IDLE_COUNT_MAX = 10_000
 
 
-class Later(Exception):
-    """A delivery was not attempted. It should wait for `secs`."""
-
-    def __init__(self, secs: float) -> None:
-        super().__init__(secs)
-        self.secs = secs
-
-
 class Receiver:
     """One host and port. Times are the loop's."""
 
     def __init__(self, concurrency: int) -> None:
         self.users = 0
+        self.pace = Pace()
         self._places = asyncio.Semaphore(concurrency)
         self._failures = 0
         self._next_at = 0.0  # no request begins before
@@ -81,11 +81,21 @@ class Receiver:
 
 
 class Receivers:
-    """See the module. `concurrency`: requests at once to one receiver."""
+    """See the module. `concurrency`: requests at once to one receiver, and `place_count` to all.
+    `slowed` is called when `slow_count` may have grown."""
 
-    def __init__(self, concurrency: int) -> None:
+    def __init__(
+        self, concurrency: int, place_count: int, slowed: Callable[[], None] = lambda: None
+    ) -> None:
         self._concurrency = concurrency
+        self._places = Places(place_count, slowed)
+        self._in_use: set[Receiver] = set()
         self._known: dict[tuple[str, int], Receiver] = {}  # the one that was used last at the end
+
+    @property
+    def slow_count(self) -> int:
+        """Deliveries to slow receivers that are being sent, or wait here."""
+        return sum(one.users for one in self._in_use if one.pace.strikes)
 
     @asynccontextmanager
     async def turn(self, origin: Origin) -> AsyncIterator[Receiver]:
@@ -94,13 +104,19 @@ class Receivers:
         receiver = self._known.pop(name, None) or Receiver(self._concurrency)
         self._known[name] = receiver
         receiver.users += 1
+        self._in_use.add(receiver)
         if len(self._known) > IDLE_COUNT_MAX:
             del self._known[next(key for key, one in self._known.items() if not one.users)]
         try:
             await receiver.enter()
             try:
-                yield receiver
+                is_crowded = receiver.pace.strikes and self.slow_count > PARKED_COUNT_MAX
+                secs = 2 * SLOW_SECS if is_crowded else PLACE_SECS
+                async with self._places.place(receiver.pace, secs, LATER_SECS):
+                    yield receiver
             finally:
                 receiver.leave()
         finally:
             receiver.users -= 1
+            if not receiver.users:
+                self._in_use.remove(receiver)

@@ -7,7 +7,8 @@ import pytest
 from cluster.config.webhooks import Origin
 from cluster.gateway.webhooks import receivers as module
 from cluster.gateway.webhooks import sender
-from cluster.gateway.webhooks.receivers import Later, Receivers
+from cluster.gateway.webhooks.places import Later
+from cluster.gateway.webhooks.receivers import Receivers
 from cluster.gateway.webhooks.sender import RETRY_SECS_MAX, retry_secs_of
 
 ONE, OTHER_PORT = Origin("https", "a.example", 443), Origin("https", "a.example", 8443)
@@ -44,7 +45,7 @@ async def later(receivers, origin):
 
 async def test_each_receiver_has_places_of_its_own(monkeypatch):
     monkeypatch.setattr(module, "TURN_SECS", 0.01)
-    receivers = Receivers(1)
+    receivers = Receivers(1, 8)
     async with receivers.turn(ONE):
         assert await later(receivers, ONE) == module.LATER_SECS
         assert await later(receivers, OTHER_PORT) == 0
@@ -52,7 +53,7 @@ async def test_each_receiver_has_places_of_its_own(monkeypatch):
 
 
 async def test_a_pause_holds_back_one_receiver_and_has_a_bound():
-    receivers = Receivers(1)
+    receivers = Receivers(1, 8)
     async with receivers.turn(ONE) as receiver:
         receiver.pause(RETRY_SECS_MAX)
     for _ in range(2):
@@ -62,7 +63,7 @@ async def test_a_pause_holds_back_one_receiver_and_has_a_bound():
 
 async def test_a_receiver_that_is_down_is_tried_now_and_then(monkeypatch):
     monkeypatch.setattr(module, "DOWN_GAP_SECS", 60)
-    receivers = Receivers(16)
+    receivers = Receivers(16, 128)
     for _ in range(module.DOWN_COUNT):
         async with receivers.turn(ONE) as receiver:
             receiver.was_silent()
