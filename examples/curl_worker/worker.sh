@@ -13,7 +13,11 @@ ask() {
 echo "Worker for words."
 while true; do
     # Waits up to 20 s for a task. The task is ours for 60 s.
-    answer=$(ask queues/words/claims '{"wait": 20, "lease": 60}') || { sleep 1; continue; }
+    answer=$(ask queues/words/claims '{"wait": 20, "lease": 60}') || {
+        case $answer in *'"WORKER_STOPPING"'*) echo "An operator has stopped this worker."; exit 0 ;; esac
+        sleep 1
+        continue
+    }
     claim=$(printf %s "$answer" | jq --raw-output '.tasks[0].claim // empty')
     [ "$claim" ] || continue
 
