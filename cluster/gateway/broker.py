@@ -14,13 +14,16 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from cluster.gateway.answers import fitting_reply
 from cluster.gateway.large_commands import LargeCommands
 from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
+from cluster.gateway.memory import Holding
 from cluster.gateway.settings import Bounds
 from cluster.gateway.waiting import Room
 from taskq.client.network.link import Link, Listener
 from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
+from taskq.messages.flow import PauseRun
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
@@ -71,12 +74,16 @@ class Broker:
         """Calls and streams that wait now."""
         return self._waiting.count
 
-    async def call(self, caller: Caller, command: Any, secs: float = TIMEOUT_SECS) -> Any:
+    async def call(
+        self, caller: Caller, command: Any, secs: float = TIMEOUT_SECS, room: Holding | None = None
+    ) -> Any:
         """The reply to a command of the registry.
 
         Repeats by itself within `secs` seconds, to which the time is added that the command itself
         may wait. Raises what `taskq.Client` does: a subclass of RequestRefused, ConnectionFailed or
-        OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place."""
+        OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place.
+
+        A large reply is counted in `room`, and waits for it: see `answers.py`."""
         tenant = self._tenants.get(caller.key)
         # The gateway sends these two by itself, also for a client that only waits.
         if tenant is not None and type(command) not in (Ping, RegisterWorker):
@@ -84,18 +91,46 @@ class Broker:
             if self._large.concerns(tenant, command):
                 send = partial(self._call, caller, secs=secs)
                 return await self._large.send(tenant, command, send)
-        if type(command) is not ClaimTask:
+        if type(command) is ClaimTask:
+            return await self._claim(caller, command, secs, room)
+        if type(command) is PauseRun:
+            return await self._pause(caller, command, secs)
+        if room is None:
             return await self._call(caller, command, secs)
+        return await fitting_reply(partial(self._call, caller, secs=secs), command, room)
+
+    async def _pause(self, caller: Caller, command: PauseRun, secs: float) -> Any:
+        try:
+            return await self._call(caller, command, secs)
+        except PermissionDenied as error:
+            if (release := instead_of(command, error)) is None:
+                raise
+        return await self._call(caller, release, secs)
+
+    async def _claim(
+        self, caller: Caller, command: ClaimTask, secs: float, room: Holding | None
+    ) -> Any:
         name = self._claim_name(caller, command)
         if name in self._releasing:  # a repeat must not get the tasks that are on their way back
             await asyncio.wait({self._releasing[name]})
+        granted: list[Nack] = []
+
+        async def ask(claim: ClaimTask) -> Claimed:
+            reply: Claimed = await self._call(caller, claim, secs)
+            granted[:] = _nacks(reply)
+            return reply
+
         self._claiming[name] += 1
         try:
-            return await self._call(caller, command, secs)
+            reply = await (ask(command) if room is None else fitting_reply(ask, command, room))
+            granted.clear()
+            return reply
         finally:
             self._claiming[name] -= 1
             if not self._claiming[name]:
                 del self._claiming[name]
+            if granted:
+                self._abandon(caller, name, granted)
 
     async def _call(self, caller: Caller, command: Any, secs: float) -> Any:
         if not getattr(command, "wait_ms", 0):
@@ -156,22 +191,24 @@ class Broker:
         shared.leave()
         if answer.cancelled() or answer.exception() or type(command) is not ClaimTask:
             return
-        name = self._claim_name(caller, command)
+        self._abandon(caller, self._claim_name(caller, command), _nacks(answer.result()))
+
+    def _abandon(self, caller: Caller, name: _ClaimName, nacks: list[Nack]) -> None:
         if name in self._claiming or name in self._releasing:
             return  # the client has sent the claim again, and gets its tasks that way
-        self._releasing[name] = task = self.release(caller, answer.result())
+        self._releasing[name] = task = self._spawn(self._release(caller, nacks))
         task.add_done_callback(lambda _: self._releasing.pop(name))
 
     def release(self, caller: Caller, claimed: Claimed) -> asyncio.Task[None]:
         """Gives back tasks that their client will not get. That costs them no attempt."""
-        return self._spawn(self._release(caller, claimed))
+        return self._spawn(self._release(caller, _nacks(claimed)))
 
-    async def _release(self, caller: Caller, claimed: Claimed) -> None:
+    async def _release(self, caller: Caller, nacks: list[Nack]) -> None:
         async def release(nack: Nack) -> None:
             with suppress(TaskqError):  # the lease ends by itself
                 await self._send(caller, nack, TIMEOUT_SECS)
 
-        await asyncio.gather(*(release(Nack(one.task_id, one.token)) for one in claimed.tasks))
+        await asyncio.gather(*map(release, nacks))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -249,6 +286,18 @@ def _rooms(bounds: Bounds, *, keyed: bool) -> tuple[Room, Room, Room]:
             (max(1, connections // 2), "half of broker.max_connections"),
         ),
     )
+
+
+def instead_of(report: Any, answer: object) -> Nack | None:
+    """If a key may not close a limit, its task waits all the same, and the limit stays open."""
+    is_denied = isinstance(answer, PermissionDenied) and answer.code == ErrorCode.PERMISSION_DENIED
+    if not is_denied or type(report) is not PauseRun:
+        return None
+    return Nack(report.task_id, report.token, report.pause_ms)
+
+
+def _nacks(claimed: Claimed) -> list[Nack]:
+    return [Nack(one.task_id, one.token) for one in claimed.tasks]
 
 
 def _ends_the_wait(reply: Any) -> bool:

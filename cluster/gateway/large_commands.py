@@ -87,7 +87,7 @@ class LargeCommands:
 
     def concerns(self, tenant: str, command: Any) -> bool:
         """Whether the command is to go through `send`."""
-        return self.activity.beside(tenant) and _size_of(command) > PIECE_SIZE
+        return self.activity.beside(tenant) and size_of(command) > PIECE_SIZE
 
     async def send(self, tenant: str, command: Any, send: Send) -> Any:
         """The reply to the whole command. Raises what `send` raises."""
@@ -120,7 +120,7 @@ def _pieces(members: list[Any]) -> Iterator[list[Any]]:
     piece: list[Any] = []
     room = PIECE_SIZE
     for member in members:
-        size = _size_of(member)
+        size = size_of(member)
         if piece and size > room:
             yield piece
             piece, room = [], PIECE_SIZE
@@ -129,15 +129,16 @@ def _pieces(members: list[Any]) -> Iterator[list[Any]]:
     yield piece
 
 
-def _size_of(fields: Any) -> int:
-    """Roughly the bytes of a command or a record: those of its texts and contents."""
-    size = 0
+def size_of(fields: Any, value_size: int = 0) -> int:
+    """Roughly the bytes of a message or a record: those of its texts and contents, and `value_size`
+    for each value."""
+    size = value_size * len(fields)
     for value in fields:
         kind = type(value)
         if kind is bytes or kind is str:
             size += len(value)
         elif kind is dict:
-            size += _size_of(value.values())
+            size += size_of(value.keys(), value_size) + size_of(value.values(), value_size)
         elif isinstance(value, list | tuple):
-            size += _size_of(value)
+            size += size_of(value, value_size)
     return size

@@ -30,8 +30,16 @@ WAITING_COUNT_MAX = 250
 # One that was not used for so long is closed. Seconds.
 IDLE_SECS = 60.0
 LOOK_SECS = 15.0
-# What the address of a link would be. Links of the gateway go through the channel.
-_NODE = Target((Address("127.0.0.1", 1),))
+
+
+class _OwnNode(Address):
+    """Links of the gateway go through the channel, so errors have no address to name."""
+
+    def __str__(self) -> str:
+        return "this node"
+
+
+_NODE = Target((_OwnNode("127.0.0.1", 1),))
 
 # Calls with the same name share connections: an API key, and an address or `ANY_ADDRESS`.
 Name = tuple[str | None, str]

@@ -8,7 +8,7 @@ from cluster.gateway.broker import Caller
 from cluster.gateway.grpc.relay import Connection, Relay
 from cluster.gateway.grpc.statuses import Context
 from cluster.gateway.http.caller import KEY_LENGTH_MAX
-from cluster.gateway.keys import VALID_SECS, KeyCheck
+from cluster.gateway.keys import VALID_SECS, KeyCheck, Rights
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError
 
 SCHEME = "bearer "
@@ -31,15 +31,20 @@ class Callers:
 
     async def admit(self, context: Context) -> Caller:
         """The client of a call, if its key is valid. Raises what `KeyCheck.check` raises."""
+        caller, _ = await self.admit_with_rights(context)
+        return caller
+
+    async def admit_with_rights(self, context: Context) -> tuple[Caller, Rights]:
+        """As `admit`, with the rights of the key."""
         connection = self.connection_of(context)
         key = ""
         for name, value in context.invocation_metadata() or ():
             if name == "authorization" and str(value).lower().startswith(SCHEME):
                 key = str(value)[len(SCHEME) :].strip()
         caller = Caller(key if 0 < len(key) <= KEY_LENGTH_MAX else None, connection.address)
-        await self._keys.check(caller)
+        rights = await self._keys.check(caller)
         connection.is_trusted = True
-        return caller
+        return caller, rights
 
     async def watch(self, caller: Caller) -> None:
         """Raises PermissionDenied within two seconds after the node has revoked the key. A node

@@ -8,14 +8,17 @@ from typing import Any
 
 import grpc
 
+from cluster.gateway.answers import answer_memory
 from cluster.gateway.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of, message_of
+from cluster.gateway.grpc.relay import Connection
 from cluster.gateway.grpc.replies import MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
 from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import Context, node_stops, served
 from cluster.gateway.ids import with_ids
+from cluster.gateway.memory import Holding
 from taskq.commands import ClaimTask
 from taskq.errors import OutcomeUnknown
 from taskq.limits import KIB
@@ -36,8 +39,8 @@ CLAIM_SIZES_KEPT = 1000
 
 
 class Calls:
-    """See the module. `handlers` has them by name, for the server. A request must arrive within
-    `request_secs`."""
+    """See the module. `handlers` has them by name, for the server. A request must arrive, and a
+    large reply be read, within `request_secs`."""
 
     def __init__(self, broker: Broker, callers: Callers, request_secs: float) -> None:
         self._broker = broker
@@ -45,6 +48,7 @@ class Calls:
         self._request_secs = request_secs
         self._under_way: dict[asyncio.Timeout, Any] = {}  # with their commands
         self._is_stopping = False
+        self._memory = answer_memory()
         self._claim_sizes: dict[tuple[str | None, bytes], int] = {}
         # The library reads the message of a unary call before the handler runs, but not that of a
         # stream. Clients see no difference.
@@ -64,12 +68,37 @@ class Calls:
         return await served(context, self._serve(row, context))
 
     async def _serve(self, row: Message, context: Context) -> bytes:
-        caller = await self._callers.admit(context)
-        async with self._callers.connection_of(context).turns:
-            command, is_large = await self._read(row, context)
-            if is_large and not getattr(command, "wait_ms", 0):
-                return await self._until_stop(caller, row, command, context)
-        return await self._until_stop(caller, row, command, context)
+        caller, rights = await self._callers.admit_with_rights(context)
+        connection = self._callers.connection_of(context)
+        room = self._memory.holding(rights.queues, caller.key)
+        answer = partial(self._until_stop, caller, row, context=context, room=room)
+        data = None
+        try:
+            async with connection.turns:
+                command, is_large = await self._read(row, context)
+                if is_large and not getattr(command, "wait_ms", 0):
+                    data = await answer(command)
+            if data is None:
+                data = await answer(command)
+        finally:
+            # The library makes a copy.
+            room.count(2 * len(data or b""))
+        if room.size:
+            self._hold_until_sent(room, connection)
+        return data
+
+    def _hold_until_sent(self, room: Holding, connection: Connection) -> None:
+        """The library sends a reply in the task of its call. Only closing the connection makes it
+        drop one that is not read."""
+        task = asyncio.current_task()
+        assert task is not None, "a handler runs in a task"
+        timer = task.get_loop().call_later(self._request_secs, connection.close)
+
+        def sent(_: object) -> None:
+            timer.cancel()
+            room.release()
+
+        task.add_done_callback(sent)
 
     async def _read(self, row: Message, context: Context) -> tuple[Any, bool]:
         """The command of a call, and whether its message is large."""
@@ -80,7 +109,7 @@ class Calls:
         return carrying(with_ids(command_of(row.shape, request)), traced), is_large
 
     async def _until_stop(
-        self, caller: Caller, row: Message, command: Any, context: Context
+        self, caller: Caller, row: Message, command: Any, context: Context, room: Holding
     ) -> bytes:
         if self._is_stopping:
             raise node_stops()
@@ -88,7 +117,7 @@ class Calls:
             async with asyncio.timeout(None) as limit:
                 self._under_way[limit] = command
                 try:
-                    return await self._answer(caller, row, command, context)
+                    return await self._answer(caller, row, command, context, room)
                 finally:
                     del self._under_way[limit]
         except TimeoutError:
@@ -97,11 +126,13 @@ class Calls:
             text = f"{row.name}: the node is stopping; the call may have been carried out"
             raise OutcomeUnknown(text) from None
 
-    async def _answer(self, caller: Caller, row: Message, command: Any, context: Context) -> bytes:
+    async def _answer(
+        self, caller: Caller, row: Message, command: Any, context: Context, room: Holding
+    ) -> bytes:
         if row.shape is ClaimTask:
-            return await self._claim(caller, command, context)
+            return await self._claim(caller, command, context, room)
         while True:
-            reply = await self._broker.call(caller, command, _secs_for(command, context))
+            reply = await self._broker.call(caller, command, _secs_for(command, context), room)
             if isinstance(reply, BatchReply):
                 message = batch_message_of(row, reply_name(row), reply.answers)
             else:
@@ -113,13 +144,16 @@ class Calls:
             if shorter is None:
                 return with_cut_texts(message)
             command = shorter
+            del reply, message, data
 
-    async def _claim(self, caller: Caller, command: ClaimTask, context: Context) -> bytes:
+    async def _claim(
+        self, caller: Caller, command: ClaimTask, context: Context, room: Holding
+    ) -> bytes:
         """Gives back the tasks that do not fit, and asks for fewer while they stay so large."""
         sizes, worker = self._claim_sizes, (caller.key, command.worker_id)
         if worker in sizes:
             command = command._replace(max_tasks=min(command.max_tasks, sizes[worker]))
-        reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context))
+        reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context), room)
         message = message_of(reply)
         data: bytes = message.SerializeToString()
         if len(data) <= MESSAGE_SIZE_MAX:

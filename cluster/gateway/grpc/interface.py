@@ -28,6 +28,8 @@ HANDSHAKE_MS = 10_000
 # A client that is gone without a word is noticed within these two. Milliseconds.
 PING_MS = 20_000
 PING_ANSWER_MS = 10_000
+# A client that keeps pinging more often than this is disconnected. Milliseconds.
+CLIENT_PING_MS_MIN = 500
 # What a call may send before the gateway reads its message, that is, before its key is checked.
 UNREAD_SIZE_MAX = 16 * KIB
 
@@ -53,7 +55,8 @@ class GrpcInterface:
                 ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
                 ("grpc.keepalive_time_ms", PING_MS),
                 ("grpc.keepalive_timeout_ms", PING_ANSWER_MS),
-                ("grpc.http2.min_ping_interval_without_data_ms", PING_ANSWER_MS),
+                ("grpc.http2.min_ping_interval_without_data_ms", CLIENT_PING_MS_MIN),
+                ("grpc.keepalive_permit_without_calls", 1),
                 ("grpc.http2.lookahead_bytes", UNREAD_SIZE_MAX),
                 ("grpc.http2.bdp_probe", 0),  # it would raise that to megabytes
             ],

@@ -19,7 +19,7 @@ from uuid import UUID
 
 import structlog
 
-from cluster.gateway.broker import Broker
+from cluster.gateway.broker import Broker, instead_of
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import class_of, command_of, message_of
 from cluster.gateway.grpc.requests import decode, first_message, next_message
@@ -53,6 +53,8 @@ log = structlog.get_logger(__name__)
 HEARTBEAT_SECS = 5.0
 # If the node gets no answer from the cluster for so long, the stream ends: another node may work.
 SILENCE_SECS_MAX = 60.0
+# After a refused report, the lease is renewed for so long. Not every worker reads its answers.
+REPORT_AGAIN_SECS = 4.0
 # Tasks that one stream may hold.
 CREDIT_MAX = 1000
 # Events that a worker may leave unread before its own messages are left unread, too.
@@ -153,6 +155,7 @@ class Stream:
         self._may_read = asyncio.Event()
         self._is_dismissed = asyncio.Event()
         self._credits = 0
+        self._refused: dict[int, asyncio.TimerHandle] = {}  # by token, until it is reported again
         self._forwarded: set[asyncio.Future[Any]] = set()
         self._failure: asyncio.Future[TaskqError] = asyncio.Future()
 
@@ -191,6 +194,8 @@ class Stream:
             for task in (*tasks, *self._forwarded):
                 task.cancel()
             await self._keeper.close(END_SECS, END_SECS)
+            for timer in self._refused.values():
+                timer.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def _dismissed(self) -> None:
@@ -240,15 +245,35 @@ class Stream:
 
     def _stop(self, task: ClaimedTask, is_lost: bool) -> None:
         if is_lost:
+            self._end_grace(task.token)
             self._keeper.forget(task.token)
         task_id = str(UUID(bytes=task.task_id))
         self._put(stop=class_of("WorkStop")(task_id=task_id, token=task.token, lost=is_lost))
 
-    def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
+    def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
+        if (release := instead_of(report, answer)) is not None:
+            self._unanswered[id(release)] = self._unanswered.pop(id(report))
+            return release
         self._answer(report, answer, was_repeated=holding.was_repeated)
         if isinstance(answer, TaskqError) and not isinstance(answer, StaleToken):
             # Such as RESULT_TOO_LARGE: the task is still the worker's, which may report again.
             self._keeper.resume(report.token)
+            self._unless_reported(holding.task, REPORT_AGAIN_SECS, self._lapse)
+        return None
+
+    def _unless_reported(
+        self, task: ClaimedTask, secs: float, then: Callable[[ClaimedTask], None]
+    ) -> None:
+        self._refused[task.token] = asyncio.get_running_loop().call_later(secs, then, task)
+
+    def _lapse(self, task: ClaimedTask) -> None:
+        """Renews a lease no more. Until it ends, the worker can still report or extend it."""
+        self._keeper.forget(task.token)
+        self._unless_reported(task, task.lease_ms / 1000, partial(self._stop, is_lost=True))
+
+    def _end_grace(self, token: int) -> None:
+        if (timer := self._refused.pop(token, None)) is not None:
+            timer.cancel()
 
     def _answer(self, step: Report | ExtendLease, answer: Answer, *, was_repeated: bool) -> None:
         self._unanswered_size -= self._unanswered.pop(id(step))
@@ -309,6 +334,8 @@ class Stream:
             sent = self._client.send(step)
             self._forwarded.add(sent)
             sent.add_done_callback(partial(self._forward_answer, step))
+        if holding is None or (is_held and not isinstance(step, ExtendLease)):
+            self._end_grace(step.token)
 
     def _forward_answer(self, step: Report | ExtendLease, sent: asyncio.Future[Any]) -> None:
         self._forwarded.discard(sent)

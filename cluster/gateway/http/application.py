@@ -16,7 +16,9 @@ from starlette.types import Message, Receive, Scope, Send
 from cluster.config.groups import Api
 from cluster.gateway.http import cors
 from cluster.gateway.http.admission import Admission
+from cluster.gateway.http.answer import Answer
 from cluster.gateway.http.body import SCOPE_NAME, Bodies, Body
+from cluster.gateway.http.connection import STATE_NAME, Line
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.http.proxies import HOST_NAME, Proxies
 from cluster.gateway.keys import KeyCheck
@@ -64,21 +66,25 @@ class Application:
         self._proxies = Proxies(api.trusted_proxies)
         self._bodies = Bodies(api.body_size_max, keys)
         self._header_size_max = api.header_size_max
+        self._timeout_secs = api.request_timeout_secs
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         started = False
         headers = Request(scope).headers
         origin = headers.get("origin")
         allowed = origin if origin in self._admission.origins else None
-        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive)
+        line: Line = scope.get("state", {}).get(STATE_NAME) or Line()
+        sender = Answer(send, line, self._timeout_secs)
+        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive, line, sender)
 
         async def answer(message: Message) -> None:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
+                body.release()
                 always = [_NO_SNIFFING, *cors.answer_headers(allowed)]
                 message["headers"] = [*message.get("headers", []), *always]
-            await send(message)
+            await sender.send(message)
 
         try:
             await self._serve(scope, headers, body, answer)
@@ -87,7 +93,8 @@ class Application:
         except asyncio.CancelledError:
             # The port ends what has not been answered when the node stops.
             if started:
-                raise
+                line.cut_off()
+                return
             text = "the node is stopping; retry later or use another node"
             stops = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
             await stops.response()(scope, receive, answer)
@@ -100,6 +107,7 @@ class Application:
             return
         finally:
             body.release()
+            sender.release()
         await _refuse(refusal, body, answer)
 
     async def _serve(self, scope: Scope, headers: Headers, body: Body, send: Send) -> None:

@@ -2,39 +2,47 @@
 
     request --> `admit` checks the key --> `read` --> `release`
 
-Until the key is checked, a body may have only the size of a login.
+Until the key is checked, a body may have only the size of a login. Its bytes are counted as they
+arrive, and it is read no further while there is no room for them.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import deque
 
 from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import Message, Receive
 
+from cluster.gateway.answers import answer_memory
 from cluster.gateway.broker import Caller
+from cluster.gateway.http.answer import Answer
+from cluster.gateway.http.connection import Line
 from cluster.gateway.http.pacing import Pacer, Steps, Value
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.keys import KeyCheck, Rights
+from cluster.gateway.memory import Memory
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
 
 # Where the ASGI scope has the `Body` of its request.
 SCOPE_NAME = "taskq.body"
-# All bodies together may hold so many of the largest, and those of one tenant.
-LARGEST_COUNT_MAX = 4
-TENANT_COUNT_MAX = 2
+# The room for all bodies holds so many of the largest.
+LARGEST_COUNT = 2
+# So many times the largest is read of a refused body.
+DISCARDED_COUNT = 4
 # The largest counts as at least so large.
 LARGEST_SIZE_MIN = 4 * MIB
-# A body up to this size is never refused for the sake of others. Connections bound their number.
+# A body up to this size never waits for others.
 SMALL_SIZE = 16 * KIB
 UNCHECKED_SIZE_MAX = 4 * KIB
 # Work on more bytes than these is heavy.
 HEAVY_SIZE = MIB
 # How long the rest of a refused body may pause. Seconds.
 LINGER_SECS = 1.0
+# How long a body waits for room in all. Seconds.
+PATIENCE_SECS = 60.0
 _PART_SIZE_MIN = 4 * KIB
 
 
@@ -45,33 +53,30 @@ class Bodies:
         self.size_max = size_max
         self.keys = keys
         self.pacer = Pacer()
-        self._held: Counter[str] = Counter()
-
-    def hold(self, tenant: str, before: int, size: int) -> None:
-        """A body holds `size` bytes instead of `before`. Raises Problem if there is no room."""
-        held, more, largest = self._held, size - before, max(self.size_max, LARGEST_SIZE_MIN)
-        own_max = (TENANT_COUNT_MAX if tenant else LARGEST_COUNT_MAX) * largest
-        if more > 0 and (
-            held[tenant] + more > own_max or held.total() + more > LARGEST_COUNT_MAX * largest
-        ):
-            text = "too much memory is in use for the bodies of other requests; retry later"
-            raise Problem(429, ErrorCode.TOO_MANY_REQUESTS, text)
-        held[tenant] += more
+        self.largest = max(size_max, LARGEST_SIZE_MIN)
+        self.memory = Memory("bodies", LARGEST_COUNT * self.largest, SMALL_SIZE)
+        self.answer_memory = answer_memory()
 
 
 class Body:
-    """The body of one request. `is_admitted`: its key was checked."""
+    """The body of one request. `is_admitted`: its key was checked. `answer` is what it gets."""
 
-    def __init__(self, bodies: Bodies, headers: Headers, receive: Receive) -> None:
+    def __init__(
+        self, bodies: Bodies, headers: Headers, receive: Receive, line: Line, answer: Answer
+    ) -> None:
         self.is_admitted = False
+        self.answer = answer
         self._bodies = bodies
         self._receive = receive
+        self._line = line
         self._tenant = ""
+        self._room = bodies.memory.holding("", None)
+        self._patience = PATIENCE_SECS
         said = headers.get("content-length", "")
         self._announced = int(said) if said.isdecimal() else 0
         self._has_more = bool(self._announced) or "transfer-encoding" in headers
         self._awaits_continue = "expect" in headers
-        self._received = self._size = self._held = 0
+        self._received = self._size = 0
 
     async def admit(self, caller: Caller) -> Rights:
         """Checks the key. Raises Problem, or what `Broker.call` raises."""
@@ -84,11 +89,14 @@ class Body:
             raise Problem(401, ErrorCode.UNAUTHENTICATED, text) from None
         self.is_admitted, self._tenant = True, rights.queues
         self._bodies.pacer.note(self._tenant)
+        self.release()
+        self._room = self._bodies.memory.holding(self._tenant, caller.key)
+        self.answer.room = self._bodies.answer_memory.holding(self._tenant, caller.key)
         return rights
 
     async def read(self) -> deque[bytes]:
-        """All parts of the body. Raises Problem or ClientDisconnect."""
-        self.hold(self._announced)
+        """All parts of the body. Raises Problem, Unavailable or ClientDisconnect."""
+        self._check_unadmitted(self._announced)
         parts: deque[bytes] = deque()
         while self._has_more:
             message = await self.receive()
@@ -103,8 +111,18 @@ class Body:
     async def receive(self) -> Message:
         """The next message, as ASGI has it. Raises Problem if the body is too large."""
         message = await self._next()
-        self.hold(self._received)
+        if message.get("body"):
+            self.hold(self._received)
+            await self._find_room()
         return message
+
+    async def _find_room(self) -> None:
+        if self._room.take(self._size):
+            return
+        began = asyncio.get_running_loop().time()
+        with self._line.held_up():
+            await self._room.wait(self._size, self._patience)
+        self._patience -= asyncio.get_running_loop().time() - began
 
     async def _next(self) -> Message:
         if self._has_more and self._received > HEAVY_SIZE:
@@ -122,17 +140,17 @@ class Body:
     def hold(self, size: int) -> None:
         """The body has at least so many bytes. Raises Problem if it must not."""
         self._check(size)
+        self._check_unadmitted(size)
+        self._size = max(size, self._size)
+
+    def charge(self, more: int) -> None:
+        """The body takes the memory of `more` further bytes."""
+        self._size += more
+
+    def _check_unadmitted(self, size: int) -> None:
         if not self.is_admitted and size > UNCHECKED_SIZE_MAX:
             text = f"the body of this request is larger than {UNCHECKED_SIZE_MAX} bytes"
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text)
-        self.charge(max(size - self._size, 0))
-
-    def charge(self, more: int) -> None:
-        """The body takes the memory of `more` bytes. Raises Problem if there is no room."""
-        self._size += more
-        if self._size > max(self._held, SMALL_SIZE):
-            self._bodies.hold(self._tenant, self._held, self._size)
-            self._held = self._size
 
     def _check(self, size: int) -> None:
         if size > self._bodies.size_max:
@@ -140,20 +158,34 @@ class Body:
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text, headers={"Connection": "close"})
 
     async def paced(self, steps: Steps[Value], size: int = 0) -> Value:
-        """The result of work on this body, or on `size` bytes of the answer."""
-        heavy = max(size, self._held) > HEAVY_SIZE
-        return await self._bodies.pacer.run(steps, self._tenant, heavy=heavy)
+        """The result of work on this body, or on `size` bytes of the answer. It pauses while
+        there is no room for what it has charged."""
+        while True:
+            heavy = max(size, self._size) > HEAVY_SIZE
+            run = self._bodies.pacer.run
+            found = await run(self._while_room(steps), self._tenant, heavy=heavy)
+            await self._find_room()
+            if found:
+                return found[0]
+
+    def _while_room(self, steps: Steps[Value]) -> Steps[list[Value]]:
+        """The result in a list, which is empty if the work must pause."""
+        try:
+            while self._room.take(self._size):
+                yield next(steps)
+        except StopIteration as end:
+            return [end.value]
+        return []
 
     def release(self) -> None:
         """The body is not needed any more."""
-        if self._held:
-            self._bodies.hold(self._tenant, self._held, 0)
-            self._held = 0
+        self._size = 0
+        self._room.release()
 
     async def discard(self) -> None:
         """Drops what is still on its way. If the connection were closed with unread data, it
         would be reset, and the client would lose the answer."""
-        size_max = LARGEST_COUNT_MAX * max(self._bodies.size_max, LARGEST_SIZE_MIN)
+        size_max = DISCARDED_COUNT * self._bodies.largest
         while self._has_more and not self._awaits_continue and self._received < size_max:
             try:
                 async with asyncio.timeout(LINGER_SECS):

@@ -14,11 +14,12 @@ KEY_HEADER = "X-API-Key"
 
 def caller_of(request: Request) -> Caller:
     """The client of a request. Credentials that cannot be an API key are those of a proxy, and are
-    ignored. The key is not checked yet: see `Body.admit`."""
+    ignored. `Authorization` takes precedence. The key is not checked yet: see
+    `Body.admit`."""
     client = request.client
     host, port = ("", 0) if client is None else (client.host, client.port)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     bearer = token.strip() if scheme.lower() == "bearer" else ""
-    key = request.headers.get(KEY_HEADER) or bearer
-    return Caller(key if 0 < len(key) <= KEY_LENGTH_MAX else None, address)
+    keys = (bearer, request.headers.get(KEY_HEADER, ""))
+    return Caller(next((key for key in keys if 0 < len(key) <= KEY_LENGTH_MAX), None), address)

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import h11
@@ -28,6 +29,20 @@ IDLE_SECS_MIN = 1.0
 # Data with more lines than these is parsed over several rounds of the loop, in pieces of this size.
 LINE_COUNT_MAX = 100
 PIECE_SIZE = 512
+# Where the `state` of the ASGI scope has the `Line` of its request.
+STATE_NAME = "taskq.line"
+
+
+class Line:
+    """What the application may do to the connection of a request. This base does nothing."""
+
+    @contextmanager
+    def held_up(self) -> Iterator[None]:
+        """The application does not read now. That does not count as the client's time."""
+        yield
+
+    def cut_off(self) -> None:
+        """Closes at once, in the middle of an answer."""
 
 
 class _Flow(FlowControl):
@@ -40,7 +55,7 @@ class _Flow(FlowControl):
             super().resume_reading()
 
 
-class HttpConnection(H11Protocol):
+class HttpConnection(H11Protocol, Line):
     """See the module. The attributes of the class are set by the port before the first connection.
     Calls that wait have a bound of their own, so their connections do not count."""
 
@@ -53,6 +68,25 @@ class HttpConnection(H11Protocol):
         super().__init__(*given, **named)
         self._arriving: asyncio.TimerHandle | None = None
         self._unread: asyncio.TimerHandle | None = None
+        self.app_state = {STATE_NAME: self}
+
+    @contextmanager
+    def held_up(self) -> Iterator[None]:
+        timer = self._arriving
+        if timer is None:
+            yield
+            return
+        timer.cancel()
+        left = timer.when() - self.loop.time()
+        try:
+            yield
+        finally:
+            if self._arriving is timer:
+                self._arriving = self.loop.call_later(left, self._too_slow)
+
+    def cut_off(self) -> None:
+        self.cycle.disconnected = True
+        self.transport.abort()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -127,6 +161,7 @@ class HttpConnection(H11Protocol):
         self._has_arrived()
         self.resume_writing()
         super().connection_lost(exc)
+        self.app_state = {}  # a cycle would keep the buffers until a collection
 
     def pause_writing(self) -> None:
         super().pause_writing()

@@ -23,6 +23,7 @@ from cryptography.fernet import Fernet, InvalidToken
 from starlette.requests import Request
 from starlette.responses import Response
 
+from cluster.gateway.answers import PATIENCE_SECS
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.http.body import body_of
@@ -30,9 +31,12 @@ from cluster.gateway.http.caller import KEY_LENGTH_MAX, caller_of
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.login_secrets import secret_of
 from taskq.errors import ErrorCode
+from taskq.limits import MIB
 
 # A working day. Then the key is asked for again.
 LIFE_SECS = 12 * 3600
+# A view or a search is made of many replies. It counts as this large until it is made.
+VIEW_SIZE = 8 * MIB
 
 
 class Sessions:
@@ -53,9 +57,13 @@ class Sessions:
         return caller_of(request)
 
     async def admit(self, request: Request) -> Caller:
-        """As `caller`, if the node still accepts the key. Raises as `Body.admit` does."""
+        """As `caller`, if the node still accepts the key, once there is room for the answer.
+        Raises as `Body.admit` and `Holding.wait` do."""
         caller = self.caller(request)
-        await body_of(request).admit(caller)
+        body = body_of(request)
+        await body.admit(caller)
+        if request.method != "POST":
+            await body.answer.room.wait(VIEW_SIZE, PATIENCE_SECS)
         return caller
 
     def caller(self, request: Request) -> Caller:

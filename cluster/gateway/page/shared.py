@@ -14,6 +14,8 @@ REST = 10
 # But no longer than this: it may only have waited for an election. Seconds.
 REST_SECS_MAX = 5.0
 COUNT_MAX = 300
+# A view of more bytes is shared only while it is being made.
+SIZE_MAX = 256 * 1024
 
 
 class _Answer:
@@ -50,7 +52,7 @@ class Shared:
     def _made(
         self, name: Hashable, answer: _Answer, began: float, value: asyncio.Future[Any]
     ) -> None:
-        if value.cancelled() or value.exception() is not None:
+        if value.cancelled() or value.exception() is not None or _is_large(value.result()):
             if self._answers.get(name) is answer:
                 del self._answers[name]
             return
@@ -60,3 +62,7 @@ class Shared:
     def forget(self) -> None:
         """Something was changed: what was known may be old."""
         self._answers.clear()
+
+
+def _is_large(value: Any) -> bool:
+    return isinstance(value, bytes) and len(value) > SIZE_MAX

@@ -21,6 +21,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from cluster.gateway.broker import GATEWAY, TIMEOUT_SECS, Broker, Caller
+from cluster.gateway.memory import Holding
 from taskq.commands import ClaimTask, QueryStatus, RegisterWorker
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.limits import (
@@ -86,7 +87,7 @@ class Claims:
         self._alike: dict[_Kind, OrderedDict[_Worker, None]] = {}
         self._by_connection: dict[Caller, _Worker] = {}
 
-    async def claim(self, caller: Caller, command: ClaimTask) -> Claimed:
+    async def claim(self, caller: Caller, command: ClaimTask, room: Holding) -> Claimed:
         """The answer to a claim, in which worker and numbers are put in."""
         host = caller.address.rpartition(":")[0]
         kind = _Kind(self._broker.key_of(caller), host, command.queues[0])
@@ -95,7 +96,7 @@ class Claims:
         command = worker.numbered(command)
         is_kept = True
         try:
-            reply = await self._claim(worker, command)
+            reply = await self._claim(worker, command, room)
         except asyncio.CancelledError:
             worker.abandon(command)
             raise
@@ -110,13 +111,13 @@ class Claims:
             worker.last_task = reply.tasks[-1].task_id, reply.tasks[-1].token
         return reply
 
-    async def _claim(self, worker: _Worker, command: ClaimTask) -> Claimed:
+    async def _claim(self, worker: _Worker, command: ClaimTask, room: Holding) -> Claimed:
         loop = asyncio.get_running_loop()
         if loop.time() - worker.registered_at >= RENEW_SECS:
             await self._register(worker)
         renewing = loop.create_task(self._renew(worker)) if command.wait_ms else None
         try:
-            reply: Claimed = await self._broker.call(worker.caller, command)
+            reply: Claimed = await self._broker.call(worker.caller, command, room=room)
             return reply
         finally:
             if renewing is not None:

@@ -6,6 +6,7 @@ The place is the cursor of `ListDead` as the node keeps it: the moment of death,
 from __future__ import annotations
 
 from cluster.gateway.broker import GATEWAY, Broker
+from cluster.gateway.memory import Holding
 from taskq.commands import ListDead
 from taskq.results import TaskPage, TaskView
 
@@ -38,17 +39,21 @@ async def end_of_dead(broker: Broker) -> bytes:
     return place_at(low)
 
 
-async def next_dead(broker: Broker, place: bytes) -> tuple[list[TaskView], bytes]:
+async def next_dead(
+    broker: Broker, place: bytes, room: Holding | None = None
+) -> tuple[list[TaskView], bytes]:
     """The next dead tasks behind a place, and the place behind them."""
-    page = await _ask(broker, place, PAGE_COUNT)
+    page = await _ask(broker, place, PAGE_COUNT, room)
     if page.tasks and page.after is None:
         # Only a full page says where it ends.
-        page = await _ask(broker, place, len(page.tasks))
+        count = len(page.tasks)
+        del page  # it is not held while the next one waits for room
+        page = await _ask(broker, place, count, room)
         if page.after is None:  # one was removed meanwhile
             return [], place
     return page.tasks, page.after or place
 
 
-async def _ask(broker: Broker, place: bytes, count: int) -> TaskPage:
-    page: TaskPage = await broker.call(GATEWAY, ListDead(None, place, count, stale=True))
+async def _ask(broker: Broker, place: bytes, count: int, room: Holding | None = None) -> TaskPage:
+    page: TaskPage = await broker.call(GATEWAY, ListDead(None, place, count, stale=True), room=room)
     return page

@@ -90,17 +90,6 @@ def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
     return document
 
 
-def content_size(reply: Any) -> int:
-    """The bytes of the payloads, results or values in a reply."""
-    size = 0
-    for name, kind in _special(reply.__class__):
-        if isinstance(kind, Content):
-            size += len(getattr(reply, name) or b"")
-        elif isinstance(kind, Record):
-            size += sum(map(content_size, getattr(reply, name)))
-    return size
-
-
 @cache
 def _special(shape: type) -> list[tuple[str, Kind]]:
     """The fields that are contents, records or terms."""

@@ -11,7 +11,7 @@ A stream ends when its key is revoked, or gets other rights.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import AbstractContextManager, aclosing
 
 import structlog
@@ -20,6 +20,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from cluster.gateway.broker import GATEWAY, Broker, Caller
+from cluster.gateway.http.answer import Answer
 from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.pacing import finish
@@ -31,6 +32,7 @@ from cluster.gateway.rest.documents import fields_by_name, reply_text
 from cluster.gateway.rest.requests import check_accept
 from taskq.commands import ListQueues, ListTasks
 from taskq.errors import ErrorCode, TaskqError
+from taskq.limits import MIB
 from taskq.results import QueueView, TaskView
 
 log = structlog.get_logger(__name__)
@@ -39,28 +41,41 @@ EVENT_STREAM = "text/event-stream"
 LOOK_SECS = 1.0
 # A comment is sent if nothing else was, so that proxies keep the connection.
 QUIET_SECS = 15.0
+# What may wait for one reader. Readers of the same queue share the bytes.
 EVENT_COUNT_MAX = 1000
+WAITING_SIZE_MAX = 8 * MIB
 _RETRY = b"retry: 1000\n\n"
 
 
 class _Reader:
     """One client: what it has yet to be sent. None ends the stream."""
 
-    def __init__(self, queue: str) -> None:
+    def __init__(self, queue: str, answer: Answer) -> None:
         self.queue = queue
-        self.events: asyncio.Queue[bytes | None] = asyncio.Queue(EVENT_COUNT_MAX)
+        self.answer = answer
+        self._events: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._size = 0
+        self._has_ended = False
 
     def put(self, event: bytes) -> None:
-        """Sends an event soon. If too many wait, the stream ends behind them."""
-        if self.events.qsize() < EVENT_COUNT_MAX - 1:
-            self.events.put_nowait(event)
-        else:
+        """Sends an event soon. If too much waits, the stream ends behind that."""
+        if self._events.qsize() >= EVENT_COUNT_MAX or self._size >= WAITING_SIZE_MAX:
             self.end()
+        if not self._has_ended:
+            self._events.put_nowait(event)
+            self._size += len(event)
+
+    async def get(self) -> bytes | None:
+        """The next event."""
+        event = await self._events.get()
+        self._size -= len(event or b"")
+        return event
 
     def end(self) -> None:
         """Ends the stream behind the events that wait."""
-        if not self.events.full():
-            self.events.put_nowait(None)
+        if not self._has_ended:
+            self._has_ended = True
+            self._events.put_nowait(None)
 
 
 class _Stream(StreamingResponse):
@@ -104,7 +119,7 @@ class Events:
         await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
-        events = self._while_valid(caller, rights, _Reader(queue), place)
+        events = self._while_valid(caller, rights, _Reader(queue, body_of(request).answer), place)
         return _Stream(events, self._broker.event_stream(caller))
 
     async def _while_valid(
@@ -130,15 +145,18 @@ class Events:
                 # An event without data is not shown to anybody, and its id counts all the same.
                 yield f"id: {joined.hex()}\n\n".encode()
             while place is not None and place < joined:
-                tasks, place = await next_dead(self._broker, place)
+                tasks, place = await next_dead(self._broker, place, reader.answer.room)
                 if not tasks:
                     break
                 for event in _dead(queue, tasks, place):
                     yield event
+                del tasks
+                reader.answer.release()
+            reader.answer.release()
             while not self._stopping.is_set():
                 try:
                     async with asyncio.timeout(QUIET_SECS):
-                        found = await reader.events.get()
+                        found = await reader.get()
                 except TimeoutError:
                     found = b":\n\n"
                 if found is None:
@@ -222,12 +240,11 @@ def _place_of(request: Request) -> bytes | None:
     return place
 
 
-def _dead(queue: str, tasks: list[TaskView], place: bytes) -> list[bytes]:
+def _dead(queue: str, tasks: list[TaskView], place: bytes) -> Iterator[bytes]:
     """Events for those of the queue. The last has the place, from which all were seen."""
     own = [task for task in tasks if task.queue == queue]
-    return [
-        _event("dead", task, place_for(task, place) if task is own[-1] else None) for task in own
-    ]
+    for task in own:
+        yield _event("dead", task, place_for(task, place) if task is own[-1] else None)
 
 
 def _event(kind: str, view: QueueView | TaskView, place: bytes | None = None) -> bytes:

@@ -123,7 +123,9 @@ async def read_object(request: Request, contents: frozenset[str] = frozenset()) 
     except TooLarge as error:
         raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"the body: {error}") from None
     except ValueError as error:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, f"the body: {error}") from None
+        # For an integer of thousands of digits, Python has advice that is of no use to a client.
+        why = "a number is too long" if "int_max_str_digits" in str(error) else error
+        raise Problem(400, ErrorCode.INVALID_REQUEST, f"the body: {why}") from None
     if not isinstance(value, dict | None):
         raise Problem(400, ErrorCode.INVALID_REQUEST, "the body must be an object")
     return value or {}

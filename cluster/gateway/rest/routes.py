@@ -17,6 +17,7 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
+from cluster.gateway.answers import WEIGHT
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.body import body_of
@@ -31,7 +32,6 @@ from cluster.gateway.rest.description.try_page import TRY_HEADERS, TRY_PAGE
 from cluster.gateway.rest.documents import (
     answers_text,
     command_of,
-    content_size,
     fields_by_name,
     only_answer,
     read_command,
@@ -185,7 +185,7 @@ class _Answers:
         async def answer() -> Response:
             nonlocal reply
             try:
-                reply = await claim(caller, command)
+                reply = await claim(caller, command, room=body_of(request).answer.room)
             except OutcomeUnknown:
                 await self._refuse_if_revoked(caller)
                 raise
@@ -206,7 +206,7 @@ class _Answers:
             await self._broker.call(caller, Ping(), _PING_SECS)
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
-        call = self._broker.call(caller, command)
+        call = self._broker.call(caller, command, room=body_of(request).answer.room)
         if getattr(command, "wait_ms", 0):
             return await _unless_gone(request, call)
         return await call
@@ -250,7 +250,8 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
     if type(reply) is BatchReply:
         text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
         return Response(text, media_type=JSON_TYPE)
-    text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), content_size(reply))
+    size = body.answer.room.size // WEIGHT
+    text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), size)
     if route.method == "GET" and getattr(reply, "after", None) is not None:
         query = [pair for pair in request.query_params.multi_items() if pair[0] != "after"]
         query.append(("after", converted(reply, REST)["after"]))

@@ -10,8 +10,10 @@ import pytest
 
 from cluster.gateway import links as module
 from cluster.gateway.broker import GATEWAY, Broker, Caller
+from cluster.gateway.memory import Memory
 from taskq.commands import ClaimTask, GetStats, Nack, PauseQueue
-from taskq.errors import Unavailable
+from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
+from taskq.messages.flow import PauseRun
 from taskq.results import Claimed, ClaimedTask
 
 
@@ -121,3 +123,44 @@ async def test_tasks_for_a_client_that_has_gone_are_released_unless_it_asks_agai
     assert links[0].commands[1:] == [CLAIM if is_repeated else Nack(b"t" * 16, 7)]
     broker.stop()
     await asyncio.gather(gone, *again, return_exceptions=True)
+
+
+@pytest.mark.parametrize("is_patient", [False, True])
+async def test_a_claim_without_room_is_repeated_or_its_tasks_are_released(
+    links: list[FakeLink], is_patient: bool
+) -> None:
+    broker, memory = Broker(socket.socket(), auth_enabled=True), Memory("answers", 0, 0)
+    other, room = memory.holding("", None), memory.holding("", None)
+    other.take(1)
+    claim = asyncio.create_task(broker.call(Caller("a", "h:1"), CLAIM, room=room))
+    await settle()
+    links[0].calls[0].set_result(GRANTED)
+    await settle()
+    (other.release if is_patient else claim.cancel)()
+    await settle()
+    assert links[0].commands[1:] == [CLAIM if is_patient else Nack(b"t" * 16, 7)]
+    links[0].calls[1].set_result(GRANTED)
+    await asyncio.wait([claim])
+    assert not is_patient or claim.result() == GRANTED
+    broker.stop()
+
+
+async def test_a_task_waits_also_if_its_key_may_not_close_the_limit(links: list[FakeLink]) -> None:
+    broker = Broker(socket.socket(), auth_enabled=True)
+    pause = await started(broker, Caller("a", "h:1"), PauseRun(b"t" * 16, 7, "shared", 900))
+    links[0].calls[0].set_exception(PermissionDenied(ErrorCode.PERMISSION_DENIED, "no"))
+    await settle()
+    assert links[0].commands[1:] == [Nack(b"t" * 16, 7, 900)]
+    links[0].calls[1].set_result("released")
+    assert await pause == "released"
+    broker.stop()
+
+
+async def test_errors_name_no_address_that_does_not_exist() -> None:
+    channel, other = socket.socketpair()
+    other.close()
+    broker = Broker(channel, auth_enabled=True)
+    with channel, pytest.raises(TaskqError, match="this node") as caught:
+        await broker.call(Caller("a", "h:1"), GetStats(), 0.1)
+    assert "127.0.0.1" not in str(caught.value)
+    broker.stop()

@@ -293,6 +293,43 @@ def test_a_short_lease_is_kept_also_after_a_refused_result(pb: ModuleType, stub:
     _refused_then_failed(pb, stub, "short", 2.5)
 
 
+@pytest.mark.slow
+def test_the_lease_expires_if_a_refusal_is_ignored(pb: ModuleType, stub: Any) -> None:
+    asked = pb.QueryStatusRequest(
+        task_id=stub.SubmitTask(pb.SubmitTaskRequest(queue="ignored")).task_id
+    )
+    worker = Worker(pb, stub, "ignored", lease_ms=1500)
+    worker.hear("begun")
+    worker.say(credits=1)
+    worker.complete(worker.hear("task"), bytes(MIB + 1))
+    assert worker.hear("answer").refusal.code == "RESULT_TOO_LARGE"
+    assert worker.hear("stop").lost
+    until(lambda: stub.QueryStatus(asked).lease_expiries == 1, "the lease has expired")
+    worker.leave()
+
+
+def test_more_large_replies_than_there_is_room_for(pb: ModuleType, stub: Any) -> None:
+    stub.SetKey(pb.SetKeyRequest(map="large", key=b"k", value=bytes(1_000_000)))
+    calls = [stub.ListKeys.future(pb.ListKeysRequest(map="large"), timeout=20) for _ in range(50)]
+    assert {len(call.result().pairs[0].value) for call in calls} == {1_000_000}
+
+
+@pytest.mark.slow
+def test_a_client_may_ping_often(node: tuple[NodeProcess, grpc.Channel]) -> None:
+    host, _, port = node[0].served["grpc"].rpartition(":")
+    ping, pong = (bytes([0, 0, 8, 6, flag]) + bytes(4) + b"keepaliv" for flag in (0, 1))
+    with socket.create_connection((host, int(port)), 10) as client:
+        client.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4]) + bytes(5))
+        heard = b""
+        for count in range(1, 7):
+            time.sleep(0.7)
+            client.sendall(ping)
+            while heard.count(pong) < count:
+                heard += (part := client.recv(4096))
+                assert part
+        assert b"too_many_pings" not in heard
+
+
 def _refused_then_failed(pb: ModuleType, stub: Any, queue: str, secs: float) -> None:
     task_id = stub.SubmitTask(pb.SubmitTaskRequest(queue=queue, max_retries=0)).task_id
     worker = Worker(pb, stub, queue, lease_ms=1500 if secs else 30_000)

@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx
 import pytest
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
@@ -93,31 +93,74 @@ async def test_bodies_that_are_refused() -> None:
         assert answer.status_code == status
 
 
-async def test_a_tenant_leaves_room_for_others() -> None:
-    client, begun, go_on = port(), asyncio.Semaphore(0), asyncio.Event()
+@pytest.mark.parametrize(
+    ("bearer", "other", "status"),
+    [("a", "wrong", 200), ("wrong", "a", 401), ("a", "x" * 600, 200), ("x" * 600, "a", 200)],
+    ids=["valid", "wrong", "beside a long token", "a long token"],
+)
+async def test_authorization_takes_precedence(bearer: str, other: str, status: int) -> None:
+    sent = {"Authorization": f"Bearer {bearer}", "X-API-Key": other}
+    assert (await port().post("/x", headers=sent)).status_code == status
 
-    async def slowly() -> AsyncIterator[bytes]:
-        begun.release()
-        await go_on.wait()
-        yield b"{}"
 
-    async def hold(key: str) -> asyncio.Task[httpx.Response]:
+async def test_a_long_number_is_refused_in_plain_words() -> None:
+    for rest in ("", " " * 10_000):
+        answer = await port().post("/x", content=f'{{"a":{"1" * 5000}}}{rest}')
+        assert answer.json()["detail"] == "the body: a number is too long"
+
+
+class Uploads:
+    """Bodies of the largest size that stop on their way."""
+
+    def __init__(self) -> None:
+        self.client, self.go_on = port(), asyncio.Event()
+        self.tasks: list[asyncio.Task[httpx.Response]] = []
+
+    async def begin(self, key: str, size: int) -> None:
+        begun = asyncio.Event()
+
+        async def parts() -> AsyncIterator[bytes]:
+            yield b'"'.ljust(size, b"x")
+            begun.set()
+            await self.go_on.wait()
+            raise ClientDisconnect
+
         sent = {"X-API-Key": key, "Content-Length": str(LARGEST_SIZE_MIN)}
-        task = asyncio.create_task(client.post("/x", content=slowly(), headers=sent))
-        await begun.acquire()
-        return task
+        post = self.client.post("/x", content=parts(), headers=sent)
+        self.tasks.append(asyncio.create_task(post))
+        await begun.wait()
 
-    async def status(key: str, data: bytes = b"{}" + b" " * 50_000) -> int:
-        return (await client.post("/x", content=data, headers={"X-API-Key": key})).status_code
+    async def status(self, key: str, data: bytes = b"{}" + b" " * 50_000, **more: str) -> int:
+        sent = {"X-API-Key": key, **{name.replace("_", "-"): more[name] for name in more}}
+        return (await self.client.post("/x", content=data, headers=sent)).status_code
 
-    held = [await hold("a"), await hold("a")]
-    assert (await status("a"), await status("b")) == (429, 200)
-    held += [await hold("b"), await hold("b")]
-    assert (await status("c"), await status("c", b"{}")) == (429, 200)
-    assert await status("c", b'{"a":[' + b"{}," * 2000 + b"1]}") == 429  # short, but many values
-    go_on.set()
-    await asyncio.gather(*held)
-    assert await status("a") == 200
+    async def end(self) -> None:
+        self.go_on.set()
+        await asyncio.gather(*self.tasks, return_exceptions=True)
+
+
+async def test_announced_bytes_take_no_room() -> None:
+    uploads = Uploads()
+    for key in "aabb" * 3:
+        await uploads.begin(key, 20_000)
+    assert await uploads.status("a") == 200
+    await uploads.end()
+
+
+async def test_a_body_waits_only_for_those_of_its_own_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    uploads = Uploads()
+    for key in "abab":
+        await uploads.begin(key, LARGEST_SIZE_MIN)
+    waiting = asyncio.create_task(uploads.status("a"))
+    await asyncio.sleep(0)
+    assert (await uploads.status("c"), await uploads.status("a", b"{}")) == (200, 200)
+    monkeypatch.setattr("cluster.gateway.http.body.PATIENCE_SECS", 0)
+    assert await uploads.status("b") == 429
+    assert await uploads.status("b", b'{"a":[' + b"{}," * 2000 + b"1]}") == 429  # many values
+    assert await uploads.status("b", gzip.compress(b" " * 99_000), Content_Encoding="gzip") == 429
+    assert not waiting.done()
+    await uploads.end()
+    assert await waiting == 200
 
 
 @pytest.mark.parametrize(
