@@ -26,6 +26,7 @@ PROGRAM = f"""
 import inspect
 import taskq
 from click.testing import CliRunner
+from cluster.gateway.http.pacing import finish
 from cluster.gateway.rest.submits import read_task
 from cluster.gateway.rest.terms import TERM_SCHEMAS, shown_terms
 from taskq.app.reference import render
@@ -61,7 +62,7 @@ with Broker() as broker:
     assert [one.status().terms for one in handles] == [{{"labels": "a,b"}}] * 7
     app.close()
 
-assert read_task({{"labels": ["a", "b"]}}, "q", None).terms == {{"labels": "a,b"}}
+assert finish(read_task({{"labels": ["a", "b"]}}, "q", None)).terms == {{"labels": "a,b"}}
 assert shown_terms({{"labels": "a,b"}}) == {{"labels": ["a", "b"]}} and "labels" in TERM_SCHEMAS
 assert "| `labels` | Words to find the task by. |" in render()
 assert "labels" in inspect.signature(taskq.App.task).parameters
