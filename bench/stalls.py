@@ -27,7 +27,7 @@ from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import QUESTIONS
-from taskq.messages import flow, maps, schedules
+from taskq.messages import actions, flow, maps, schedules, search
 from taskq.results import TaskState
 
 BATCH_COUNT = 1_000
@@ -162,6 +162,8 @@ def questions(task_id: bytes) -> list[Any]:
         *(flow.ListLimits(), flow.ListLanes(), flow.ListBlocks()),
         *(maps.ListMaps(), maps.ListKeys("cache"), maps.GetKeys("cache", ["key"])),
         *(schedules.ListSchedules(), schedules.GetSchedule("tick")),
+        *(search.SearchTasks(limit=most), search.SearchTasks(text="absent")),
+        *(search.CountTasks(error="OSError"), actions.ListTaskNames(limit=most)),
     ]
     assert set(map(type, found)) == QUESTIONS.keys(), "a question is missing"
     return found
