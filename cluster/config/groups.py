@@ -264,6 +264,13 @@ class Api(Group):
     max_waiting_calls_per_key: Whole = count(
         1000, "Maximum number of waiting calls of one API key, if auth.enabled is true.", 1, 40_000
     )
+    pacing_factor: Whole = count(
+        40,
+        "While another tenant is active, a request above 256 KiB is followed by a pause of so many"
+        " times its duration. 0 turns these pauses off.",
+        0,
+        100,
+    )
     header_size_max: Size = size(
         32 * KIB, "Maximum size of the headers of an HTTP request.", KIB, MIB
     )

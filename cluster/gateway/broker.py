@@ -65,7 +65,7 @@ class Broker:
         self._claiming: Counter[_ClaimName] = Counter()  # claims whose clients are there
         self._releasing: dict[_ClaimName, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._large = LargeCommands()
+        self._large = LargeCommands(bounds.pacing_factor)
         self._tenants: dict[str | None, str] = {}  # by key, as the node last said
         self.refused_count = 0  # waiting calls for which there was no place
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
-from taskq.commands import SubmitTasks, TaskResults
+from taskq.commands import SubmitTasks, TaskResult, TaskResults
 from taskq.errors import OutcomeUnknown, Refusal, RequestRefused, TaskqError
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue
@@ -24,14 +24,15 @@ Send = Callable[[Any], Awaitable[Any]]
 
 # A command above this size is large. A piece has at most this size, or one member.
 PIECE_SIZE = 256 * KIB
-# The rest after a large command is so many times as long as the command took, up to a maximum.
-REST_FACTOR = 19
+# The longest rest after one large command.
 REST_SECS_MAX = 2.0
-# A command rests no longer than this in all, so that it keeps its deadline and its leases.
-PATIENCE_SECS = 10.0
+# A command rests no longer than this in all, so that it keeps its deadline. Results wait half as
+# long, because their leases run out.
+PATIENCE_SECS = 20.0
 # A tenant counts as active for so long after a request. If it were short, one that sends a request
 # now and then would meet the node in the middle of a flood each time.
 ACTIVE_SECS = 30.0
+_RESULTS = (TaskResult, TaskResults)
 
 
 class Activity:
@@ -56,7 +57,8 @@ class Activity:
 class _Turn:
     """One tenant's large commands go one at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, factor: int) -> None:
+        self._factor = factor
         self._lock = asyncio.Lock()
         self._rests_until = 0.0
 
@@ -71,7 +73,7 @@ class _Turn:
             began = monotonic()
             reply = await send(command)
             ended = monotonic()
-            self._rests_until = ended + min(REST_FACTOR * (ended - began), REST_SECS_MAX)
+            self._rests_until = ended + min(self._factor * (ended - began), REST_SECS_MAX)
             return reply
         finally:
             if has_lock:
@@ -79,11 +81,11 @@ class _Turn:
 
 
 class LargeCommands:
-    """See the module."""
+    """See the module. `factor`: a rest is so many times as long as the command took."""
 
-    def __init__(self) -> None:
+    def __init__(self, factor: int) -> None:
         self.activity = Activity()
-        self._turns: defaultdict[str, _Turn] = defaultdict(_Turn)
+        self._turns: defaultdict[str, _Turn] = defaultdict(lambda: _Turn(factor))
 
     def concerns(self, tenant: str, command: Any) -> bool:
         """Whether the command is to go through `send`."""
@@ -91,7 +93,8 @@ class LargeCommands:
 
     async def send(self, tenant: str, command: Any, send: Send) -> Any:
         """The reply to the whole command. Raises what `send` raises."""
-        turn, latest = self._turns[tenant], monotonic() + PATIENCE_SECS
+        patience = PATIENCE_SECS / 2 if type(command) in _RESULTS else PATIENCE_SECS
+        turn, latest = self._turns[tenant], monotonic() + patience
         if not _is_divisible(command):
             return await turn.send(send, command, latest, rests=True)
         answers: list[Any] = []

@@ -242,6 +242,7 @@ def bounds_of(config: Config) -> Bounds:
     return Bounds(
         waiting_count_max=config.api.max_waiting_calls,
         waiting_per_key_max=config.api.max_waiting_calls_per_key,
+        pacing_factor=config.api.pacing_factor,
         request_count_max=config.broker.max_requests_in_flight,
         connection_count_max=config.broker.max_connections,
     )

@@ -17,6 +17,7 @@ class Bounds(BaseModel):
 
     waiting_count_max: int = Api().max_waiting_calls
     waiting_per_key_max: int = Api().max_waiting_calls_per_key
+    pacing_factor: int = Api().pacing_factor
     request_count_max: int = Broker().max_requests_in_flight
     connection_count_max: int = Broker().max_connections
 

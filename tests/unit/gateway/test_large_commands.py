@@ -17,9 +17,8 @@ BATCH = SubmitTasks([SubmitTask(None, "q", str(n), bytes(size)) for n, size in e
 
 @pytest.fixture
 def large(monkeypatch):
-    monkeypatch.setattr(module, "REST_FACTOR", 0)
     monkeypatch.setattr(module, "ACTIVE_SECS", 1_000)
-    made = LargeCommands()
+    made = LargeCommands(0)
     made.activity.note("quiet")
     made.activity.note("noisy")
     return made
@@ -39,7 +38,7 @@ class Node:
 def test_only_large_commands_beside_another_tenant_are_concerned(large):
     assert large.concerns("noisy", BATCH)
     assert not large.concerns("noisy", SubmitTasks(BATCH.tasks[1:3]))
-    alone = LargeCommands()
+    alone = LargeCommands(0)
     alone.activity.note("noisy")
     assert not alone.concerns("noisy", BATCH)
 
