@@ -157,6 +157,9 @@ api:
   # Maximum number of waiting calls of one API key, if auth.enabled is true. Allowed: an
   # integer from 1 to 40000.
   #max_waiting_calls_per_key: 1000
+  # While another tenant is active, a request above 256 KiB is followed by a pause of so
+  # many times its duration. 0 turns these pauses off. Allowed: an integer from 0 to 100.
+  #pacing_factor: 40
   # Maximum size of the headers of an HTTP request. Allowed: a size from 1KiB to 1MiB, such
   # as 1048576 or 1MiB.
   #header_size_max: 32KiB

@@ -4,12 +4,16 @@ import asyncio
 
 import pytest
 
+from cluster.config import Config
+from cluster.config.groups import Api
 from cluster.gateway import large_commands as module
 from cluster.gateway.large_commands import PIECE_SIZE, LargeCommands
+from cluster.gateway.process import bounds_of
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import BatchReply
+from tests.integration.config.tested_keys import acts
 
 SIZES = (2 * PIECE_SIZE, 10, PIECE_SIZE // 2, PIECE_SIZE // 2, 10)
 BATCH = SubmitTasks([SubmitTask(None, "q", str(n), bytes(size)) for n, size in enumerate(SIZES)])
@@ -78,3 +82,23 @@ async def test_a_tenant_waits_for_its_own_large_commands_and_not_for_ever(large,
     assert not node.pieces
     first.cancel()
     assert len((await second).answers) == 5
+
+
+@acts("api.pacing_factor")
+@pytest.mark.parametrize("factor", [0, 7])
+async def test_a_rest_is_as_long_as_the_setting_says(factor, monkeypatch):
+    now, node = [0.0], Node()
+
+    async def pass_time(secs):
+        now[0] += max(secs, 0)
+
+    async def slow(command):
+        await pass_time(0.01)
+        return await node(command)
+
+    monkeypatch.setattr(module, "monotonic", lambda: now[0])
+    monkeypatch.setattr(module.asyncio, "sleep", pass_time)
+    large = LargeCommands(bounds_of(Config(api=Api(pacing_factor=factor))).pacing_factor)
+    large.activity.note("quiet")
+    await large.send("noisy", BATCH, slow)
+    assert now[0] == pytest.approx(0.01 * (3 + 2 * factor))
