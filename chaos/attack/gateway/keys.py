@@ -138,7 +138,7 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
     """A valid body for each action of the page."""
     named, of_queue, of_task = {"name": queue}, {"queue": queue}, {"task": task_id}
     bodies = {
-        "tasks": {"action": "delete", "task_ids": [task_id]},
+        "tasks": {"action": "delete", "task_ids": [task_id], "state": "dead", "as_of": 1},
         "stop_worker": {"worker_id": worker_id},
         **dict.fromkeys(("pause", "resume"), of_queue),
         **dict.fromkeys(("cancel", "redrive", "delete"), of_task),
