@@ -27,7 +27,8 @@ def _secret_of_hash(key_hash: str) -> bytes:
 def new_file() -> int:
     """The descriptor of an empty file for them."""
     if hasattr(os, "memfd_create"):  # a container may have no folder that can be written
-        return os.memfd_create("taskq-logins")
+        descriptor: int = os.memfd_create("taskq-logins")
+        return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
 
