@@ -14,12 +14,12 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from cluster.gateway.answers import fitting_reply
-from cluster.gateway.large_commands import LargeCommands
+from cluster.gateway.bounds.answers import fitting_reply
+from cluster.gateway.bounds.large_commands import LargeCommands
+from cluster.gateway.bounds.memory import Holding
+from cluster.gateway.bounds.waiting import Room
 from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
-from cluster.gateway.memory import Holding
 from cluster.gateway.settings import Bounds
-from cluster.gateway.waiting import Room
 from taskq.client.network.link import Link, Listener
 from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
@@ -83,7 +83,7 @@ class Broker:
         may wait. Raises what `taskq.Client` does: a subclass of RequestRefused, ConnectionFailed or
         OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place.
 
-        A large reply is counted in `room`, and waits for it: see `answers.py`."""
+        A large reply is counted in `room`, and waits for it: see `bounds/answers.py`."""
         tenant = self._tenants.get(caller.key)
         # The gateway sends these two by itself, also for a client that only waits.
         if tenant is not None and type(command) not in (Ping, RegisterWorker):

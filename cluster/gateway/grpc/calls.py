@@ -8,7 +8,8 @@ from typing import Any
 
 import grpc
 
-from cluster.gateway.answers import answer_memory
+from cluster.gateway.bounds.answers import answer_memory
+from cluster.gateway.bounds.memory import Holding
 from cluster.gateway.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of, message_of
@@ -18,7 +19,6 @@ from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
 from cluster.gateway.grpc.statuses import Context, node_stops, served
 from cluster.gateway.ids import with_ids
-from cluster.gateway.memory import Holding
 from taskq.commands import ClaimTask
 from taskq.errors import OutcomeUnknown
 from taskq.limits import KIB

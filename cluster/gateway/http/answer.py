@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from starlette.types import Message, Send
 
+from cluster.gateway.bounds.memory import Holding, Memory
 from cluster.gateway.http.connection import Line
-from cluster.gateway.memory import Holding, Memory
 from taskq.limits import KIB
 
 # A connection copies what it cannot send at once, so it gets no more than this at a time.

@@ -15,14 +15,14 @@ from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import Message, Receive
 
-from cluster.gateway.answers import answer_memory
+from cluster.gateway.bounds.answers import answer_memory
+from cluster.gateway.bounds.memory import Memory
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.answer import Answer
 from cluster.gateway.http.connection import Line
 from cluster.gateway.http.pacing import Pacer, Steps, Value
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.keys import KeyCheck, Rights
-from cluster.gateway.memory import Memory
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
 

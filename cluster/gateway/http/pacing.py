@@ -13,7 +13,7 @@ from collections.abc import Generator
 from time import monotonic
 from typing import TypeVar
 
-from cluster.gateway.large_commands import Activity
+from cluster.gateway.bounds.large_commands import Activity
 
 Value = TypeVar("Value")
 Steps = Generator[None, None, Value]

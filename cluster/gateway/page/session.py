@@ -23,7 +23,7 @@ from cryptography.fernet import Fernet, InvalidToken
 from starlette.requests import Request
 from starlette.responses import Response
 
-from cluster.gateway.answers import PATIENCE_SECS
+from cluster.gateway.bounds.answers import PATIENCE_SECS
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.http.body import body_of

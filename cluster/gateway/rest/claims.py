@@ -20,8 +20,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
+from cluster.gateway.bounds.memory import Holding
 from cluster.gateway.broker import GATEWAY, TIMEOUT_SECS, Broker, Caller
-from cluster.gateway.memory import Holding
 from taskq.commands import ClaimTask, QueryStatus, RegisterWorker
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.limits import (

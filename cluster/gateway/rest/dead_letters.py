@@ -5,8 +5,8 @@ The place is the cursor of `ListDead` as the node keeps it: the moment of death,
 
 from __future__ import annotations
 
+from cluster.gateway.bounds.memory import Holding
 from cluster.gateway.broker import GATEWAY, Broker
-from cluster.gateway.memory import Holding
 from taskq.commands import ListDead
 from taskq.results import TaskPage, TaskView
 

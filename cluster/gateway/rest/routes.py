@@ -17,7 +17,7 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from cluster.gateway.answers import WEIGHT
+from cluster.gateway.bounds.answers import WEIGHT
 from cluster.gateway.broker import Caller
 from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.body import body_of

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from cluster.gateway import links as module
+from cluster.gateway.bounds.memory import Memory
 from cluster.gateway.broker import GATEWAY, Broker, Caller
-from cluster.gateway.memory import Memory
 from taskq.commands import ClaimTask, GetStats, Nack, PauseQueue
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun

@@ -6,8 +6,8 @@ import pytest
 
 from cluster.config import Config
 from cluster.config.groups import Api
-from cluster.gateway import large_commands as module
-from cluster.gateway.large_commands import PIECE_SIZE, LargeCommands
+from cluster.gateway.bounds import large_commands as module
+from cluster.gateway.bounds.large_commands import PIECE_SIZE, LargeCommands
 from cluster.gateway.process import bounds_of
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown

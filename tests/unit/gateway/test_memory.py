@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from cluster.gateway.answers import PAGE_SIZE_MAX, answer_memory, fitting_reply
+from cluster.gateway.bounds.answers import PAGE_SIZE_MAX, answer_memory, fitting_reply
+from cluster.gateway.bounds.memory import Memory
 from cluster.gateway.http import answer as answer_module
 from cluster.gateway.http.answer import PIECE_SIZE, Answer
 from cluster.gateway.http.connection import Line
-from cluster.gateway.memory import Memory
 from cluster.gateway.page.shared import SIZE_MAX, Shared
 from taskq.limits import MIB
 from taskq.messages.maps import ListKeys

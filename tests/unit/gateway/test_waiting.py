@@ -1,6 +1,6 @@
 """The bounds of waiting calls."""
 
-from cluster.gateway.waiting import FEW, Room
+from cluster.gateway.bounds.waiting import FEW, Room
 
 
 def fill(room, key):

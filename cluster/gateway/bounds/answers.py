@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from cluster.gateway.large_commands import size_of
-from cluster.gateway.memory import Holding, Memory
+from cluster.gateway.bounds.large_commands import size_of
+from cluster.gateway.bounds.memory import Holding, Memory
 from taskq.commands import ClaimTask
 from taskq.limits import KIB, MIB
 from taskq.registry import MESSAGE_OF, Sort
