@@ -183,6 +183,7 @@ def test_sigterm_lets_running_tasks_end_and_gives_the_others_back(shop: Shop) ->
         handle.cancel()
 
 
+@pytest.mark.slow
 def test_a_second_signal_is_quick(shop: Shop) -> None:
     worker = shop.work("--concurrency=1")
     handle = shop.module.nap.submit(60)

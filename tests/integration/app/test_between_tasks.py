@@ -117,6 +117,7 @@ def test_a_wait_that_can_never_end_is_an_error(lab: Lab, executor: str, task: st
 
 
 @pytest.mark.parametrize("executor", EXECUTORS)
+@pytest.mark.slow
 def test_a_wait_with_a_free_slot_is_none(lab: Lab, executor: str) -> None:
     work(lab, executor, concurrency=2)
     assert lab.result("state.whole") == 3

@@ -46,6 +46,7 @@ def failure(handle: taskq.Handle) -> str:
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
+@pytest.mark.slow
 def test_one_worker_with_everything(lab: Lab, broker: Broker, executor: str) -> None:
     worker = lab.work("hooked:app", "--executor", executor, "--concurrency", "1")
     for kind in KINDS:

@@ -226,6 +226,7 @@ def test_a_reader_that_goes_away_ends_a_command_without_a_word(
     assert (done.returncode, done.stderr.strip()) == (0, "")
 
 
+@pytest.mark.slow
 def test_output_that_cannot_be_written(cluster: Cluster) -> None:
     script = f"{sys.executable} -P -m taskq.cli completion bash"  # it always has an output
     for where, code, text in ((">/dev/full", 1, "No space left on device.\n"), (">&-", 0, "")):

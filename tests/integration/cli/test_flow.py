@@ -163,12 +163,14 @@ def test_worker_that_cannot_load_its_function(work: Any, function: str, text: st
     assert "Traceback" not in failed.stderr
 
 
+@pytest.mark.slow
 def test_worker_without_a_cluster_gives_up(work: Any) -> None:
     work.environment["TASKQ_URL"] = "taskq://127.0.0.1:1"
     lost = work.run("worker", "work:add", "--queue", "q", "--max-inactivity", "1s", code=3)
     assert "max_inactivity" in lost.stderr
 
 
+@pytest.mark.slow
 def test_second_signal_gives_running_tasks_back(work: Any, queue: str, until: Any) -> None:
     worker = start_worker(work, "sleep", queue, "--concurrency", "1")
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()

@@ -33,6 +33,7 @@ def signal_group(process: Any, number: int) -> None:
     os.killpg(process.pid, number)
 
 
+@pytest.mark.slow
 def test_demo_counts_as_a_direct_count_does(shell: Any) -> None:
     done = shell.run("demo", "--json", "--files", "150", timeout=55)
     document = check("demo", json.loads(done.stdout))

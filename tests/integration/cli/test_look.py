@@ -77,6 +77,7 @@ def what_is_drawn(terminal: int) -> str:
         return ""
 
 
+@pytest.mark.slow
 def test_top_draws_on_a_terminal_until_ctrl_c(work: Any, queue: str) -> None:
     work.run("submit", queue)
     ours, theirs = pty.openpty()

@@ -96,6 +96,7 @@ def test_what_makes_no_sense_is_refused(site: Site) -> None:
     assert "NOT_FOUND" in unknown.json()["detail"]
 
 
+@pytest.mark.slow
 def test_without_a_broker_it_is_503_until_there_is_one(site: Site) -> None:
     path = site.submit(91)
     site.up.stop()
@@ -110,12 +111,14 @@ def test_without_a_broker_it_is_503_until_there_is_one(site: Site) -> None:
     assert (answer.status_code, answer.json()["factors"]) == (200, [7, 13])
 
 
+@pytest.mark.slow
 def test_a_submit_without_an_answer_is_504_and_can_be_repeated(site: Site) -> None:
     key = str(uuid4())
 
     def post(**headers: str) -> httpx.Response:
         return site.http.post("/factorings", json={"number": 143}, headers=headers)
 
+    assert post().status_code == 202  # the server has its connection
     with taskq.Client(site.url) as client:
         before = client.stats().totals["submitted"]
         (node,) = site.up.nodes()

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import urlencode
 
 import httpx
 import pytest
@@ -218,9 +219,9 @@ def test_every_name_can_be_addressed(client: httpx.Client) -> None:
     for key in keys:
         client.put("/v1/maps/-/key?map=..", json={"key": key, "value": key})
     for key in keys:
-        query = {"map": "..", "key": key}
-        assert client.get("/v1/maps/-/key", params=query).json()["value"] == key
-        assert client.delete("/v1/maps/-/key", params=query).json()["changed"]
+        query = urlencode({"map": "..", "key": key})  # httpx 0.27 would send "%2F" as it is
+        assert client.get(f"/v1/maps/-/key?{query}").json()["value"] == key
+        assert client.delete(f"/v1/maps/-/key?{query}").json()["changed"]
     for body in ({"value": 1}, {"key": "", "value": 1}):
         assert client.put("/v1/maps/m/key", json=body).status_code == 400
     assert client.delete("/v1/maps/m%2Fkeys%2Fk").status_code == 400

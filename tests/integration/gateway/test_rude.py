@@ -106,6 +106,7 @@ def test_silent_connections_give_their_places_back(
         one.close()
 
 
+@pytest.mark.slow
 def test_memory_stays_capped(served: tuple[NodeProcess, httpx.Client]) -> None:
     node, client = served
     gateway = gateway_of(node)
@@ -128,6 +129,7 @@ def test_memory_stays_capped(served: tuple[NodeProcess, httpx.Client]) -> None:
     until(lambda: client.get("/v1/stats").status_code == 200, "it serves")
 
 
+@pytest.mark.slow
 def test_answers_that_nobody_reads_end(served: tuple[NodeProcess, httpx.Client]) -> None:
     node, client = served
     tasks = [{"headers": {"a": "b" * 1000}}] * 1000

@@ -36,6 +36,7 @@ async def test_every_acknowledged_request_outlives_many_kills(tmp_path: Path) ->
     assert run.history.final.states["completed"] > 10 * KILLS
 
 
+@pytest.mark.slow
 async def test_a_node_that_acknowledges_before_its_disk_has_it_is_found_out(tmp_path: Path) -> None:
     """The experiment can fail: durability `interval` is such a node, by its own words."""
     settings = {"persistence.durability": "interval", "persistence.wal_sync_interval_ms": 10_000}

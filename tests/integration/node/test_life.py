@@ -55,6 +55,7 @@ def test_a_node_does_not_load_what_only_terminals_need() -> None:
     assert not {"rich.console", "pygments"} & set(imported)
 
 
+@pytest.mark.slow
 async def test_a_taken_port_is_named_with_its_setting(filled: Filled) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))

@@ -199,6 +199,7 @@ def test_keys_and_certificates_are_those_of_the_node(
         assert caught.value.code() is StatusCode.UNAVAILABLE
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_says_so_and_keeps_nothing(
     generated: tuple[ModuleType, ModuleType], tmp_path: Path
 ) -> None:
@@ -376,6 +377,7 @@ def test_a_claim_whose_client_hangs_up_takes_nothing(pb: ModuleType, stub: Any) 
 
 
 @pytest.mark.skipif(shutil.which("grpcurl") is None, reason="there is no grpcurl")
+@pytest.mark.slow
 def test_grpcurl_finds_a_task_and_acts_on_it(node: tuple[NodeProcess, grpc.Channel]) -> None:
     def grpcurl(method: str, **request: Any) -> Any:
         words = ["grpcurl", "-plaintext", "-d", json.dumps(request), node[0].served["grpc"], method]

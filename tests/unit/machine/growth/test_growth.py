@@ -268,14 +268,9 @@ def growing(make_id, level, patch):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("make_id", "level"),
-    [
-        (uuid7, LEVEL_MAX),
-        pytest.param(uuid4, LEVEL_MAX, marks=pytest.mark.slow),
-        pytest.param(counted, LEVEL_MAX, marks=pytest.mark.slow),
-        pytest.param(uuid7, 2, marks=pytest.mark.slow),
-    ],
+    ("make_id", "level"), [(uuid7, LEVEL_MAX), (uuid4, LEVEL_MAX), (counted, LEVEL_MAX), (uuid7, 2)]
 )
 def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
     found = growing(make_id, level, monkeypatch)

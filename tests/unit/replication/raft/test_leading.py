@@ -524,6 +524,7 @@ def test_a_difference_is_found_after_a_restart(group: Group) -> None:
     assert [type(error) for error in group["n3"].failures] == [StateDiverged]
 
 
+@pytest.mark.slow
 def test_nodes_that_restart_anywhere_agree(group: Group) -> None:
     """The digest on disk is that of the state on disk, whatever the log has above it."""
     group.elect("n1")
