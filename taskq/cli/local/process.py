@@ -98,8 +98,11 @@ class Child:
         return self._process.poll()
 
     def wait(self) -> int:
-        """Blocks until it has ended."""
-        return self._process.wait()
+        """Blocks until it has ended. It polls: the handler of a signal that arrives just before a
+        blocking call would not run until that call returns."""
+        while (code := self._process.poll()) is None:
+            time.sleep(0.1)
+        return code
 
     def terminate(self) -> None:
         """Asks it to end."""
