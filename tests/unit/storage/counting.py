@@ -55,7 +55,7 @@ class Batch:
     def write(self):
         disk = self._disk
         new = [key for key in self._changes if key not in disk.values]
-        if len(new) > 200:
+        if len(new) > 2_000:
             disk.order = sorted(disk.order + new)
         else:
             for key in new:
@@ -68,11 +68,13 @@ class _Iterator:
         self._disk, self._at = disk, -1
 
     def _move(self, at, step):
-        disk, self._at = self._disk, at
+        disk, start = self._disk, at
+        order, values, count = disk.order, disk.values, len(disk.order)
+        while 0 <= at < count and values[order[at]] is None:  # no calls: each would be traced
+            at += step
         disk.read += 1
-        while self.valid() and self.value() is None:
-            disk.passed += 1
-            self._at += step
+        disk.passed += abs(at - start)
+        self._at = at
 
     def seek(self, key):
         self._move(bisect_left(self._disk.order, key), 1)
