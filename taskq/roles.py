@@ -16,7 +16,7 @@ ROLES = tuple(_CARRIES)
 
 
 def only_looks(message: Message) -> bool:
-    """Whether a message is a question that changes nothing. A backup is none: only admins may read
+    """Whether a message is a question that changes nothing. Not a backup: only admins may read
     everything at once."""
     return message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
 

@@ -184,7 +184,7 @@ def sentence(error: BaseException) -> str:
 
 
 def confirm(question: str, verb: str, done: str) -> None:
-    """Asks before an action. Raises Failure unless somebody answers yes."""
+    """Asks before an action. Raises Failure unless the user answers yes."""
     if not ask(question):
         raise Failure(f"Nothing was {done}. Pass --yes to {verb} without confirmation.")
 

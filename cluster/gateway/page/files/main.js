@@ -209,7 +209,7 @@ addEventListener("hashchange", () => {
   const before = page.view;
   document.querySelector("dialog")?.close();
   moved();
-  // Whoever changed a filter stays in its field.
+  // The focus stays in the field that was changed.
   if (page.view === before && document.activeElement.matches("input, select, form button")) return;
   document.getElementById("title")?.focus();
   scrollTo(0, 0);

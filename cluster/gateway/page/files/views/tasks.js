@@ -1,6 +1,6 @@
 // The list of tasks: a filter that is in the address, a selection, and actions on either.
 //
-// A list that one request fills is refreshed with each look. It stands still while somebody works
+// A list that one request fills is refreshed with each look. It stands still while the user works
 // with its rows, and so does a list that needed a longer search.
 
 import { at, go } from "../parts/address.js";
