@@ -1,0 +1,1 @@
+"""taskq on a real Kubernetes that runs on this machine. See README.md."""
