@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from cluster.certificates.errors import Refusals
+from cluster.certificates.sharing import Sharing
 from cluster.config import Config, Peer
 from cluster.config.raft import Raft
 from cluster.replication.core import DiskPolicy
@@ -73,7 +74,7 @@ def group_of(config: Config) -> GroupSettings | None:
         members=members,
         host=host,
         port=raft.port,
-        trust=_trust_of(raft),
+        trust=_trust_of(raft, _sharing_of(config, members[raft.node_id])),
         election_timeout_secs=raft.election_timeout_ms / 1000,
         heartbeat_secs=raft.heartbeat_interval_ms / 1000,
     )
@@ -90,13 +91,20 @@ def secrets_of(raft: Raft) -> tuple[str, str]:
     return first, second
 
 
-def _trust_of(raft: Raft) -> Trust:
+def _sharing_of(config: Config, raft_address: str) -> Sharing:
+    raft = config.raft
+    addresses = filter(None, (raft_address, config.broker.advertise))
+    node_ids = frozenset((raft.node_id, *(peer.node_id for peer in raft.peers)))
+    return Sharing(tuple(one.rpartition(":")[0] for one in addresses), node_ids)
+
+
+def _trust_of(raft: Raft, sharing: Sharing) -> Trust:
     """How the nodes prove who they are: by certificates if there are some, else by the secret. With
     neither, only this machine can connect. The configuration was checked: one of them fits
     `broker.host`."""
     if raft.cert_file and raft.key_file and raft.ca_file:
         files = raft.cert_file, raft.key_file, raft.ca_file
-        return trust_certificates(*files, node_id=raft.node_id)
+        return trust_certificates(*files, node_id=raft.node_id, sharing=sharing)
     if raft.secret is not None:
         return trust_secret(*secrets_of(raft))
     return trust_loopback()

@@ -55,14 +55,16 @@ class WatchedFiles:
         paths: Iterable[Path],
         changed: Callable[[], None],
         since: Look | None = None,
+        unchanged: Callable[[], None] = lambda: None,
     ) -> None:
         """Calls `changed` on the loop whenever one of the files has changed.
 
         `name`: for logs. `since`: their state (`look_at`) before they were read. Without it only
-        changes from now on are reported. If `changed` raises, the error is logged.
+        changes from now on are reported. `unchanged`: called after each check that found no change.
+        If either function raises, the error is logged.
         """
         files = tuple(paths)
-        self._watches.append(_Watch(name, files, changed, since or look_at(files)))
+        self._watches.append(_Watch(name, files, changed, unchanged, since or look_at(files)))
 
     def start(self) -> None:
         """Checks the files now and every `LOOK_SECS`."""
@@ -88,20 +90,27 @@ class WatchedFiles:
 class _Watch:
     """Some files, and the function to call when they change."""
 
-    __slots__ = ("_changed", "_name", "_seen", "_told", "paths")
+    __slots__ = ("_changed", "_name", "_seen", "_told", "_unchanged", "paths")
 
     def __init__(
-        self, name: str, paths: tuple[Path, ...], changed: Callable[[], None], since: Look
+        self,
+        name: str,
+        paths: tuple[Path, ...],
+        changed: Callable[[], None],
+        unchanged: Callable[[], None],
+        since: Look,
     ) -> None:
         self.paths = paths
         self._name = name
         self._changed = changed
+        self._unchanged = unchanged
         self._told = self._seen = since
 
     def look(self) -> bool:
         """Checks the files. False if a change has not settled yet."""
         before, self._seen = self._seen, look_at(self.paths)
         if self._seen == self._told:
+            self._call(self._unchanged)
             return True
         if self._seen != before:
             return False
@@ -111,8 +120,11 @@ class _Watch:
     def tell(self, seen: Look) -> None:
         """Calls `changed`."""
         self._told = self._seen = seen
+        self._call(self._changed)
+
+    def _call(self, function: Callable[[], None]) -> None:
         try:
-            self._changed()
+            function()
         except Exception:
             # Whatever is in the files, the node must go on with what it has.
             log.exception(

@@ -30,6 +30,11 @@ def _utc_now() -> datetime:
     return datetime.now(UTC)
 
 
+def _warning_time(lifetime: timedelta) -> timedelta:
+    """A program renews short-lived certificates; cert-manager does when a third is left."""
+    return WARN_BEFORE if lifetime > 2 * WARN_BEFORE else lifetime / 4
+
+
 class CertificateCare:
     """See the module. `api` and `raft`: the certificates of these ports, or None. `now()`: the wall
     clock."""
@@ -63,9 +68,7 @@ class CertificateCare:
     def start(self, files: WatchedFiles) -> None:
         """From now on changed files are loaded, and expiry is checked."""
         for port in self.ports:
-            paths = port.files.settings().values()
-            name = f"the certificates of {port.files.group}"
-            files.watch(name, paths, partial(self._changed, port), port.look)
+            port.follow(files, partial(self._loaded, port), partial(self._refused, port))
         if self.ports:
             self._look()
 
@@ -74,19 +77,16 @@ class CertificateCare:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _changed(self, port: PortCertificates) -> None:
-        group = port.files.group
-        try:
-            port.reload()
-        except CertificatesRefused as refused:
-            log.error(
-                "the new certificates were refused and the old ones stay in use: correct the files",
-                group=group,
-                why=str(refused),
-            )
-            return
+    def _refused(self, port: PortCertificates, refused: CertificatesRefused) -> None:
+        log.error(
+            "the new certificates were refused and the old ones stay in use: correct the files",
+            group=port.files.group,
+            why=str(refused),
+        )
+
+    def _loaded(self, port: PortCertificates) -> None:
         ends = {setting: f"{end:%Y-%m-%d}" for setting, end in port.expiries().items()}
-        log.info("the certificates were reloaded", group=group, expire=ends)
+        log.info("the certificates were reloaded", group=port.files.group, expire=ends)
         for setting in ends:
             self._told.pop(setting, None)
         self.warn()
@@ -101,7 +101,8 @@ class CertificateCare:
         for port in self.ports:
             for setting, end in port.expiries().items():
                 told = self._told.get(setting)
-                if end - now > WARN_BEFORE or (told is not None and now - told < AGAIN):
+                before = _warning_time(port.lifetime(setting))
+                if end - now > before or (told is not None and now - told < AGAIN):
                     continue
                 self._told[setting] = now
                 if end <= now:

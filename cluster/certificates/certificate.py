@@ -30,6 +30,11 @@ class Certificate:
     not_after: datetime
     fingerprint: str
 
+    @property
+    def title(self) -> str:
+        """The subject. cert-manager leaves it empty by default: then the first name."""
+        return self.subject or next(iter(self.names), "no subject")
+
     def outside(self, now: datetime) -> str:
         """Why it is not valid now; empty if it is valid."""
         if now > self.not_after:

@@ -7,20 +7,28 @@ Every handshake asks for the context, so it always uses the newest.
 
 from __future__ import annotations
 
+import os
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
-from cluster.certificates.certificate import Certificate, describe, load_certificates
+from cluster.certificates.certificate import (
+    CLIENT,
+    SERVER,
+    Certificate,
+    describe,
+    load_certificates,
+)
 from cluster.certificates.errors import CertificatesRefused, Refusals
-from cluster.watched_files import Look, look_at
+from cluster.certificates.sharing import NOT_SHARED, Sharing
+from cluster.watched_files import Look, WatchedFiles, look_at
 from taskq.client.network.pem_file import pem_path
 from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 
@@ -28,7 +36,8 @@ from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 @dataclass(frozen=True)
 class PortFiles:
     """The files of one port. `group`: the group of their settings. `ca_key`: the name of the
-    setting of `ca_file`. `named`: a DNS name that the certificate must have."""
+    setting of `ca_file`. `named`: a DNS name that the certificate must have, unless `sharing`
+    finds that all nodes share it."""
 
     group: str
     cert_file: Path
@@ -36,6 +45,7 @@ class PortFiles:
     ca_file: Path | None = None
     ca_key: str = "ca_file"
     named: str | None = None
+    sharing: Sharing = NOT_SHARED
 
     def settings(self) -> dict[str, Path]:
         """Setting -> file."""
@@ -50,7 +60,9 @@ class _Contexts:
     server: ssl.SSLContext
     anyone: ssl.SSLContext
     client: ssl.SSLContext | None
-    expiries: dict[str, datetime]
+    # Setting -> the certificate in its file that decides when the file expires.
+    expiring: dict[str, Certificate]
+    names: tuple[str, ...]
     look: Look
 
 
@@ -82,24 +94,60 @@ class PortCertificates:
         return self._contexts.client
 
     @property
-    def look(self) -> Look:
-        """How the files looked when they were read."""
-        return self._contexts.look
+    def names(self) -> tuple[str, ...]:
+        """The DNS names and addresses in the certificate."""
+        return self._contexts.names
 
     def expiries(self) -> dict[str, datetime]:
         """Setting -> when the certificate in use expires."""
-        return self._contexts.expiries
+        return {setting: one.not_after for setting, one in self._contexts.expiring.items()}
+
+    def lifetime(self, setting: str) -> timedelta:
+        """For how long the certificate of `expiries` was issued."""
+        one = self._contexts.expiring[setting]
+        return one.not_after - one.not_before
 
     def reload(self) -> None:
         """Loads the files again. If they cannot be used, raises CertificatesRefused and changes
         nothing."""
         self._contexts = self._read()
 
+    def follow(
+        self,
+        watched: WatchedFiles,
+        loaded: Callable[[], None],
+        refused: Callable[[CertificatesRefused], None] = lambda _: None,
+    ) -> None:
+        """Loads the files whenever they change, and calls one of the two functions.
+
+        Refused files are tried again in silence: cert-manager dates a certificate from the second
+        in which it is signed, and this machine's clock may not be there yet."""
+        pending = False
+
+        def load(tell: Callable[[CertificatesRefused], None]) -> None:
+            nonlocal pending
+            pending = False
+            try:
+                self.reload()
+            except CertificatesRefused as error:
+                pending = True
+                tell(error)
+            else:
+                loaded()
+
+        watched.watch(
+            f"the certificates of {self.files.group}",
+            self.files.settings().values(),
+            lambda: load(refused),
+            self._contexts.look,
+            unchanged=lambda: load(lambda _: None) if pending else None,
+        )
+
     def _read(self) -> _Contexts:
         files = self.files
         settings = files.settings()
         look = look_at(settings.values())
-        expiries = self._check()
+        expiring, names = self._check()
         with _naming(settings):
             server = self._context(ssl.PROTOCOL_TLS_SERVER)
             anyone = self._context(ssl.PROTOCOL_TLS_SERVER)
@@ -108,20 +156,23 @@ class PortCertificates:
             if self._dials:
                 client = self._context(ssl.PROTOCOL_TLS_CLIENT)
                 _shake_hands(server, client)
-        return _Contexts(server, anyone, client, expiries, look)
+        return _Contexts(server, anyone, client, expiring, names, look)
 
-    def _check(self) -> dict[str, datetime]:
-        """Finds errors that TLS would report only later, or without naming the file."""
+    def _check(self) -> tuple[dict[str, Certificate], tuple[str, ...]]:
+        """Finds errors that TLS would report only later, or without naming the file. Returns
+        `_Contexts.expiring`, and the names in the port's certificate."""
         files = self.files
         cert, key, *ca = files.settings()
         refusals = Refusals()
-        expiries: dict[str, datetime] = {}
+        expiring: dict[str, Certificate] = {}
         shown: list[x509.Certificate] = []
         with refusals.noted():
             shown = _certificates(cert, files.cert_file)
             chain = [describe(one) for one in shown]
-            expiries[cert] = min(one.not_after for one in chain)
+            expiring[cert] = min(chain, key=lambda one: one.not_after)
             _check_chain(cert, files, chain)
+            if self._dials:
+                _check_uses(cert, files, chain[0])
         with refusals.noted():
             private = _key(key, files.key_file)
             if shown and private.public_key() != shown[0].public_key():
@@ -129,11 +180,13 @@ class PortCertificates:
                 raise CertificatesRefused(text)
         if files.ca_file is not None:
             with refusals.noted():
-                authorities = _certificates(ca[0], files.ca_file)
+                authorities = _authorities(ca[0], files.ca_file)
                 # While an authority is replaced, the file has two. The old one may expire.
-                expiries[ca[0]] = max(one.not_valid_after_utc for one in authorities)
+                expiring[ca[0]] = describe(
+                    max(authorities, key=lambda one: one.not_valid_after_utc)
+                )
         refusals.raise_all()
-        return expiries
+        return expiring, chain[0].names
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         files = self.files
@@ -147,6 +200,8 @@ class PortCertificates:
         context.check_hostname = False
         if files.ca_file is not None:
             context.verify_mode = ssl.CERT_REQUIRED
+            # The authority need not be a root: cert-manager writes the highest one that it knows.
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             with pem_path(files.ca_file, CERTIFICATE) as ca:
                 context.load_verify_locations(ca)
         with (
@@ -167,9 +222,23 @@ def _certificates(setting: str, path: Path) -> list[x509.Certificate]:
         return load_certificates(path)
 
 
+def _authorities(setting: str, path: Path) -> list[x509.Certificate]:
+    try:
+        return _certificates(setting, path)
+    except CertificatesRefused as refused:
+        if path.name != "ca.crt" or (os.path.exists(path) and os.path.getsize(path)):
+            raise
+        raise CertificatesRefused(
+            f"{refused}. Not every issuer of cert-manager writes ca.crt: set {setting} to a file"
+            " with the certificate of the issuer's authority"
+        ) from refused
+
+
 def _key(setting: str, path: Path) -> PrivateKeyTypes:
     with _reading(setting, path, PRIVATE_KEY):
-        return serialization.load_pem_private_key(pem_of(path.read_bytes(), PRIVATE_KEY), None)
+        pem = pem_of(path.read_bytes(), PRIVATE_KEY)
+        # Only its public half is used here. Validating a large RSA key stops the loop for seconds.
+        return serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
 
 
 @contextmanager
@@ -194,11 +263,21 @@ def _check_chain(setting: str, files: PortFiles, chain: list[Certificate]) -> No
     for one in chain:
         outside = one.outside(datetime.now(UTC))
         if outside:
-            raise CertificatesRefused(f"{setting}: {files.cert_file}: {one.subject}: {outside}")
-    if files.named is not None and files.named not in chain[0].names:
-        names = ", ".join(chain[0].names) or "no host"
+            raise CertificatesRefused(f"{setting}: {files.cert_file}: {one.title}: {outside}")
+    names, sharing = chain[0].names, files.sharing
+    if files.named is None or files.named in names or sharing.shared_names(names):
+        return
+    text = f"is for {', '.join(names) or 'no host'}; it must be for {files.named}"
+    if sharing.wildcards and sharing.node_ids.isdisjoint(names):
+        text += f", or for {' or '.join(sharing.wildcards)} if all nodes share it"
+    raise CertificatesRefused(f"{setting}: {files.cert_file} {text}")
+
+
+def _check_uses(setting: str, files: PortFiles, own: Certificate) -> None:
+    if own.uses and not {SERVER, CLIENT} <= {*own.uses}:
         raise CertificatesRefused(
-            f"{setting}: {files.cert_file} is for {names}; it must be for {files.named}"
+            f"{setting}: {files.cert_file} must have both usages, server auth and client auth,"
+            " because nodes connect to each other"
         )
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
 import grpc
 
-from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.watched_files import WatchedFiles
 from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
@@ -30,15 +30,11 @@ class GrpcCertificates:
 
     def watch(self, files: WatchedFiles) -> None:
         """Follows the files."""
-        paths = self._certificates.files.settings().values()
-        files.watch("the certificates of gRPC", paths, self._renew, self._certificates.look)
+        self._certificates.follow(files, self._renew)  # the node logs refusals
 
     def _renew(self) -> None:
-        try:
-            self._certificates.reload()
+        with suppress(OSError, ValueError):  # the files have changed again
             self._newest = _read(self._certificates.files)
-        except (CertificatesRefused, OSError, ValueError):
-            return  # the node logs it, and the old ones stay
 
     def _fetch(self) -> grpc.ServerCertificateConfiguration | None:
         """Called at each handshake, by a thread of gRPC's: what is new, or None."""

@@ -18,7 +18,6 @@ import structlog
 import uvicorn
 from uvicorn.server import ServerState
 
-from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.config.groups import Api
 from cluster.gateway.http.connection import HttpConnection
@@ -94,9 +93,7 @@ class HttpPort:
         self._date()
         await self._listen()
         if self._certificates is not None:
-            paths = self._certificates.files.settings().values()
-            look = self._certificates.look
-            files.watch("the certificates of api", paths, self._renew, look)
+            self._certificates.follow(files, self._renew)  # the node logs refusals
 
     async def _listen(self) -> None:
         loop = asyncio.get_running_loop()
@@ -114,11 +111,6 @@ class HttpPort:
             self._servers.append(server)
 
     def _renew(self) -> None:
-        assert self._certificates is not None, "only then files are watched"
-        try:
-            self._certificates.reload()
-        except CertificatesRefused:
-            return  # the node logs it
         asyncio.get_running_loop().create_task(self._listen())
 
     def _date(self) -> None:

@@ -192,7 +192,7 @@ class Dialler:
         link = SendingLink(
             dialling,
             self._peer_id,
-            certified=context is not None,
+            trust=self._trust,
             timings=self._timings,
             on_ready=self._on_ready,
             on_lost=self._on_lost,

@@ -32,7 +32,7 @@ from cluster.replication.peers.names import look_up
 from cluster.replication.peers.receiving import ReceivingLink
 from cluster.replication.peers.tally import UNAUTHENTICATED, Tally
 from cluster.replication.peers.timings import DENIALS_MIN, Timings
-from cluster.replication.peers.trust import Trust, certifies
+from cluster.replication.peers.trust import Trust
 from cluster.replication.peers.tuning import tune
 from taskq.limits import NAME_PATTERN
 
@@ -217,7 +217,7 @@ class Listener:
                 )
             if peer.node_id not in self._known and not self._admits_non_member(peer.node_id):
                 raise Refused(Verdict.UNKNOWN_NODE, f"this node does not know {peer.node_id}")
-            if self._trust.server_context and not certifies(link.ssl_object, peer.node_id):
+            if not self._trust.certifies(link.ssl_object, peer.node_id):
                 text = f"{peer.node_id} presented a certificate for another name"
                 raise Refused(Verdict.WRONG_CERTIFICATE, text)
             incarnation, generation = self._newest.get(peer.node_id, (b"", 0))

@@ -18,7 +18,7 @@ from cluster.replication.peers.frames import OVERHEAD, FrameReader, Sealer
 from cluster.replication.peers.handshake import Dialling, Refused, SecretRefused, Verdict
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.timings import Timings
-from cluster.replication.peers.trust import certifies
+from cluster.replication.peers.trust import Trust
 
 
 class SendingLink(asyncio.Protocol):
@@ -34,7 +34,7 @@ class SendingLink(asyncio.Protocol):
         self,
         dialling: Dialling,
         peer_id: str,
-        certified: bool,
+        trust: Trust,
         timings: Timings,
         on_ready: Callable[[SendingLink], None],
         on_lost: Callable[[SendingLink], None],
@@ -46,7 +46,7 @@ class SendingLink(asyncio.Protocol):
         self.failure: Exception | None = None  # why this side closed the connection, if it did
         self._loop = loop
         self._dialling = dialling
-        self._certified = certified
+        self._trust = trust
         self._timings = timings
         self._on_ready = on_ready
         self._on_lost = on_lost
@@ -77,7 +77,7 @@ class SendingLink(asyncio.Protocol):
         # uvloop's transports are no subclasses of asyncio's.
         self._transport = cast("asyncio.Transport", transport)
         ssl_object = cast("ssl.SSLObject | None", transport.get_extra_info("ssl_object"))
-        if self._certified and not certifies(ssl_object, self.peer_id):
+        if not self._trust.certifies(ssl_object, self.peer_id):
             text = f"the certificate at that address is not for {self.peer_id}"
             self._fail(Refused(Verdict.WRONG_CERTIFICATE, text))
             return
@@ -127,7 +127,7 @@ class SendingLink(asyncio.Protocol):
     def _why_closed(self, exc: Exception | None) -> Exception:
         """A node with another secret closes the connection when it receives the proof. A node that
         ends at that moment does, too."""
-        if self._dialling.waits_for_verdict and not self._certified:
+        if self._dialling.waits_for_verdict and self._trust.certificates is None:
             return SecretRefused("it closed the connection when this node authenticated")
         text = (
             "the peer closed the connection during the handshake: check that both nodes have the"

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cluster.certificates.sharing import NOT_SHARED, Sharing
 from taskq.text.spelling import plain_secret
 
 if TYPE_CHECKING:
@@ -70,6 +71,19 @@ class Trust:
         """For one dialled connection."""
         return None if self.certificates is None else self.certificates.client
 
+    def certifies(self, ssl_object: ssl.SSLObject | None, node_id: str) -> bool:
+        """Whether the peer may have this id. Without certificates it may have any."""
+        own = self.certificates
+        if own is None:
+            return True
+        shared = own.files.sharing.shared_names(own.names)
+        if not shared:
+            return certifies(ssl_object, node_id)
+        if all(certifies(ssl_object, wildcard) for wildcard in shared):
+            return True
+        # While a cluster changes between the two kinds, the shared certificate lists the ids.
+        return node_id in own.names and certifies(ssl_object, node_id)
+
 
 def trust_secret(secret: str, previous: str = "") -> Trust:
     """Trusts nodes that know `raft.secret`, or the previous secret if there is one. Takes about 40
@@ -84,17 +98,23 @@ def _key_of(secret: str) -> bytes:
 
 
 def trust_certificates(
-    cert_file: Path, key_file: Path, ca_file: Path, *, node_id: str | None = None
+    cert_file: Path,
+    key_file: Path,
+    ca_file: Path,
+    *,
+    node_id: str | None = None,
+    sharing: Sharing = NOT_SHARED,
 ) -> Trust:
     """Trusts nodes with a certificate of that authority. A node's id must be a DNS name in its
-    certificate. This node's certificate must name `node_id`, if that is given.
+    certificate. This node's certificate must name `node_id`, if that is given. `sharing` says when
+    one certificate stands for all nodes instead.
 
     Raises CertificatesRefused for files that cannot be used.
     """
     # The library that reads certificates is loaded only if there are any.
     from cluster.certificates.port_certificates import PortCertificates, PortFiles
 
-    files = PortFiles("raft", cert_file, key_file, ca_file, named=node_id)
+    files = PortFiles("raft", cert_file, key_file, ca_file, named=node_id, sharing=sharing)
     # `certifies` compares the names: addresses change, and node ids need not be host names.
     certificates = PortCertificates(files, least=ssl.TLSVersion.TLSv1_3, dials=True)
     return Trust(_PUBLIC_KEY, certificates)

@@ -209,6 +209,8 @@ def _default_context(ca: str | None = None) -> ssl.SSLContext:
     """Python's default context, with TLS 1.2 as the minimum: some systems allow older versions."""
     context = ssl.create_default_context(cafile=ca)
     context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
+    # As from Python 3.13 on: the authority need not be a root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
