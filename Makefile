@@ -164,10 +164,6 @@ image: ## Build the container image taskq (docs/containers.md)
 test-containers: $(READY) ## Build the image and run the tests that need Docker (3 minutes; ARGS="-m docker": the long ones, too)
 	@$(BIN)/python -m pytest tests/integration/containers -q -m "docker and not slow" $(ARGS)
 
-.PHONY: pods
-pods: $(READY) ## Exercise the Kubernetes manifests as containers of the image taskq (ARGS="--list"; 2 minutes each)
-	@$(BIN)/python -m deploy.harness $(ARGS)
-
 .PHONY: chaos
 chaos: $(READY) ## Strike clusters under load (MINUTES=3, FORM=processes, namespaces or containers, ARGS="--list")
 	@$(BIN)/python -m chaos.live $(if $(MINUTES),--minutes $(MINUTES)) $(if $(FORM),--form $(FORM)) $(ARGS)
@@ -196,7 +192,6 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
 		{ rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m deploy.harness --page
 
 .PHONY: clean
 clean: ## Remove what was built: .venv, caches, packages (never data)

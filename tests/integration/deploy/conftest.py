@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from deploy.harness.rendering import Objects, no_kubectl, overlays, render
+from tests.integration.deploy.rendering import Objects, no_kubectl, overlays, render
 
 
 @pytest.fixture(scope="session", params=overlays(), ids=lambda path: path.name)

@@ -13,11 +13,10 @@ import yaml
 from cluster.config import load_config
 from cluster.config.load import Config
 from cluster.node import HAND_OVER_SECS
-from deploy.harness.files import FILES
-from deploy.harness.operator_steps import CLIENTS, TLS, secret
-from deploy.harness.pod_spec import PodPlan, plan_pod
-from deploy.harness.rendering import ROOT, Objects, no_kubectl, render
 from tests.integration.deploy.backups import check_backups
+from tests.integration.deploy.operator_steps import CLIENTS, TLS, secret
+from tests.integration.deploy.pods import Pod
+from tests.integration.deploy.rendering import ROOT, Objects, no_kubectl, render
 
 VERSIONS = ("1.27", "1.30", "1.33", "1.37")
 # Of other makers, whose schemas are not Kubernetes' own.
@@ -26,6 +25,11 @@ FOREIGN = {"ServiceMonitor", "PrometheusRule", "ScaledObject", "TriggerAuthentic
 PRE_STOP_SECS = 8.0
 SCHEMA = functools.cache(kubernetes_validate.utils.schema_contents)
 TEMPLATES = ("StatefulSet", "Deployment", "CronJob")
+CLOSED = {
+    "allowPrivilegeEscalation": False,
+    "readOnlyRootFilesystem": True,
+    "capabilities": {"drop": ["ALL"]},
+}
 
 
 def templates(objects: Objects) -> dict[str, Any]:
@@ -45,22 +49,18 @@ def with_secrets(objects: Objects) -> Objects:
     return Objects([*objects, *(secret(namespace, name, files) for name in (TLS, CLIENTS))])
 
 
-def node(objects: Objects, ordinal: int = 0) -> PodPlan:
+def node(objects: Objects, ordinal: int = 0) -> Pod:
     objects = with_secrets(objects)
     owner = objects.one("StatefulSet", "taskq")
     namespace = owner["metadata"]["namespace"]
-    return plan_pod(objects, owner["spec"]["template"], f"taskq-{ordinal}", namespace)
+    return Pod(objects, owner["spec"]["template"], f"taskq-{ordinal}", namespace)
 
 
-def config_of(plan: PodPlan, tmp_path: Any) -> Config:
+def config_of(pod: Pod, tmp_path: Any) -> Config:
     """What a node makes of its file and its environment."""
-    (files,) = [
-        mount.files for mount in plan.mounts if mount.kind == FILES and mount.path == "/etc/taskq"
-    ]
-    assert files is not None
     path = tmp_path / "taskq.yaml"
-    path.write_bytes(files["taskq.yaml"])
-    return load_config(path, plan.environment, {})
+    path.write_bytes(pod.files("/etc/taskq")["taskq.yaml"])
+    return load_config(path, pod.environment, {})
 
 
 @pytest.fixture(autouse=True)
@@ -85,18 +85,16 @@ def test_an_invalid_object_is_seen(objects: Objects) -> None:
 def test_every_pod_is_closed_in(objects: Objects) -> None:
     """As the `restricted` level of the Pod Security Standards, which the namespaces enforce, and
     a read-only root file system."""
-    whole = with_secrets(objects)
     for name, template in templates(objects).items():
         pod = template["spec"]
-        plan = plan_pod(whole, template, "a-0", "here")
-        assert plan.user == 10001, name
-        assert plan.read_only, name
-        assert not plan.escalates, name
-        assert plan.dropped == ("ALL",), name
+        (container,) = pod["containers"]
+        assert pod["securityContext"]["runAsNonRoot"], name
+        assert pod["securityContext"]["runAsUser"] == 10001, name
+        assert container["securityContext"] == CLOSED, name
         assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}, name
         assert pod["automountServiceAccountToken"] is False, name
         assert pod["enableServiceLinks"] is False, name
-        assert plan.memory_size, name
+        assert container["resources"]["limits"]["memory"], name
     (namespace,) = objects.of("Namespace")
     labels = namespace["metadata"]["labels"]
     assert labels["pod-security.kubernetes.io/enforce"] == "restricted"
@@ -141,40 +139,38 @@ def test_the_cluster_can_be_founded_and_found(objects: Objects) -> None:
 
 @pytest.mark.parametrize("ordinal", [0, 2, 4])
 def test_a_node_takes_its_settings(objects: Objects, ordinal: int, tmp_path: Any) -> None:
-    plan = node(objects, ordinal)
-    config = config_of(plan, tmp_path)
+    pod = node(objects, ordinal)
+    config = config_of(pod, tmp_path)
     name = f"taskq-{ordinal}"
     assert config.raft.node_id == name
     assert config.raft.advertise == f"{name}.taskq-peers:6380"
-    assert config.broker.advertise == f"{name}.taskq-peers.{plan.namespace}.svc:6379"
+    assert config.broker.advertise == f"{name}.taskq-peers.{pod.namespace}.svc:6379"
     peers = [str(peer) for peer in config.raft.peers]
     assert peers == [f"taskq-{one}=taskq-{one}.taskq-peers:6380" for one in range(3)]
     assert config.raft.advertise == peers[ordinal].partition("=")[2] if ordinal < 3 else True
-    (claim,) = [mount.path for mount in plan.mounts if mount.kind == "claim"]
+    (claim,) = pod.claims
     assert str(config.persistence.data_dir).startswith(f"{claim}/")
     served = {config.broker.port, config.raft.port, config.monitoring.prometheus_port}
-    assert {*served, config.api.rest_port, config.api.grpc_port} == set(plan.ports.values())
+    ports = {port["containerPort"] for port in pod.container["ports"]}
+    assert {*served, config.api.rest_port, config.api.grpc_port} == ports
 
 
 def test_there_is_room_on_the_volume_and_in_memory(objects: Objects, tmp_path: Any) -> None:
-    plan = node(objects)
-    persistence = config_of(plan, tmp_path).persistence
+    pod = node(objects)
+    persistence = config_of(pod, tmp_path).persistence
     (claim,) = objects.one("StatefulSet", "taskq")["spec"]["volumeClaimTemplates"]
-    assert f"{claim['metadata']['name']}-taskq-0" in {mount.name for mount in plan.mounts}
+    assert f"{claim['metadata']['name']}-taskq-0" in pod.claims.values()
     size = claim["spec"]["resources"]["requests"]["storage"]
     assert int(size.removesuffix("Gi")) * 2**30 > 8 * persistence.disk_reserve_bytes
 
 
 def test_a_node_has_time_to_stop_and_to_start(objects: Objects) -> None:
-    plan = node(objects)
-    assert plan.pre_stop
-    assert plan.grace_secs > 2 * (PRE_STOP_SECS + HAND_OVER_SECS)
-    assert plan.startup is not None
-    assert plan.liveness is not None
-    assert plan.readiness is not None
-    assert plan.startup.period_secs * plan.startup.failures_max >= 600
-    paths = (plan.startup.path, plan.liveness.path, plan.readiness.path)
-    assert paths == ("/startupz", "/livez", "/readyz")
+    pod = node(objects)
+    assert pod.container["lifecycle"]["preStop"]
+    assert pod.spec["terminationGracePeriodSeconds"] > 2 * (PRE_STOP_SECS + HAND_OVER_SECS)
+    probes = [pod.container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")]
+    assert probes[0]["periodSeconds"] * probes[0]["failureThreshold"] >= 600
+    assert [one["httpGet"]["path"] for one in probes] == ["/startupz", "/livez", "/readyz"]
 
 
 def test_one_at_a_time(objects: Objects) -> None:
@@ -233,17 +229,17 @@ def test_the_pod_for_stopped_nodes_is_as_theirs(objects: Objects) -> None:
     """It leaves files that a node can write, on the volumes that there are; and no Service or
     policy takes it for a node."""
     theirs = node(objects)
-    plan = plan_pod(Objects([]), OFFLINE, OFFLINE["metadata"]["name"], theirs.namespace)
-    assert (plan.user, plan.group, plan.fs_group) == (theirs.user, theirs.group, theirs.fs_group)
-    assert (plan.read_only, plan.escalates, plan.dropped) == (True, False, ("ALL",))
+    pod = Pod(Objects([]), OFFLINE, OFFLINE["metadata"]["name"], theirs.namespace)
+    assert pod.spec["securityContext"] == theirs.spec["securityContext"]
+    assert pod.container["securityContext"] == CLOSED
     (claim,) = objects.one("StatefulSet", "taskq")["spec"]["volumeClaimTemplates"]
-    places = {mount.path: mount.name for mount in plan.mounts}
     backups = objects.one("PersistentVolumeClaim", "taskq-backups")["metadata"]["name"]
-    assert places == {
+    assert pod.claims == {
         "/var/lib/taskq": f"{claim['metadata']['name']}-taskq-0",
         "/backups": backups,
     }
-    assert not set(plan.labels.values()) & set(theirs.labels.values())
+    labels = [set(one.template["metadata"]["labels"].values()) for one in (pod, theirs)]
+    assert labels[0].isdisjoint(labels[1])
 
 
 def test_the_pod_for_stopped_nodes_runs_the_image_of_production() -> None:

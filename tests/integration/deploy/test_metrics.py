@@ -9,9 +9,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from chaos.live.node import LiveNode
 from cluster.certificates.folder import issue
-from deploy.harness.queries import Query, Selector, queries
-from deploy.harness.rendering import ROOT, no_kubectl, render
 from taskq import Client
+from tests.integration.deploy.queries import Query, Selector, queries
+from tests.integration.deploy.rendering import ROOT, no_kubectl, render
 
 # Prometheus makes it itself, of whether a node answered.
 OF_PROMETHEUS = {"up"}

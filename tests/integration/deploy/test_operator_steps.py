@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from cluster.config import load_config
-from deploy.harness.operator_steps import CLIENTS, TLS, Prepared, prepared
-from deploy.harness.pod_spec import PodPlan, plan_pod
-from deploy.harness.rendering import no_kubectl
 from taskq.cli.node.keys import hash_of
+from tests.integration.deploy.operator_steps import CLIENTS, TLS, Prepared, prepared
+from tests.integration.deploy.pods import Pod
+from tests.integration.deploy.rendering import no_kubectl
 
 
 @pytest.fixture(scope="module")
@@ -21,25 +21,24 @@ def production(tmp_path_factory: pytest.TempPathFactory) -> Prepared:
     return prepared("production", tmp_path_factory.mktemp("operator"))
 
 
-def shown_key(plan: PodPlan) -> bytes:
+def shown_key(pod: Pod) -> bytes:
     """What the pod's clients show. It is read at each connection, so that a key can be rolled over
     below them, from a file that nothing else of the Secret lies beside."""
-    path = Path(plan.environment["TASKQ_API_KEY"].removeprefix("@"))
-    (files,) = [mount.files for mount in plan.mounts if mount.path == str(path.parent)]
-    assert files is not None
+    path = Path(pod.environment["TASKQ_API_KEY"].removeprefix("@"))
+    files = pod.files(str(path.parent))
     assert list(files) == [path.name]
     return files[path.name]
 
 
 def test_every_key_has_its_hash_in_the_settings(production: Prepared) -> None:
     owner = production.objects.one("StatefulSet", "taskq")
-    plan = plan_pod(production.objects, owner["spec"]["template"], "taskq-1", "taskq")
-    config = load_config(production.settings, plan.environment, {})
+    pod = Pod(production.objects, owner["spec"]["template"], "taskq-1", "taskq")
+    config = load_config(production.settings, pod.environment, {})
     assert {one.role: one.hash for one in config.auth.api_keys} == {
         role: hash_of(key) for role, key in production.keys.items()
     }
     assert set(production.keys) == {"admin", "worker", "producer"}
-    assert shown_key(plan) == production.keys["admin"].encode()
+    assert shown_key(pod) == production.keys["admin"].encode()
     assert config.api.enable_tls
     assert config.auth.enabled
     assert str(config.raft.cert_file) == str(config.api.cert_file) == "/etc/taskq-tls/taskq-1.pem"
@@ -55,18 +54,17 @@ def test_no_node_has_the_key_of_the_authority(production: Prepared) -> None:
 
 def test_workers_have_no_more_than_they_need(production: Prepared) -> None:
     template = production.objects.one("Deployment", "taskq-worker")["spec"]["template"]
-    plan = plan_pod(production.objects, template, "w", "taskq")
-    assert shown_key(plan) == production.keys["worker"].encode()
-    mounted = [mount.files for mount in plan.mounts if mount.path == "/etc/taskq-tls"]
-    assert [set(files or {}) for files in mounted] == [{"ca.pem"}]
+    pod = Pod(production.objects, template, "w", "taskq")
+    assert shown_key(pod) == production.keys["worker"].encode()
+    assert set(pod.files("/etc/taskq-tls")) == {"ca.pem"}
     assert set(production.objects.data("Secret", CLIENTS)) == {"admin", "worker"}
 
 
 def test_backups_have_the_key_of_an_admin(production: Prepared) -> None:
     owner = production.objects.one("CronJob", "taskq-backup")
     template = owner["spec"]["jobTemplate"]["spec"]["template"]
-    plan = plan_pod(production.objects, template, "b", "taskq")
-    assert shown_key(plan) == production.keys["admin"].encode()
+    pod = Pod(production.objects, template, "b", "taskq")
+    assert shown_key(pod) == production.keys["admin"].encode()
 
 
 def test_nobody_has_a_key_for_the_places_as_they_come() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy.harness.panels import series_counts
-from deploy.harness.rendering import no_kubectl
+from tests.integration.deploy.panels import series_counts
+from tests.integration.deploy.rendering import no_kubectl
 
 pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
-from deploy.harness.queries import queries
-from deploy.harness.rendering import ROOT, Objects, no_kubectl, render
+from tests.integration.deploy.queries import queries
+from tests.integration.deploy.rendering import ROOT, Objects, no_kubectl, render
 
 # Changes the settings of kustomize.
 Change = Callable[[dict[str, Any]], None]

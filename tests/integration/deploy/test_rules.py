@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from deploy.harness.queries import queries, runnable
-from deploy.harness.rendering import ROOT, Objects, no_kubectl, render
+from tests.integration.deploy.queries import queries, runnable
+from tests.integration.deploy.rendering import ROOT, Objects, no_kubectl, render
 
 # All values as texts: 0x60 is a series of zeros here, not a number.
 ALERTS = yaml.load(Path(__file__).with_name("alerts.yaml").read_text("utf-8"), yaml.BaseLoader)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from deploy.harness.queries import Selector, runnable, selectors
+from tests.integration.deploy.queries import Selector, runnable, selectors
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 
 from chaos.live.cluster import LiveCluster
-from deploy.harness.prometheus import Prometheus
-from deploy.harness.queries import Query, queries, runnable
-from deploy.harness.rendering import ROOT, render
 from taskq import Client, RequestRefused
+from tests.integration.deploy.prometheus import Prometheus
+from tests.integration.deploy.queries import Query, queries, runnable
+from tests.integration.deploy.rendering import ROOT, render
 
 NAMESPACE = "taskq"
 QUEUE = "shop"

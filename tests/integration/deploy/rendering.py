@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-ROOT = Path(__file__).parents[1] / "k8s"
+ROOT = Path(__file__).parents[3] / "deploy/k8s"
 # Of the oldest Kubernetes that deploy/k8s/README.md names.
 KUBECTL_MINOR_MIN = 27
 RENDER_SECS = 30

@@ -1,4 +1,4 @@
-"""What deploy/k8s/README.md has an operator do before the first `kubectl apply`: a copy of the
+"""What an operator does before the first `kubectl apply`: a copy of the
 manifests, with certificates and keys where the overlay wants them."""
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cluster.certificates.folder import issue
-from deploy.harness.rendering import ROOT, Object, Objects, render
 from taskq.cli.node.keys import hash_of
+from tests.integration.deploy.rendering import ROOT, Object, Objects, render
 
 TLS, CLIENTS = "taskq-tls", "taskq-clients"
 DAYS = 2.0

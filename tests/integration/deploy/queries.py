@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from deploy.harness.rendering import Objects
+from tests.integration.deploy.rendering import Objects
 
 # What is no metric: words of the language. Functions are told by what follows them.
 _WORDS = {

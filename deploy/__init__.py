@@ -1,1 +1,0 @@
-"""Where clusters live: manifests, units, and what tries them out."""
