@@ -1,30 +1,66 @@
 #!/usr/bin/env bash
 # Makes a Docker engine and the base image of our Dockerfile available on a bare Debian machine that
-# has no engine, or reaches no image registry. Run as root; a second run does nothing.
+# has no engine, or reaches no image registry.
 #
-# After it, `docker info` answers and the image named by BASE_IMAGE exists, so that `make image`
-# builds here as it does elsewhere. Everything is kept in STATE, the engine's process id too.
+#   docker-engine.sh                 starts the engine, as root; a second run does nothing
+#   docker-engine.sh run COMMAND...  runs a command where it reaches containers and published ports
+#   docker-engine.sh stop            stops the engine and its containers
+#
+# The engine has its own network namespace, so its firewall rules, bridges and forwarding do not
+# affect the machine. `docker` works everywhere, but only commands under `run` reach containers.
+# With an engine that this script did not start, `run` just runs the command.
+# Everything is kept in STATE, including the engine's process id.
 set -euo pipefail
 
 BASE_IMAGE=${BASE_IMAGE:-python:3.11-slim-bookworm}
 STATE=${STATE:-/var/tmp/docker-engine}
 START_SECS=60
-mkdir -p "$STATE"
+engine=$(cat "$STATE/dockerd.pid" 2>/dev/null || true)
+
+ours_runs() { [ -n "$engine" ] && grep -qsF -- "$STATE/data" "/proc/$engine/cmdline"; }
 
 install_packages() {
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q "$@"
+    apt-get update -q
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -q -o DPkg::Lock::Timeout=600 "$@"
 }
+
+case ${1:-} in
+    "") ;;
+    run)
+        if ours_runs && [ "$(id -u)" = 0 ]; then exec nsenter --target "$engine" --net "${@:2}"; fi
+        exec "${@:2}" ;;
+    stop)
+        if ours_runs; then kill "$engine"; fi
+        while ours_runs; do sleep 0.2; done
+        exit ;;
+    *) sed -n '5,7s/^# *//p' "$0" >&2; exit 2 ;;
+esac
+mkdir -p "$STATE"
 
 # 1. The engine; docker-compose, where `docker compose` is not part of it.
 if ! docker info >/dev/null 2>&1; then
     if ! command -v dockerd >/dev/null; then
-        apt-get update -q
-        install_packages docker.io containerd runc iptables docker-compose
+        # Debian's package would start an engine in the machine's own network.
+        service=/etc/systemd/system/docker.service
+        [ ! -d /run/systemd/system ] || { ln -s /dev/null $service && trap 'rm $service' EXIT; }
+        install_packages docker.io containerd runc iptables iproute2 docker-compose slirp4netns
     fi
-    setsid dockerd --data-root "$STATE/data" >"$STATE/dockerd.log" 2>&1 </dev/null &
-    echo $! >"$STATE/dockerd.pid"
+    command -v slirp4netns >/dev/null || install_packages slirp4netns
+    # 10.0.2.3 is slirp4netns's name server, which asks those of the machine.
+    setsid unshare --net sh -c 'ip link set lo up && exec "$@"' - \
+        dockerd --data-root "$STATE/data" --dns 10.0.2.3 >"$STATE/dockerd.log" 2>&1 </dev/null &
+    engine=$!
+    echo "$engine" >"$STATE/dockerd.pid"
     for _ in $(seq "$START_SECS"); do docker info >/dev/null 2>&1 && break; sleep 1; done
     docker info >/dev/null || { tail -n 20 "$STATE/dockerd.log"; exit 1; }
+    # Builds need apt and pip. slirp4netns makes their connections as an ordinary process of the
+    # machine, and ends with the engine.
+    setsid sh -c 'tail --pid "$1" -f /dev/null | slirp4netns --configure --mtu 65520 \
+        --disable-host-loopback --exit-fd 3 "$1" uplink 3<&0' - "$engine" \
+        >"$STATE/slirp4netns.log" 2>&1 </dev/null &
+    routed() { grep -q uplink "/proc/$engine/net/route"; }
+    for _ in $(seq "$START_SECS"); do routed && break; sleep 0.2; done
+    routed || { cat "$STATE/slirp4netns.log"; exit 1; }
 fi
 
 # 2. The base image, from a registry if there is one in reach; else Debian 12 with its own

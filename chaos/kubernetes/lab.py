@@ -37,12 +37,14 @@ class Failed(Exception):
 
 def unavailable() -> str:
     """Why this machine cannot run Kubernetes; empty if it can."""
-    return subprocess.run([SCRIPT, "check"], capture_output=True, text=True).stderr.strip()
+    return subprocess.run(
+        [SCRIPT, "check"], capture_output=True, text=True, check=False
+    ).stderr.strip()
 
 
 def is_up(box: str = CONTROL) -> bool:
     """Whether the box runs."""
-    return subprocess.run([SCRIPT, "alive", box], capture_output=True).returncode == 0
+    return subprocess.run([SCRIPT, "alive", box], capture_output=True, check=False).returncode == 0
 
 
 @contextmanager
@@ -58,7 +60,7 @@ def running(machines: int = 3) -> Iterator[None]:
         yield
     finally:
         # In a session of its own, so that a second Ctrl-C does not interrupt it.
-        subprocess.run([SCRIPT, "down"], start_new_session=True)
+        subprocess.run([SCRIPT, "down"], start_new_session=True, check=False)
 
 
 @contextmanager
