@@ -8,6 +8,9 @@ RUNS := $(VENV)/.runs
 # Tests wait for processes to start and disks to sync: two more at a time than there are cores.
 WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo $$((n + 2)); else echo 5; fi)
 
+# Runs a command where it reaches containers, if the engine has its own network namespace.
+NEAR_ENGINE := chaos/docker-engine.sh run
+
 .DEFAULT_GOAL := help
 
 # Some containers set it. Then every process that starts compiles its sources again.
@@ -93,7 +96,7 @@ test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root
 
 .PHONY: test-thorough
 test-thorough: test-fuzz ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)
-	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
+	@$(NEAR_ENGINE) $(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
 		-m "thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 # What keeps data, or reads dates. ARGS=tests for all.
@@ -162,11 +165,16 @@ image: ## Build the container image taskq (docs/containers.md)
 
 .PHONY: test-containers
 test-containers: $(READY) ## Build the image and run the tests that need Docker (3 minutes; ARGS="-m docker": the long ones, too)
-	@$(BIN)/python -m pytest tests/integration/containers -q -m "docker and not slow" $(ARGS)
+	@$(NEAR_ENGINE) $(BIN)/python -m pytest tests/integration/containers -q -m "docker and not slow" $(ARGS)
+
+.PHONY: kubernetes
+kubernetes: $(READY) ## Play the pages and the exercises on a real Kubernetes (as root; ARGS="--list")
+	@$(BIN)/python -m chaos.kubernetes $(ARGS)
 
 .PHONY: chaos
 chaos: $(READY) ## Strike clusters under load (MINUTES=3, FORM=processes, namespaces or containers, ARGS="--list")
-	@$(BIN)/python -m chaos.live $(if $(MINUTES),--minutes $(MINUTES)) $(if $(FORM),--form $(FORM)) $(ARGS)
+	@$(if $(findstring containers,$(FORM) $(ARGS)),$(NEAR_ENGINE)) \
+		$(BIN)/python -m chaos.live $(if $(MINUTES),--minutes $(MINUTES)) $(if $(FORM),--form $(FORM)) $(ARGS)
 
 .PHONY: soak
 soak: $(READY) ## Load a cluster for long at half of its peak and strike it all the time (MINUTES=30)

@@ -23,7 +23,15 @@ TIMEOUT_SECS = 60.0
 class Probe:
     """Probes `url` between `start` and `stop`; its calls go to `recorder`, too."""
 
-    def __init__(self, url: str, recorder: Recorder, *, timeout_secs: float = TIMEOUT_SECS) -> None:
+    def __init__(
+        self,
+        url: str,
+        recorder: Recorder,
+        *,
+        timeout_secs: float = TIMEOUT_SECS,
+        interval_secs: float = INTERVAL_SECS,
+    ) -> None:
+        self._interval_secs = interval_secs
         self._client = AsyncClient(url, timeout=timeout_secs, name="probe")
         self._recorder = recorder
         self._running: asyncio.Task[None] | None = None
@@ -79,7 +87,7 @@ class Probe:
                 await asyncio.sleep(due - now)
                 continue
             self.late.append((now, now - due))
-            due += INTERVAL_SECS
+            due += self._interval_secs
             one = asyncio.create_task(self._submit())
             self._open.add(one)
             one.add_done_callback(self._ended)
