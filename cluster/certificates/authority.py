@@ -21,6 +21,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from cluster.certificates.certificate import Certificate
+
 # Ten years, because replacing the authority means a change on every machine.
 AUTHORITY_DAYS = 3650
 # New certificates are valid from an hour ago, so that machines whose clocks are behind accept them.
@@ -75,6 +77,20 @@ class Authority:
     def issue_client(self, name: str, days: float, now: datetime | None = None) -> Pair:
         """A certificate for clients and workers, for nodes that set `api.client_ca_file`."""
         return self._issue(name, (), (_CLIENT,), days, now)
+
+    def issue_shared(self, hosts: Sequence[str], days: float) -> Pair:
+        """One certificate for all nodes (`sharing.py`). Raises ValueError if a host is invalid."""
+        names = dict.fromkeys(map(_host, hosts))
+        return self._issue("taskq nodes", names, (_SERVER, _CLIENT), days, None)
+
+    def renew(self, name: str, old: Certificate, days: float) -> Pair:
+        """A certificate with a new key and the names of `old`. A client's stays a client's."""
+        if not old.serves:
+            return self.issue_client(name, days)
+        # A node id may look like an address, and is a DNS name all the same.
+        names = [x509.DNSName(name)] if name in old.names else []
+        every = dict.fromkeys([*names, *(_host(one) for one in old.names if one != name)])
+        return self._issue(name, every, (_SERVER, _CLIENT), days, None)
 
     def _issue(
         self,

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from taskq.text.pem import CERTIFICATE, pem_of
@@ -35,6 +36,11 @@ class Certificate:
         """The subject. cert-manager leaves it empty by default: then the first name."""
         return self.subject or next(iter(self.names), "no subject")
 
+    @property
+    def serves(self) -> bool:
+        """Whether a server can use it."""
+        return bool(self.names) and (not self.uses or SERVER in self.uses)
+
     def outside(self, now: datetime) -> str:
         """Why it is not valid now; empty if it is valid."""
         if now > self.not_after:
@@ -55,6 +61,11 @@ def read_certificates(path: Path) -> list[Certificate]:
 def load_certificates(path: Path) -> list[x509.Certificate]:
     """The same as objects of `cryptography`. Raises OSError, NotPem and ValueError."""
     return x509.load_pem_x509_certificates(pem_of(path.read_bytes(), CERTIFICATE))
+
+
+def certificates_pem(path: Path) -> bytes:
+    """The same as PEM, without anything else that the file has."""
+    return b"".join(one.public_bytes(Encoding.PEM) for one in load_certificates(path))
 
 
 def read_der(data: bytes) -> Certificate:
