@@ -26,6 +26,8 @@ WITHOUT_CLUSTER = {
     "cluster recover",
     "broker",
     "certs init",
+    "certs renew",
+    "certs secret",
     "certs show",
     "compile",
     "completion",
