@@ -17,11 +17,12 @@ RUN apt-get update \
         || apt-get install --yes --no-install-recommends python3-dev; }
 RUN python -m venv build && python -m venv --without-pip /opt/taskq
 
-# What a node needs comes first: a change of our own sources does not fetch it again.
+# What nodes and backups need comes first: a change of our own sources does not fetch it again.
 COPY pyproject.toml constraints.txt ./
 RUN build/bin/python -c "import tomllib; \
     project = tomllib.load(open('pyproject.toml', 'rb')); \
-    needed = project['project']['dependencies'] + project['project']['optional-dependencies']['broker']; \
+    extras = project['project']['optional-dependencies']; \
+    needed = project['project']['dependencies'] + extras['broker'] + extras['s3']; \
     print(*needed, sep='\n')" > needed.txt \
     && build/bin/pip install --constraint constraints.txt hatchling mypy setuptools msgpack
 

@@ -30,6 +30,7 @@ BODY_SIZE_MAX = 32 * 1024 * 1024
 
 RECORD = struct.Struct(">cII")
 _ENDING = struct.Struct(">QQ32s")
+END_SIZE = RECORD.size + _ENDING.size
 
 
 class NotWhole(ValueError):
@@ -95,3 +96,9 @@ def decode_end(body: bytes) -> tuple[int, int, bytes]:
         raise NotWhole(f"an end of {len(body)} bytes")
     count, size, digest = _ENDING.unpack(body)
     return count, size, digest
+
+
+def is_end(data: bytes) -> bool:
+    """Whether the last `END_SIZE` bytes of a file are its end, so that it was not cut."""
+    body = data[RECORD.size :]
+    return len(data) == END_SIZE and data.startswith(pack_record(END, body))

@@ -1,19 +1,15 @@
-"""Writes a backup file under a temporary name, and renames it when it is complete and on disk.
+"""Writes a backup, which gets its name only when it is complete and durable.
 
-After an interruption there is no file under the final name. The temporary file is removed, unless
-the process was killed.
+After an interruption nothing has the final name. What was written is removed, unless the process
+was killed.
 """
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import hashlib
-import os
 import sys
 from pathlib import Path
-from types import TracebackType
-from typing import BinaryIO, Self
+from typing import Self
 
 from taskq.backup.file_format import (
     CHUNK,
@@ -25,55 +21,37 @@ from taskq.backup.file_format import (
     encode_head,
     pack_record,
 )
-
-# The file is synced after this many bytes, so that the sync at the end is short.
-SYNC_SIZE = 32 * 1024 * 1024
-# Only its owner may read it, because it holds all payloads.
-MODE = 0o600
-_TAKEN = (errno.EEXIST, "the file already exists")
+from taskq.backup.folder import NewFile
+from taskq.backup.store import Sink
 
 
 class BackupWriter:
-    """A context manager. `path` None means standard output. `size`: bytes written so far.
+    """A context manager. `path`: a file, a `Sink`, or None for standard output. `size`: bytes
+    written so far.
 
-    Raises FileExistsError if `path` exists and `overwrite` is false, and OSError. Without a call of
-    `finish` the file is removed at the end of the block.
+    Raises FileExistsError if the file exists and `overwrite` is false, OSError and StoreError.
+    Without a call of `finish` the backup is removed at the end of the block.
     """
 
-    def __init__(self, path: Path | None, *, overwrite: bool = False) -> None:
-        self._path = path
+    def __init__(self, path: Path | Sink | None, *, overwrite: bool = False) -> None:
         self._sha = hashlib.sha256()
-        self._count = self._body_size = self._synced = 0
+        self._count = self._body_size = 0
         self.size = 0
-        self._partial: Path | None = None
-        self._file: BinaryIO
-        if path is None:
-            self._file = sys.stdout.buffer
-            return
-        if not overwrite and path.exists():
-            raise FileExistsError(*_TAKEN, str(path))
-        self._overwrite = overwrite
-        self._partial = path.with_name(f"{path.name}.{os.getpid()}.part")
-        self._file = open(_created(self._partial), "wb")  # noqa: SIM115 - closed by `__exit__`
+        self._sink: Sink
+        if isinstance(path, Path):
+            self._sink = NewFile(path, overwrite=overwrite)
+        else:
+            self._sink = _StandardOutput() if path is None else path
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        if self._partial is not None:
-            # An error here does not matter: the content is synced, or the file is removed next.
-            with contextlib.suppress(OSError):
-                self._file.close()
-            with contextlib.suppress(FileNotFoundError):
-                self._partial.unlink()
+    def __exit__(self, *_: object) -> None:
+        self._sink.close()
 
-    def begin(self, head: Head) -> None:
-        """Writes the head."""
+    def begin(self, head: Head, size: int = 0) -> None:
+        """Writes the head. `size`: about how many bytes will follow."""
+        self._sink.expect(size)
         self._write(START)
         self._record(HEAD, encode_head(head))
 
@@ -82,60 +60,35 @@ class BackupWriter:
         self._count += 1
         self._body_size += len(chunk)
         self._record(CHUNK, chunk)
-        if self._partial is not None and self.size - self._synced >= SYNC_SIZE:
-            self._synced = self.size
-            self._file.flush()
-            os.fsync(self._file.fileno())
 
     def finish(self) -> str:
-        """Writes the end, syncs the file and gives it its name. Returns the SHA-256 of the whole
-        file in hex. Raises FileExistsError if a file of this name was made meanwhile."""
+        """Writes the end and gives the backup its name. Returns the SHA-256 of the whole file in
+        hex. Raises FileExistsError if a file of this name was made meanwhile."""
         self._record(END, encode_end(self._count, self._body_size, self._sha.digest()))
-        self._file.flush()
-        if self._partial is not None:
-            assert self._path is not None
-            os.fsync(self._file.fileno())
-            self._file.close()  # Windows cannot rename an open file
-            self._give_name(self._partial, self._path)
-            _sync_folder(self._path.parent)
+        self._sink.commit()
         return self._sha.hexdigest()
-
-    def _give_name(self, partial: Path, path: Path) -> None:
-        if not self._overwrite:
-            try:
-                os.link(partial, path)  # fails if the name is taken
-                return
-            except FileExistsError:
-                raise
-            except OSError:  # the file system has no hard links
-                if path.exists():
-                    raise FileExistsError(*_TAKEN, str(path)) from None
-        os.replace(partial, path)
 
     def _record(self, kind: bytes, body: bytes) -> None:
         self._write(pack_record(kind, body))
         self._write(body)
 
     def _write(self, data: bytes) -> None:
-        self._file.write(data)
+        self._sink.write(data)
         self._sha.update(data)
         self.size += len(data)
 
 
-def _created(partial: Path) -> int:
-    """Creates the temporary file and returns its descriptor. If the folder is the problem, the
-    OSError names the folder, because users do not know the temporary file."""
-    try:
-        return os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, MODE)
-    except (FileNotFoundError, NotADirectoryError, PermissionError) as error:
-        raise OSError(error.errno, error.strerror, str(partial.parent)) from None
+class _StandardOutput:
+    """A `Sink` that cannot take back what it was given."""
 
+    def expect(self, size: int) -> None:
+        pass
 
-def _sync_folder(folder: Path) -> None:
-    """Makes the new name durable. Windows does so by itself, and cannot open folders."""
-    if sys.platform != "win32":
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    def write(self, data: bytes) -> None:
+        sys.stdout.buffer.write(data)
+
+    def commit(self) -> None:
+        sys.stdout.buffer.flush()
+
+    def close(self) -> None:
+        pass

@@ -48,7 +48,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "blocks": "flow.blocks",
     },
     "Maps": {"maps": "maps.maps"},
-    "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "node.backup"},
+    "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "backup.backup"},
     "Processes": {
         "worker": "workers.worker",
         "broker": "node.broker",

@@ -29,6 +29,7 @@ IMPURE = {
 }
 # Third-party systems and the only places that may know them.
 DOORS = {
+    "botocore": "taskq/backup/s3/service.py",
     "plyvel": "cluster/storage/",
     "pysyncobj": "cluster/replication/",
     "grpc": "cluster/gateway/grpc/",
@@ -103,6 +104,7 @@ ROOMS = {
         "queues",
         "workers",
         "tasks",
+        "backup",
         "node",
         "local",
         "",

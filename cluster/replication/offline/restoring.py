@@ -14,6 +14,9 @@ from taskq.backup.file_format import Head
 from taskq.backup.reading import BackupReader
 from taskq.levels import LEVEL_MAX, LEVEL_MIN
 
+# The name under which an unfinished folder is marked.
+ACT = "the restore"
+
 
 @dataclass(frozen=True)
 class Restored:
@@ -31,18 +34,20 @@ def restore(
     node_id: str,
     *,
     member: bool,
+    address: str = "",
     on_progress: Callable[[int], None] = lambda size: None,
 ) -> Restored:
     """Makes a folder at `path`, which must be missing or empty, for node `node_id`. The node is the
     only member of a cluster (`member`, for raft.enabled: true), or a single broker.
 
+    `address`: that of its Raft port, if it is known.
     `on_progress(size)`: called with the bytes read so far.
 
     Raises NotEmpty, NotWhole for a damaged file, FolderRefused if this version cannot read the
     backup, and StorageFailed. After an error no node opens the incomplete folder: delete it.
     """
     head, contents = reader.head, Contents()
-    folder = NewFolder(path, "the restore")
+    folder = NewFolder(path, ACT)
     try:
         state = folder.begin_state(head.index, head.terms, head.digest)
         for chunk in reader.chunks():
@@ -60,7 +65,7 @@ def restore(
         stamps = contents.elapsed_ms, contents.wall_ms
         entries = [
             *stand_ins(head.index, head.terms),
-            *entries_alone(node_id, "", last, stamps),
+            *entries_alone(node_id, address, last, stamps),
         ]
         folder.finish(identity, entries, head.terms[1] + 1)
         return Restored(head, contents, identity.cluster_id, member)

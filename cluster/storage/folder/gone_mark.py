@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster.storage.errors import DataMissing
-from cluster.storage.folder.files import sync_directory, write_whole
+from cluster.storage.folder.files import is_there, sync_directory, write_whole
 from cluster.storage.folder.witness import Attestation, read_witness
 
 MARK_NAME = "gone"
@@ -44,6 +44,11 @@ def refuse_gone(path: Path) -> None:
             if not _is_there(path / "witness", *map(int, numbers.split())):
                 raise DataMissing(path, moment, mark)
             _remove(mark)
+
+
+def has_gone_mark(path: Path) -> bool:
+    """Whether there is a mark for `path`. Raises OSError."""
+    return any(map(is_there, _marks(path)))
 
 
 def remove_gone_marks(path: Path) -> None:

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.storage.errors import NotEmpty, StorageFailed
-from cluster.storage.folder.files import sync_directory
+from cluster.storage.folder.files import is_there, sync_directory
 from cluster.storage.folder.gone_mark import MARK_NAME as GONE_MARK_NAME
-from cluster.storage.folder.gone_mark import remove_gone_marks
+from cluster.storage.folder.gone_mark import has_gone_mark, remove_gone_marks
 from cluster.storage.folder.identity import IDENTITY_NAME, Identity, write_identity
 from cluster.storage.folder.lock import LOCK_NAME, FolderLock
 from cluster.storage.folder.swap import put_received
@@ -37,6 +37,8 @@ _OF_THE_SYSTEM = {"lost+found"}
 # The beginnings of the names that are made here, in the order of their deletion. The mark is
 # deleted late, because no node opens the folder while it exists.
 _MADE = ("state", "log", "witness", IDENTITY_NAME, MARK_NAME, LOCK_NAME)
+# The mark while it is being written.
+_HALF_MARK_NAME = f"{MARK_NAME}.new"
 
 
 class NewFolder:
@@ -120,14 +122,34 @@ def discard_folder(path: Path, act: str, *, keep: bool) -> None:
         path.rmdir()
 
 
+def clear_unfinished(path: Path, act: str) -> None:
+    """Empties the folder at `path` if `act` was killed while it made it. Raises FolderInUse and
+    OSError."""
+    discard_folder(path, act, keep=True)
+    if path.is_dir() and _names(path) == [_HALF_MARK_NAME]:
+        lock = FolderLock(path)
+        (path / _HALF_MARK_NAME).unlink(missing_ok=True)
+        lock.release()
+
+
+def is_unused(path: Path) -> bool:
+    """Whether `path` is missing or empty, and no data has disappeared from it. Raises OSError."""
+    return not (is_there(path) and _names(path)) and not has_gone_mark(path)
+
+
+def _names(path: Path) -> list[str]:
+    """The content of a folder, without the names that hold no data."""
+    ignored = _OF_THE_SYSTEM | {LOCK_NAME, GONE_MARK_NAME}
+    return sorted(one.name for one in path.iterdir() if one.name not in ignored)
+
+
 def _require_empty(path: Path) -> None:
     if path.exists() and not path.is_dir():
         raise NotEmpty(f"{path} is a file, not a folder")
     if marked(path):
         FolderLock(path).release()  # raises if a command is making it now
         refuse_unfinished(path)
-    found = sorted(one.name for one in path.iterdir()) if path.is_dir() else []
-    there = [name for name in found if name not in _OF_THE_SYSTEM | {LOCK_NAME, GONE_MARK_NAME}]
+    there = _names(path) if path.is_dir() else []
     if there:
         more = f" and {len(there) - 3} more" if len(there) > 3 else ""
         raise NotEmpty(

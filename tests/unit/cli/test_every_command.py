@@ -20,6 +20,8 @@ from taskq.results import QueuePage, QueueView
 WITHOUT_JSON = {"broker"}
 # They need no cluster: they start one, or look at files.
 WITHOUT_CLUSTER = {
+    "backup bootstrap",
+    "backup list",
     "backup restore",
     "backup verify",
     "cluster examine",

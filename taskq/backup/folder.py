@@ -1,0 +1,128 @@
+"""Backups in a folder. Each is written as NAME.PID.part, and renamed when it is on disk."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from taskq.backup.store import ABANDONED_SECS, name_taken
+
+# The file is synced after this many bytes, so that the sync at the end is short.
+SYNC_SIZE = 32 * 1024 * 1024
+# Only its owner may read it, because it holds all payloads.
+MODE = 0o600
+_PARTIAL = re.compile(r"(.+)\.\d+\.part")
+
+
+class Folder:
+    """A `Store`."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def path(self, name: str) -> str:
+        return str(self._path / name)
+
+    def create(self, name: str, *, overwrite: bool) -> NewFile:
+        return NewFile(self._path / name, overwrite=overwrite)
+
+    def open(self, name: str) -> tuple[BinaryIO, int]:
+        file = (self._path / name).open("rb")
+        return file, os.fstat(file.fileno()).st_size
+
+    def read(self, name: str, start: int, size: int) -> bytes:
+        with (self._path / name).open("rb") as file:
+            file.seek(start)
+            return file.read(size)
+
+    def sizes(self) -> dict[str, int]:
+        return {name: status.st_size for name, status in self._files()}
+
+    def delete(self, name: str) -> None:
+        (self._path / name).unlink(missing_ok=True)
+
+    def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
+        for name, status in self._files():
+            partial = _PARTIAL.fullmatch(name)
+            if partial and wanted(partial[1]) and time.time() - status.st_mtime > ABANDONED_SECS:
+                self.delete(name)
+
+    def _files(self) -> Iterator[tuple[str, os.stat_result]]:
+        for path in list(self._path.iterdir()):
+            with contextlib.suppress(FileNotFoundError):  # another command has just deleted it
+                if path.is_file():
+                    yield path.name, path.stat()
+
+
+class NewFile:
+    """A `Sink`."""
+
+    def __init__(self, path: Path, *, overwrite: bool) -> None:
+        if not overwrite and path.exists():
+            raise name_taken(str(path))
+        self._path = path
+        self._overwrite = overwrite
+        self._unsynced = 0
+        self._partial = path.with_name(f"{path.name}.{os.getpid()}.part")
+        self._file = open(_created(self._partial), "wb")  # noqa: SIM115 - closed by `close`
+
+    def expect(self, size: int) -> None:
+        pass
+
+    def write(self, data: bytes) -> None:
+        self._unsynced += self._file.write(data)
+        if self._unsynced >= SYNC_SIZE:
+            self._sync()
+
+    def commit(self) -> None:
+        self._sync()
+        self._file.close()  # Windows cannot rename an open file
+        self._give_name()
+        _sync_folder(self._path.parent)
+
+    def close(self) -> None:
+        # An error here does not matter: the content is synced, or the file is removed next.
+        with contextlib.suppress(OSError):
+            self._file.close()
+        with contextlib.suppress(OSError):
+            self._partial.unlink()
+
+    def _sync(self) -> None:
+        self._unsynced = 0
+        self._file.flush()
+        os.fsync(self._file.fileno())
+
+    def _give_name(self) -> None:
+        if not self._overwrite:
+            try:
+                os.link(self._partial, self._path)  # fails if the name is taken
+                return
+            except OSError:  # or if the file system has no hard links
+                if self._path.exists():
+                    raise name_taken(str(self._path)) from None
+        os.replace(self._partial, self._path)
+
+
+def _created(partial: Path) -> int:
+    """Creates the temporary file and returns its descriptor. If the folder is the problem, the
+    OSError names the folder, because users do not know the temporary file."""
+    try:
+        return os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, MODE)
+    except (FileNotFoundError, NotADirectoryError, PermissionError) as error:
+        raise OSError(error.errno, error.strerror, str(partial.parent)) from None
+
+
+def _sync_folder(folder: Path) -> None:
+    """Makes the new name durable. Windows does so by itself, and cannot open folders."""
+    if sys.platform != "win32":
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)

@@ -1,0 +1,1 @@
+"""`taskq backup`: takes, lists, checks and restores backups."""
