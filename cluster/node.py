@@ -47,6 +47,7 @@ from cluster.process import (
     loop_factory,
     open_files_max,
     signals_to,
+    stop_notice_to,
 )
 from cluster.replication.disk_space import DiskSpace
 from cluster.replication.links.build import OtherVersionNeeded
@@ -262,7 +263,8 @@ async def _serve(
             "serving", **addresses._asdict(), applied_index=replica.applied_index, term=replica.term
         )
         waits = [asyncio.create_task(stop.wait()), asyncio.create_task(replica.stopped.wait())]
-        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        with stop_notice_to(replica.announce_stop):
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for wait in waits:
             wait.cancel()
     finally:

@@ -109,6 +109,18 @@ def signals_to(stop: asyncio.Event, reload: Callable[[], None]) -> Iterator[None
             signal.signal(number, signal.SIG_IGN)
 
 
+@contextlib.contextmanager
+def stop_notice_to(announce: Callable[[], None]) -> Iterator[None]:
+    """Within the block, SIGURG calls `announce`. It is this signal because processes ignore it by
+    default, such as a node that is still starting, or one of version 0.2.0."""
+    loop = asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGURG, announce)
+    try:
+        yield
+    finally:
+        loop.remove_signal_handler(signal.SIGURG)
+
+
 class ReadyFile:
     """A JSON file with the addresses of the node. It exists while the node serves.
 

@@ -26,3 +26,4 @@ class Condition(StrEnum):
     UNKNOWN_NODE = "unknown_node"  # it does not know the node that answered as a member
     TWICE = "twice"  # two processes have its id; one of them is refused
     COPY = "copy"  # the answering node has the id of another process, and is refused
+    STOPPING = "stopping"  # it still serves, and will be stopped in a moment

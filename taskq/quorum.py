@@ -1,12 +1,13 @@
-"""Which members can be relied on, and which are missing, for a node's log and for the command line.
-Pure."""
+"""Which members can be relied on, and which are missing, for a node's log and monitoring port, and
+for the command line. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from taskq.condition import Condition
-from taskq.results import MemberRole, MemberView
+from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Members that can vote and accept entries now, as far as the answering node knows.
 COUNTED = frozenset({MemberRole.LEADER, MemberRole.FOLLOWER, MemberRole.CANDIDATE})
@@ -64,6 +65,28 @@ def relied_on(member: MemberView) -> bool:
     silent = member.heard_ms_ago is not None and member.heard_ms_ago > SILENT_MS
     behind = member.match_index and member.lag is not None and member.lag > LAG_COUNT_MAX
     return not silent and not behind and not member.state.startswith(_UNRELIABLE_WORDS)
+
+
+class Headcount(NamedTuple):
+    """How many members there are, can vote, and can be relied on, and how many more may fail."""
+
+    members: int
+    voting: int
+    healthy: int
+    spare: int
+
+
+def headcount(nodes: Sequence[MemberView]) -> Headcount:
+    """Counts the members among the nodes."""
+    members = voters(nodes)
+    voting, healthy = sum(one.role in COUNTED for one in members), sum(map(relied_on, members))
+    return Headcount(len(members), voting, healthy, max(healthy - majority(members), 0))
+
+
+def is_member(status: ClusterStatus) -> bool:
+    """Whether the node that answered is a member of a cluster."""
+    members = voters([MemberView(*one) for one in status.members])
+    return any(one.node_id == status.node_id and one.role != MemberRole.FOUNDING for one in members)
 
 
 def missing(members: Sequence[MemberView]) -> str:

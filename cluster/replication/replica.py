@@ -39,6 +39,8 @@ from taskq.results import ClusterStatus, MemberChange
 log = structlog.get_logger(__name__)
 
 RETRY_MS = 1_000
+# A stop that was announced and has not come after this time is forgotten. Seconds.
+STOP_NOTICE_SECS = 60.0
 
 
 class Replica:
@@ -92,6 +94,7 @@ class Replica:
         )
         self._ready: asyncio.Future[None] | None = None
         self._leader = ""
+        self._stop_expected_until = 0.0
         self.exports = Exports(lambda: self._core, self._environment, self._keeper.found)
 
     # --- life -------------------------------------------------------------------------------------
@@ -153,6 +156,19 @@ class Replica:
                 " leader is elected",
                 reason=refusal.message,
             )
+
+    def announce_stop(self) -> None:
+        """Tells the other members not to rely on this node, which will be stopped in a moment."""
+        log.info("a stop was announced: this node no longer counts as healthy")
+        self._stop_expected_until = asyncio.get_running_loop().time() + STOP_NOTICE_SECS
+        if self._membership is not None:
+            self._membership.links.tell()
+
+    @property
+    def expects_stop(self) -> bool:
+        """Whether a stop was announced."""
+        until = self._stop_expected_until
+        return bool(until) and asyncio.get_running_loop().time() < until
 
     def fail(self, error: BaseException) -> None:
         """The disk failed, or data on it cannot be read."""

@@ -49,6 +49,7 @@ _WORDS: dict[str, str] = {
     " one is right",
     Condition.SILENT: "silent for {detail} s, although its connection is open: it may be frozen",
     Condition.ONE_WAY: "is reachable, but cannot reach {own}: check its raft.peers and its log",
+    Condition.STOPPING: "is about to stop",
     Condition.RECEIVING: "is being given the state",
     Condition.BEHIND: "has not applied what the others committed {detail} s ago",
     Condition.OTHER_SECRET: "it has a different raft.secret than {own}: set the same secret on"
@@ -119,6 +120,8 @@ def _own_condition(
         )
     if core.driver.stuck_secs() > STUCK_SECS:
         return Condition.DISK_STUCK, ""
+    if replica.expects_stop:
+        return Condition.STOPPING, _words(Condition.STOPPING)  # version 0.2.0 lacks the words
     return (Condition.DISK_FULL if replica.growth_refused() is not None else ""), ""
 
 

@@ -1,4 +1,5 @@
-"""Answers probes: whether this node is live, has started, and is ready for requests.
+"""Answers probes: whether this node is live, has started and is ready for requests, and whether its
+cluster can spare a member.
 
 Looks at the node twice a second, because one look does not show a stall.
 `stall_detector.py` and `readiness.py` judge what it sees.
@@ -10,10 +11,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from cluster.server.monitoring.readiness import Readiness
+from cluster.server.monitoring.readiness import NO_LEADER, Readiness
 from cluster.server.monitoring.stall_detector import StallDetector
 from cluster.vitals import Vitals
 from taskq.errors import Refusal
+from taskq.quorum import headcount, majority, relied_on, voters
+from taskq.results import ClusterStatus
 
 LOOK_SECS = 0.5
 
@@ -27,10 +30,12 @@ class Monitored(Protocol):
     def growth_refused(self) -> Refusal | None:
         """Why what grows is refused (the disk is full), or None."""
 
+    def cluster_status(self) -> ClusterStatus:
+        """The cluster as this node knows it now."""
+
 
 class Health:
-    """See the module. `live`, `started_up` and `ready` return an empty string for yes, else the
-    reason.
+    """See the module. Each probe returns an empty string for yes, else the reason.
 
     The node sets `started` when its ports are open, `stopping` and `gateway_trouble`.
     `stall_limit_secs`: see `StallDetector`."""
@@ -39,6 +44,7 @@ class Health:
         self._replica = replica
         self._stall_detector = StallDetector(stall_limit_secs)
         self._readiness = Readiness()
+        self._readiness_but_for_disk = Readiness()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._missing = "opening the data folder"
@@ -63,6 +69,7 @@ class Health:
             refusal = self._replica.growth_refused()
             self._stall_detector.look(vitals, now)
             self._readiness.look(vitals, "" if refusal is None else refusal.message, now)
+            self._readiness_but_for_disk.look(vitals, "", now)
 
     def _start_lacks(self, vitals: Vitals) -> str:
         if not self.started:
@@ -82,10 +89,34 @@ class Health:
 
     def ready(self) -> str:
         """Whether requests sent here would be served."""
+        return self._lacking(self._readiness)
+
+    def ready_but_for_disk(self) -> str:
+        """As `ready`, but a full disk is no obstacle: the node still votes, and serves workers."""
+        return self._lacking(self._readiness_but_for_disk)
+
+    def _lacking(self, readiness: Readiness) -> str:
         if self.stopping:
             return "stopping"
         self._look()
-        return f"starting: {self._missing}" if self._missing else self._readiness.lacking()
+        return f"starting: {self._missing}" if self._missing else readiness.lacking()
+
+    def spare(self) -> str:
+        """Whether a majority of healthy members would remain if any one member were stopped."""
+        if unready := self.ready_but_for_disk():
+            return f"this node is not ready: {unready}"
+        status = self._replica.cluster_status()
+        if not status.leader:
+            return NO_LEADER
+        members = voters(status.members)
+        count = headcount(members)
+        if count.spare:
+            return ""
+        text = f"healthy members: {count.healthy} of {count.members}, needed: {majority(members)}"
+        ailing = [
+            f"{one.node_id}: {one.state or one.role}" for one in members if not relied_on(one)
+        ]
+        return "; ".join([text, *ailing])
 
     def gateway_ready(self) -> str:
         """Whether REST and gRPC requests sent here would be served. `ready` does not ask the

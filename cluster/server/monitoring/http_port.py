@@ -46,7 +46,8 @@ _REASONS = {
 
 
 class HttpPort:
-    """See the module. `pages`: path -> the coroutine that makes the page."""
+    """See the module. `pages`: path -> the coroutine that makes the page. A query is ignored,
+    unless there is a page for the path with exactly that query."""
 
     def __init__(self, pages: dict[str, PageMaker]) -> None:
         self.pages = pages
@@ -141,11 +142,12 @@ class _Connection(asyncio.Protocol):
         elif method not in ("GET", "HEAD"):
             page = (405, TEXT, b"only GET\n")
         else:
-            page = await self._page(target.partition("?")[0])
+            page = await self._page(target)
         self._write(page, head_only=method == "HEAD")
 
-    async def _page(self, path: str) -> Page:
-        maker = self._port.pages.get(path)
+    async def _page(self, target: str) -> Page:
+        path = target.partition("?")[0]
+        maker = self._port.pages.get(target) or self._port.pages.get(path)
         if maker is None:
             return (
                 404,

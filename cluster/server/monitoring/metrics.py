@@ -14,6 +14,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from cluster.server.connections.tcp import BrokerServer
 from cluster.server.monitoring.health import Health
 from cluster.server.monitoring.http_port import Page, PageMaker, probe
+from cluster.server.monitoring.member_metrics import MemberMetrics
 from cluster.server.monitoring.node_metrics import NodeMetrics
 from cluster.server.monitoring.task_metrics import TaskMetrics
 from cluster.server.monitoring.webhook_backlog import WebhookBacklog
@@ -30,6 +31,7 @@ class Metrics:
         self.registry = CollectorRegistry(auto_describe=False)
         self._tasks = TaskMetrics(replica)
         self.registry.register(NodeMetrics(replica, server, free_size))
+        self.registry.register(MemberMetrics(replica.cluster_status))
         self.registry.register(self._tasks)
         self.registry.register(WebhookBacklog(replica))
         ProcessCollector(registry=self.registry)
@@ -51,6 +53,8 @@ def probes(health: Health) -> dict[str, PageMaker]:
     return {
         "/livez": probe(health.live),
         "/readyz": probe(health.ready),
+        "/readyz?exclude=disk": probe(health.ready_but_for_disk),
+        "/sparez": probe(health.spare),
         "/startupz": probe(health.started_up),
         "/gatewayz": probe(health.gateway_ready),
     }

@@ -39,7 +39,7 @@ tests:
               {severity: warning, namespace: taskq, pod: taskq-1, job: taskq-peers}
             exp_annotations:
               summary: taskq-1 of taskq is down
-              description: A cluster of three nodes tolerates only one failure.
+              description: Prometheus cannot scrape it. See kubectl describe pod, and its log.
 
   - name: one of three is far behind
     interval: 15s
@@ -204,15 +204,23 @@ tests:
                 No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
                 disks are permanently lost, see docs/operations/quorum-lost.md.
 
-  - name: two of three wait for a machine, and are no targets
+  - name: two of five members are left; elsewhere the only member runs
     interval: 15s
     input_series:
       - series: up{namespace="taskq",pod="taskq-0",job="taskq-peers"}
         values: 1x28
       - series: up{namespace="taskq",pod="taskq-1",job="taskq-peers"}
-        values: 1x8 stale
-      - series: up{namespace="taskq",pod="taskq-2",job="taskq-peers"}
-        values: 1x8 stale
+        values: 1x28
+      - series: tq_members{namespace="taskq",pod="taskq-0"}
+        values: 5x28
+      - series: tq_members_voting{namespace="taskq",pod="taskq-0"}
+        values: 3x8 2x19
+      - series: up{namespace="single",pod="taskq-0",job="taskq-peers"}
+        values: 1x28
+      - series: tq_members{namespace="single",pod="taskq-0"}
+        values: 1x28
+      - series: tq_members_voting{namespace="single",pod="taskq-0"}
+        values: 1x28
     alert_rule_test:
       - eval_time: 2m
         alertname: TaskqNoMajority
@@ -221,6 +229,58 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: taskq}
             exp_annotations: *no_majority
+
+  - name: a member without a pod, while the leader changes; a slow rolling restart elsewhere
+    interval: 1m
+    input_series:
+      - series: tq_member_healthy{namespace="taskq",pod="taskq-0",member="taskq-4"}
+        values: 1 0x3 stale
+      - series: tq_member_healthy{namespace="taskq",pod="taskq-1",member="taskq-4"}
+        values: _x6 0x4
+      - series: tq_member_healthy{namespace="rolling",pod="taskq-0",member="taskq-2"}
+        values: 0x3 1x6
+      - series: tq_member_healthy{namespace="rolling",pod="taskq-0",member="taskq-1"}
+        values: 1x3 0x3 1x2
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: TaskqMemberMissing
+      - eval_time: 7m
+        alertname: TaskqMemberMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, member: taskq-4}
+            exp_annotations:
+              summary: The member taskq-4 of taskq in taskq is missing or unhealthy
+              description: >-
+                The cluster tolerates one failure less. taskq cluster status shows the reason. If the pod was
+                scaled away, scale up again, or remove the member with taskq cluster resize.
+
+  - name: a removed node is not behind, and seven members that restart make no frequent elections
+    interval: 1m
+    input_series:
+      - series: tq_commit_index{namespace="taskq",pod="taskq-0"}
+        values: 20000x16
+      - series: tq_applied_index{namespace="taskq",pod="taskq-7"}
+        values: 9x16
+      - series: tq_is_member{namespace="taskq",pod="taskq-7"}
+        values: 0x16
+      - series: tq_members{namespace="taskq",pod="taskq-0"}
+        values: 7x16
+      - series: tq_raft_term{namespace="taskq",pod="taskq-0"}
+        values: 2x8 2+1x7
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: TaskqNodeBehind
+      - eval_time: 16m
+        alertname: TaskqManyElections
+      - eval_time: 16m
+        alertname: TaskqNodeNotMember
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, pod: taskq-7}
+            exp_annotations:
+              summary: taskq-7 of taskq is running, but is not a member
+              description: >-
+                It serves nobody, and blocks the eviction of the other pods. Add it with taskq cluster resize,
+                or lower the number of replicas.
 
   - name: one of three is away
     interval: 15s

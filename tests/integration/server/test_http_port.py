@@ -46,6 +46,11 @@ async def test_metrics_and_probes(port: tuple[HttpPort, int]) -> None:
         assert (await get(port[1], f"GET {path} HTTP/1.0\r\n\r\n".encode()))[0].endswith("200 OK")
 
 
+async def test_a_query_may_have_a_page_of_its_own(port: tuple[HttpPort, int]) -> None:
+    port[0].pages["/livez?strict"] = http_port.probe(lambda: "no")
+    assert (await get(port[1], b"GET /livez?strict HTTP/1.0\r\n\r\n"))[2] == b"no\n"
+
+
 @pytest.mark.parametrize(
     ("request_", "status"),
     [

@@ -28,10 +28,12 @@ spec:
             description: >-
               No task can be submitted or claimed. A majority of the nodes must reach each
               other: kubectl get pods, taskq cluster status.
-        # Also of pods that have no address, and so are no targets. One alone is never a majority; of
-        # more that are none TaskqNoLeader tells.
+        # Members are counted by the nodes: a pod without an address is no target, and a member may
+        # have no pod at all. The second half is for the case that no node answers.
         - alert: TaskqNoMajority
-          expr: sum by (namespace) (up{job="taskq-peers"}) < 2
+          expr: >-
+            max by (namespace) (2 * tq_members_voting - tq_members) <= 0
+            or max by (namespace) (up{job="taskq-peers"}) == 0
           for: 1m
           labels:
             severity: critical
@@ -40,6 +42,27 @@ spec:
             description: >-
               No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
               disks are permanently lost, see docs/operations/quorum-lost.md.
+        # Each member has a clock of its own, so a rolling restart may take as long as it needs.
+        - alert: TaskqMemberMissing
+          expr: last_over_time(max by (namespace, member) (tq_member_healthy)[2m:15s]) == 0
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: The member {{ $labels.member }} of taskq in {{ $labels.namespace }} is missing or unhealthy
+            description: >-
+              The cluster tolerates one failure less. taskq cluster status shows the reason. If the pod was
+              scaled away, scale up again, or remove the member with taskq cluster resize.
+        - alert: TaskqNodeNotMember
+          expr: tq_is_member == 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ $labels.pod }} of taskq is running, but is not a member"
+            description: >-
+              It serves nobody, and blocks the eviction of the other pods. Add it with taskq cluster resize,
+              or lower the number of replicas.
         - alert: TaskqGone
           expr: absent(up{job="taskq-peers",namespace="taskq"})
           for: 2m
@@ -57,20 +80,23 @@ spec:
             severity: warning
           annotations:
             summary: "{{ $labels.pod }} of taskq is down"
-            description: A cluster of three nodes tolerates only one failure.
+            description: Prometheus cannot scrape it. See kubectl describe pod, and its log.
         - alert: TaskqNodeBehind
           expr: >-
             max by (namespace) (tq_commit_index) - on (namespace) group_right ()
-            min by (namespace, pod) (tq_applied_index) > 10000
+            min by (namespace, pod) (tq_applied_index unless tq_is_member == 0) > 10000
           for: 5m
           labels:
             severity: warning
           annotations:
             summary: "{{ $labels.pod }} of taskq is far behind and is not catching up"
             description: Its disk is too slow, or it cannot apply what the others have applied.
-        # The highest term first: a node whose volume was replaced begins at 0.
+        # The highest term first: a node whose volume was replaced begins at 0. A rolling restart may
+        # move the lead once for each member.
         - alert: TaskqManyElections
-          expr: delta(max by (namespace) (tq_raft_term)[15m:15s]) > 5
+          expr: >-
+            delta(max by (namespace) (tq_raft_term)[15m:15s]) > 5
+            unless delta(max by (namespace) (tq_raft_term)[15m:15s]) <= max by (namespace) (tq_members) + 2
           labels:
             severity: warning
           annotations:

@@ -168,6 +168,7 @@ async def test_probes() -> None:
     rig.replica.full = refuse(ErrorCode.DISK_FULL, "3 bytes left")
     assert await statuses() == (200, 503, 200)
     assert b"3 bytes left" in (await pages["/readyz"]())[2]
+    assert (await pages["/readyz?exclude=disk"]())[0] == 200
     rig.replica.full = None
     rig.replica.closed = refuse(ErrorCode.UNAVAILABLE, "opening again")
     assert await statuses() == (200, 503, 200)
