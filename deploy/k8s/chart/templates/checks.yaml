@@ -1,0 +1,84 @@
+{{- /* Refuses what the schema cannot: values that contradict each other, or the running release. */ -}}
+{{- $name := include "taskq.name" . }}
+{{- $kubectl := print "kubectl -n " .Release.Namespace }}
+{{- $tls := .Values.tls }}
+{{- if and $tls.enabled (eq (empty $tls.existingSecret) (empty $tls.issuerRef)) }}
+{{- fail "tls.enabled requires either tls.existingSecret or tls.issuerRef." }}
+{{- end }}
+{{- if and (not $tls.enabled) (or $tls.existingSecret $tls.issuerRef) }}
+{{- fail "tls.existingSecret and tls.issuerRef require tls.enabled=true." }}
+{{- end }}
+{{- if and $tls.ca.secret $tls.ca.configMap }}
+{{- fail "Set either tls.ca.secret or tls.ca.configMap, not both." }}
+{{- end }}
+{{- if and .Values.backup.to (not .Values.backup.enabled) }}
+{{- fail "backup.to requires backup.enabled=true." }}
+{{- end }}
+
+{{- $clients := .Values.keys.clients | default dict }}
+{{- range $key, $client := $clients }}
+{{- if $client }}
+{{- if and (not $.Values.keys.enabled) (or $client.existingSecret $client.hash (not (has $key (list "admin" "worker")))) }}
+{{- fail (printf "keys.clients.%s requires keys.enabled=true." $key) }}
+{{- end }}
+{{- if and $client.hash $client.existingSecret }}
+{{- fail (printf "keys.clients.%s: set either hash or existingSecret, not both." $key) }}
+{{- end }}
+{{- if and $client.existingSecretKey (not $client.existingSecret) }}
+{{- fail (printf "keys.clients.%s.existingSecretKey requires existingSecret." $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $admin := $clients.admin | default dict }}
+{{- if and .Values.keys.enabled (or (ne (toString $admin.role) "admin") $admin.hash (ne ($admin.queues | default "*") "*")) }}
+{{- fail "keys.clients.admin must have the role admin, all queues and no hash: the chart's jobs use this key." }}
+{{- end }}
+
+{{- range $key, $given := .Values.workers }}
+{{- if not (kindIs "invalid" $given) }}
+{{- $worker := include "taskq.worker" (list $ $given) | fromYaml }}
+{{- $client := get $clients $worker.key | default dict }}
+{{- if not $worker.app }}
+{{- fail (printf "workers.%s.app is required, such as shop:app." $key) }}
+{{- end }}
+{{- if and $.Values.keys.enabled (or $client.hash (not (has $client.role (list "worker" "admin")))) }}
+{{- fail (printf "workers.%s.key: keys.clients.%s must exist, with the role worker or admin and no hash." $key $worker.key) }}
+{{- end }}
+{{- if and $worker.image.repository (not (or $worker.image.tag $worker.image.digest)) }}
+{{- fail (printf "workers.%s.image needs a tag or a digest." $key) }}
+{{- end }}
+{{- if $worker.autoscaling.enabled }}
+{{- if not $worker.queues }}
+{{- fail (printf "workers.%s.autoscaling requires workers.%s.queues." $key $key) }}
+{{- end }}
+{{- if gt (int $worker.autoscaling.minReplicas) (int $worker.autoscaling.maxReplicas) }}
+{{- fail (printf "workers.%s.autoscaling.minReplicas must not be above maxReplicas." $key) }}
+{{- end }}
+{{- if not (or $.Values.monitoring.enabled $.Values.monitoring.prometheus.url) }}
+{{- fail (printf "workers.%s.autoscaling requires monitoring.enabled=true, or the monitoring.prometheus.url of a Prometheus that scrapes the nodes." $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if .Release.IsUpgrade }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- if and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (ne .metadata.name $name) }}
+{{- fail (printf "fullnameOverride cannot be changed: the tasks are on the volumes of %s." .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $settings := dig "spec" "template" "metadata" "annotations" "taskq/settings" "" . | fromYaml }}
+{{- if ne (dig "api" "enable_tls" false $settings) $tls.enabled }}
+{{- fail (printf "tls.enabled cannot be changed one node at a time: nodes with TLS do not talk to nodes without. Stop all nodes with `%s delete statefulset %s --cascade=foreground`, and upgrade again. The tasks stay on the volumes." $kubectl $name) }}
+{{- end }}
+{{- if and $.Values.restore.from (not .spec.template.spec.initContainers) }}
+{{- fail "restore.from works only for a new release. Install one under another name, or uninstall this one and delete its claims first." }}
+{{- end }}
+{{- $claim := first .spec.volumeClaimTemplates }}
+{{- $wanted := $.Values.persistence }}
+{{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson $wanted.annotations)) }}
+{{- fail (printf "persistence cannot be changed in an existing StatefulSet. Run `%s delete statefulset %s --cascade=orphan`, which leaves the pods running, and upgrade again. That affects only new claims: enlarge the others with `%s edit pvc`." $kubectl $name $kubectl) }}
+{{- end }}
+{{- end }}
+{{- end }}

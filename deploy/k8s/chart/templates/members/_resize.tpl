@@ -1,0 +1,21 @@
+{{/* The spec of a Job that runs `taskq cluster resize`. A dict of: root, options, early. */}}
+{{- define "taskq.resize" -}}
+{{- $values := .root.Values -}}
+{{- $args := concat (list "taskq" "cluster" "resize" (toString $values.replicas) "--name" (include "taskq.name" .root)) .options -}}
+{{- if and .early $values.keys.enabled -}}
+{{- /* The upgrade that enables keys has not created them yet, and the nodes ask for none. */ -}}
+{{- $args = concat (list "sh" "-c" `[ -e "${TASKQ_API_KEY#@}" ] || unset TASKQ_API_KEY; exec "$@"` "-") $args -}}
+{{- end -}}
+backoffLimit: 0
+# A pod that is evicted is replaced. A refusal is final.
+podFailurePolicy:
+  rules:
+    - action: Ignore
+      onPodConditions: [{type: DisruptionTarget, status: "True"}]
+template:
+  metadata:
+    labels: {{- include "taskq.labels" (list .root "resize" dict) | nindent 6 }}
+    {{- include "taskq.optional" (dict "annotations" $values.jobs.podAnnotations) | indent 4 }}
+  spec:
+    {{- include "taskq.jobPod" (dict "root" .root "component" "resize" "args" $args "early" .early) | nindent 4 }}
+{{- end }}

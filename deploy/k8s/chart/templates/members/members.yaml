@@ -1,0 +1,16 @@
+{{- /* Read when a container starts, so a change restarts no pod. */ -}}
+{{- $name := include "taskq.name" . }}
+{{- $peers := list }}
+{{- range until (int .Values.replicas) }}
+{{- $peers = append $peers (printf "%s-%d=%s-%d.%s-peers:6380" $name . $name . $name) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "taskq.metadata" (list . "-members" "node") | nindent 2 }}
+data:
+  replicas: {{ quote .Values.replicas }}
+  peers: {{ join "," $peers }}
+  {{- with .Values.restore.from }}
+  restore: {{ quote . }}
+  {{- end }}

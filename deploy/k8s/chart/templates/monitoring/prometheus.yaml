@@ -1,0 +1,41 @@
+{{- if .Values.monitoring.enabled }}
+{{- $monitoring := .Values.monitoring }}
+{{- $name := include "taskq.name" . }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- include "taskq.metadata" (list . "" "monitoring" $monitoring.labels) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "taskq.selector" (list . "node") | nindent 6 }}
+  endpoints:
+    - port: monitoring
+      interval: {{ $monitoring.interval }}
+{{- with $monitoring.prometheus.serviceAccount }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "taskq.metadata" (list $ "-prometheus" "monitoring") | nindent 2 }}
+rules:
+  - apiGroups: [""]
+    resources: [services, endpoints, pods]
+    verbs: [get, list, watch]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [get, list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "taskq.metadata" (list $ "-prometheus" "monitoring") | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $name }}-prometheus
+subjects:
+  - kind: ServiceAccount
+    name: {{ quote . }}
+    namespace: {{ quote $monitoring.prometheus.namespace }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,31 @@
+{{/*
+Restores the first node, if all nodes are empty and the release was not restored before (restored.yaml).
+The backup's URL is read at each attempt, so that an upgrade can correct it.
+*/}}
+{{- define "taskq.restoreContainer" -}}
+- name: restore
+  {{- include "taskq.image" (list . .Values.image) | nindent 2 }}
+  args:
+    - sh
+    - -c
+    - '[ -n "$RESTORED" ] || [ -z "$RESTORE_FROM" ] || exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml'
+  {{- include "taskq.s3Env" (list . (include "taskq.restoreEnv" .)) | nindent 2 }}
+  terminationMessagePolicy: FallbackToLogsOnError
+  securityContext: {{- toYaml .Values.securityContext | nindent 4 }}
+  resources: {{- toYaml .Values.resources | nindent 4 }}
+  volumeMounts:
+    {{- include "taskq.nodeMounts" . | nindent 4 }}
+    {{- include "taskq.items" .Values.s3.extraVolumeMounts | indent 4 }}
+{{- end }}
+
+{{- define "taskq.restoreEnv" -}}
+{{- $name := include "taskq.name" . -}}
+{{ include "taskq.nodeEnv" . }}
+- name: RESTORE_FROM
+  valueFrom:
+    configMapKeyRef: {name: {{ $name }}-members, key: restore, optional: true}
+- name: RESTORED
+  valueFrom:
+    configMapKeyRef: {name: {{ $name }}-restored, key: from, optional: true}
+{{- include "taskq.items" .Values.extraEnv }}
+{{- end }}

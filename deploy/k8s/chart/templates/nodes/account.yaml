@@ -1,0 +1,8 @@
+{{- if .Values.serviceAccount.create }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "taskq.metadata" (list . (include "taskq.serviceAccount" .) "node") | nindent 2 }}
+  {{- include "taskq.optional" (dict "annotations" .Values.serviceAccount.annotations) | indent 2 }}
+automountServiceAccountToken: false
+{{- end }}

@@ -1,0 +1,52 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- $nodes := dict "matchLabels" (include "taskq.selector" (list . "node") | fromYaml) | toJson }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "taskq.metadata" (list . "" "node") | nindent 2 }}
+spec:
+  podSelector: {{ $nodes }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from:
+        - podSelector: {{ $nodes }}
+      ports: [{port: raft}]
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              taskq-clients: allowed
+      ports: [{port: client}, {port: rest}, {port: grpc}]
+    {{- if ne .Values.service.type "ClusterIP" }}
+    # The Service is exposed outside of Kubernetes.
+    - ports: [{port: rest}, {port: grpc}]
+    {{- end }}
+    {{- include "taskq.items" .Values.networkPolicy.extraIngress | indent 4 }}
+  egress:
+    - to:
+        - podSelector: {{ $nodes }}
+      ports: [{port: raft}, {port: client}]
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    {{- if .Values.networkPolicy.extraEgress }}
+    {{- toYaml .Values.networkPolicy.extraEgress | nindent 4 }}
+    {{- else if or .Values.restore.from (dig "webhooks" "allowed_hosts" "" .Values.config) }}
+    # A policy cannot name the hosts of webhooks or S3.
+    - {}
+    {{- end }}
+{{- with .Values.monitoring.prometheus.namespace }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "taskq.metadata" (list $ "-monitoring" "node") | nindent 2 }}
+spec:
+  podSelector: {{ $nodes }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ quote . }}
+      ports: [{port: monitoring}]
+{{- end }}
+{{- end }}

@@ -1,0 +1,302 @@
+# The values of the chart, with their defaults. A name that is not listed here is an error.
+# `make docs` generates values.schema.json from this file.
+
+# The number of nodes. Use an odd number: three nodes survive the loss of one, five the loss of two.
+# `helm upgrade` and `helm rollback` add and remove the members of the cluster, one at a time.
+replicas: 3
+
+# The image of the nodes and of the chart's jobs. Build it with `make image`.
+image:
+  repository: taskq
+  # Default: the version of the chart's application.
+  tag: ""
+  # Used instead of the tag, if it is set: sha256:...
+  digest: ""
+  pullPolicy: IfNotPresent
+# For all pods: [{name: my-registry}]
+imagePullSecrets: []
+
+# The name of the Service and the StatefulSet, and the beginning of all other names. Default: the
+# release's name, followed by -taskq unless it contains taskq. It cannot be changed later.
+fullnameOverride: ""
+# The DNS domain of the Kubernetes cluster. Only the names in the Certificate depend on it.
+clusterDomain: cluster.local
+# Labels for all objects and pods.
+commonLabels: {}
+
+# The nodes' taskq.yaml (docs/configuration.md), such as {broker: {max_connections: 5000}}. A change
+# restarts the nodes one by one. The chart sets ports, addresses, folders, certificates and keys.
+# Secret settings belong in extraEnv, for example TASKQ_WEBHOOKS__SECRET from a secretKeyRef.
+config: {}
+
+# The secret by which nodes authenticate each other if tls.enabled is false. By default it is
+# generated once and stored in the Secret NAME-raft, which `helm uninstall` keeps, like the volumes.
+#
+# `helm template` and Argo CD cannot read that Secret, and would generate another secret each time.
+# With them, create a Secret yourself, and name it here. The same applies to keys.clients.
+raftSecret:
+  existingSecret: ""
+  # The entry of that Secret. It must have at least 16 characters.
+  existingSecretKey: secret
+
+# TLS between the nodes, and on the client, REST and gRPC ports. All nodes share one certificate, and
+# reload it when it is renewed. Set either existingSecret or issuerRef.
+tls:
+  enabled: false
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager or `taskq certs secret` writes it.
+  existingSecret: ""
+  # The issuer of cert-manager that signs a Certificate: {name: taskq-ca, kind: Issuer}. Whoever can
+  # get a certificate for the nodes' names from it can act as a node.
+  issuerRef: {}
+  # More names for the Certificate, such as that of a load balancer.
+  extraDnsNames: []
+  duration: 2160h
+  renewBefore: 720h
+  # Where the CA certificate is, if it is not in the Secret of the certificate.
+  ca:
+    secret: ""
+    configMap: ""
+    key: ca.crt
+
+# API keys. A change of the clients restarts the nodes one by one.
+keys:
+  enabled: false
+  # One key for each entry, with these fields:
+  #   role               viewer, producer, worker or admin
+  #   queues             the queues that the key may access, as a pattern; default: all
+  #   existingSecret     a Secret that has the key; nodes read it when they start
+  #   existingSecretKey  the entry of that Secret; default: the client's name
+  #   hash               sha256:..., as `taskq keys create` prints it, for a key that is kept elsewhere
+  # Without existingSecret and hash, the key is generated once and stored under the client's name in
+  # the Secret NAME-clients, which `helm uninstall` keeps. Remove an entry to revoke its key.
+  clients:
+    # For the chart's jobs, and for `kubectl exec NAME-0 -- taskq ...`.
+    admin:
+      role: admin
+    # For workers that name no other key.
+    worker:
+      role: worker
+
+# The volume of each node. Kubernetes does not allow changes to these values in an existing
+# StatefulSet; the chart tells you what to do instead.
+persistence:
+  size: 20Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+  annotations: {}
+
+# The pods of the nodes. There is no CPU limit, because a throttled leader misses its heartbeats.
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+  limits:
+    memory: 1Gi
+# Whether nodes must run on different machines: preferred or required. Use required in production.
+antiAffinity: preferred
+# Added to the anti-affinity above. A podAntiAffinity replaces it.
+affinity: {}
+# Default: spread over the zones, if possible.
+topologySpreadConstraints: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# For the nodes and the chart's jobs. Workers have their own.
+nodeSelector: {}
+tolerations: []
+
+# For all pods. These defaults meet the `restricted` Pod Security Standard. On OpenShift, set
+# runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+# The service account of the nodes and the backups. It needs no access to Kubernetes. Use it for cloud
+# credentials, such as the annotation eks.amazonaws.com/role-arn.
+serviceAccount:
+  create: false
+  # Default: NAME if create is true, otherwise the namespace's default account.
+  name: ""
+  annotations: {}
+
+# The Service for clients. Clients of the port 6379 are sent on to the leader's pod, so programs
+# outside of Kubernetes must use REST or gRPC.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Nodes accept clients from this namespace and from namespaces with the label taskq-clients: allowed.
+# They can connect to each other and to DNS, and anywhere if webhooks or restore.from are set.
+networkPolicy:
+  enabled: true
+  # More rules, as in a NetworkPolicy.
+  extraIngress: []
+  # If there are any, they replace "anywhere".
+  extraEgress: []
+
+# The jobs that change the members, and the pod of `helm test`.
+jobs:
+  # Also for backups. Default: the image of the nodes. If these run version 0.2.0, name a later one.
+  image:
+    repository: ""
+    tag: ""
+    digest: ""
+    pullPolicy: IfNotPresent
+  # How long Helm waits for a change of the members. Keep it below Helm's --timeout (5 minutes), so that
+  # Helm can show why a change has failed. Nodes that start later are still added for 30 minutes.
+  timeoutSeconds: 240
+  # For example, to keep the sidecar of a service mesh out of them.
+  podAnnotations: {}
+  resources:
+    requests:
+      cpu: 50m
+      memory: 128Mi
+    limits:
+      memory: 512Mi
+
+# A Deployment NAME-worker-KEY for each entry. An entry has the fields of workerDefaults:
+#
+#   workers:
+#     mail:
+#       image: {repository: registry.example.com/shop, tag: "1.4"}
+#       app: shop:app
+#       queues: [mail, newsletters]
+#       autoscaling: {enabled: true}
+#
+# To try the example app: --set workers.shop.app=shop:app \
+#   --set-file 'workers.shop.files.shop\.py=deploy/k8s/components/worker/shop.py'
+workers: {}
+
+workerDefaults:
+  # An image with your code and taskq (docs/containers.md). Default: the image of the nodes.
+  image:
+    repository: ""
+    tag: ""
+    digest: ""
+    pullPolicy: IfNotPresent
+  # MODULE:APP, as for `taskq worker`. Required.
+  app: ""
+  # Earlier queues have priority. Default: the app's queues. Required for autoscaling.
+  queues: []
+  concurrency: 4
+  # More options for `taskq worker`.
+  extraArgs: []
+  # Source files by name, to try an app without an image: {shop.py: "import taskq ..."}
+  files: {}
+  # The entry of keys.clients. Tasks that submit other tasks need a key that may do so.
+  key: worker
+  # Ignored with autoscaling.
+  replicas: 1
+  # How long running tasks may take to finish when a pod stops.
+  gracefulShutdownSeconds: 60
+  # By the number of waiting tasks. Needs KEDA 2.17 or later, and a Prometheus that scrapes the nodes.
+  autoscaling:
+    enabled: false
+    minReplicas: 1
+    maxReplicas: 20
+    tasksPerReplica: 50
+    # The name of a TriggerAuthentication and its modes (bearer, basic, tls), if Prometheus needs one.
+    authenticationRef: ""
+    authModes: ""
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+    limits:
+      memory: 512Mi
+  serviceAccountName: ""
+  # Merged over the values of the same name above.
+  podSecurityContext: {}
+  securityContext: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+# A ServiceMonitor and alerts for the Prometheus operator, and a dashboard for Grafana's sidecar.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects them, such as {release: kube-prometheus-stack}.
+  labels: {}
+  interval: 15s
+  prometheus:
+    # This namespace may reach the port for metrics, even if monitoring.enabled is false.
+    namespace: monitoring
+    # This account may discover the nodes. Set it to "" if Prometheus can read all namespaces.
+    serviceAccount: prometheus-k8s
+    # The address for KEDA. Default: http://prometheus-operated.NAMESPACE.svc:9090
+    url: ""
+  rules:
+    enabled: true
+    # The names of alerts to leave out.
+    disabled: []
+  dashboard:
+    enabled: true
+    labels:
+      grafana_dashboard: "1"
+    annotations: {}
+
+# Regular backups, each of which is verified.
+backup:
+  enabled: false
+  schedule: 17 2 * * *
+  # Such as Europe/Berlin. Default: the time zone of Kubernetes' controller manager.
+  timeZone: ""
+  # How many backups are kept.
+  keep: 14
+  # s3://BUCKET/PREFIX/, with the credentials of `s3`. Default: the claim below.
+  to: ""
+  # The claim NAME-backups, which `helm uninstall` keeps.
+  persistence:
+    existingClaim: ""
+    size: 20Gi
+    storageClass: ""
+  timeoutSeconds: 7200
+  podAnnotations: {}
+  podLabels: {}
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+    limits:
+      memory: 512Mi
+
+restore:
+  # A new release starts with the tasks of this backup: s3://BUCKET/PREFIX/ for the newest one, or
+  # s3://BUCKET/PREFIX/FILE. It is restored only once, so the value may stay.
+  from: ""
+
+# How backup.to and restore.from reach S3.
+s3:
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Not needed with a serviceAccount that
+  # has cloud credentials.
+  existingSecret: ""
+  # For servers other than Amazon's: https://s3.example.com
+  endpoint: ""
+  region: ""
+  # For example AWS_CA_BUNDLE, with a volume for the file.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []

@@ -1,0 +1,135 @@
+"""Prints chart/values.schema.json. `make docs` runs it.
+
+Names and types come from the defaults in chart/values.yaml, and the names below `config` from the
+settings of a node. This file adds only what a default cannot show.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from cluster.config.model import SECRET_PATHS, keys
+from taskq.limits import QUEUE_NAME_PATTERN
+
+Schema = dict[str, Any]
+
+CHART = Path(__file__).parent / "chart"
+# Settings that the manifests depend on, or that come from other values.
+SET_BY_THE_CHART = frozenset(
+    {
+        *("broker.port", "broker.advertise", "persistence.data_dir", "monitoring.prometheus_port"),
+        *("raft.enabled", "raft.node_id", "raft.port", "raft.advertise", "raft.peers"),
+        *("raft.discovery", "raft.cert_file", "raft.key_file", "raft.ca_file"),
+        *("api.rest_port", "api.grpc_port", "api.enable_tls", "api.cert_file", "api.key_file"),
+        *("auth.enabled", "auth.api_keys"),
+    }
+)
+TYPES = {bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
+
+
+def fields(properties: dict[str, Schema], **more: Any) -> Schema:
+    """An object with no other fields than these."""
+    return {"type": "object", "additionalProperties": False, "properties": properties, **more}
+
+
+def entries(name: str, entry: Schema) -> Schema:
+    """An object whose keys match the pattern `name`. Null removes an entry."""
+    nullable = {**entry, "type": ["object", "null"]}
+    return {**fields({}), "patternProperties": {name: nullable}}
+
+
+def text(pattern: str) -> Schema:
+    """A string that matches `pattern` as a whole."""
+    return {"type": "string", "pattern": f"^({pattern})$"}
+
+
+def items(item: Schema) -> Schema:
+    """A list."""
+    return {"type": "array", "items": item}
+
+
+STRING: Schema = {"type": "string"}
+OBJECT: Schema = {"type": "object"}
+POSITIVE: Schema = {"type": "integer", "minimum": 1}
+STRINGS: Schema = {"type": "object", "additionalProperties": {"type": ["string", "null"]}}
+S3_URL = text("|s3://[^/]+(/.*)?")
+DURATION = text("([0-9]+[hms])+")
+CLIENT = fields(
+    {
+        "role": {"enum": ["viewer", "producer", "worker", "admin"]},
+        "queues": text(r"[-\w.:*?!\[\]]{1,200}"),
+        "existingSecret": STRING,
+        "existingSecretKey": STRING,
+        "hash": text("sha256:[0-9a-f]{64}"),
+    },
+    required=["role"],
+)
+
+# By the path of a value, or by its end. The longest match counts.
+RULES: dict[str, Schema] = {
+    "replicas": {"type": "integer", "minimum": 1, "maximum": 9},
+    "workerDefaults.replicas": {"type": "integer", "minimum": 0},
+    "fullnameOverride": text("|[a-z]([-a-z0-9]{0,38}[a-z0-9])?"),
+    "digest": text("|sha256:[0-9a-f]{64}"),
+    "pullPolicy": {"enum": ["Always", "IfNotPresent", "Never"]},
+    "imagePullSecrets": items(fields({"name": STRING})),
+    "antiAffinity": {"enum": ["preferred", "required"]},
+    "service.type": {"enum": ["ClusterIP", "NodePort", "LoadBalancer"]},
+    "issuerRef": fields(
+        {"name": STRING, "kind": STRING, "group": STRING},
+        dependencies={"kind": ["name"], "group": ["name"]},
+    ),
+    "keys.clients": entries("^[a-zA-Z0-9][-.\\w]{0,63}$", CLIENT),
+    "queues": items(text(QUEUE_NAME_PATTERN)),
+    "size": text(r"[0-9]+(\.[0-9]+)?[MGT]i?"),
+    "schedule": text(r"@.+|\S+( +\S+){4}"),
+    "resources": fields({"requests": OBJECT, "limits": OBJECT, "claims": items(OBJECT)}),
+    **dict.fromkeys(("backup.to", "restore.from"), S3_URL),
+    **dict.fromkeys(("duration", "renewBefore", "interval"), DURATION),
+    **dict.fromkeys(("podSecurityContext", "securityContext"), OBJECT),
+    **dict.fromkeys(("keep", "concurrency", "maxReplicas", "tasksPerReplica"), POSITIVE),
+    "timeoutSeconds": POSITIVE,
+    **dict.fromkeys(("labels", "podLabels", "commonLabels", "nodeSelector", "files"), STRINGS),
+    **dict.fromkeys(("annotations", "podAnnotations"), STRINGS),
+}
+
+
+def schema_of(default: Any, path: tuple[str, ...] = ()) -> Schema:
+    """The schema of the value at `path`."""
+    for start in range(len(path)):
+        if rule := RULES.get(".".join(path[start:])):
+            return rule
+    if isinstance(default, dict) and default:
+        return fields({name: schema_of(one, (*path, name)) for name, one in default.items()})
+    kind = TYPES[type(default)]
+    return {"type": kind, "minimum": 0} if kind == "integer" else {"type": kind}
+
+
+def settings() -> Schema:
+    """The schema of `config`. Its values are checked by the nodes."""
+    groups: dict[str, dict[str, Schema]] = {}
+    for path in keys():
+        group, _, key = path.partition(".")
+        if path not in SET_BY_THE_CHART and path not in SECRET_PATHS and group != "worker":
+            groups.setdefault(group, {})[key] = {}
+    return fields({group: fields(names) for group, names in groups.items()})
+
+
+def schema() -> Schema:
+    """The whole schema."""
+    whole = schema_of(yaml.safe_load((CHART / "values.yaml").read_text("utf-8")))
+    values = whole["properties"]
+    values["config"] = settings()
+    values["workers"] = entries("^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$", values["workerDefaults"])
+    # Helm passes these two to a chart that is a dependency of another.
+    values["global"] = OBJECT
+    values["enabled"] = {"type": "boolean"}
+    return {"$schema": "http://json-schema.org/draft-07/schema#", **whole}
+
+
+if __name__ == "__main__":
+    print(json.dumps(schema(), indent=1))
