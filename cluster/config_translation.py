@@ -17,6 +17,7 @@ from cluster.replication.peers.trust import (
     trust_loopback,
     trust_secret,
 )
+from cluster.replication.peers.whereabouts import FILE_NAME
 from taskq.machine.settings import Settings
 
 if TYPE_CHECKING:
@@ -77,6 +78,8 @@ def group_of(config: Config) -> GroupSettings | None:
         trust=_trust_of(raft, _sharing_of(config, members[raft.node_id])),
         election_timeout_secs=raft.election_timeout_ms / 1000,
         heartbeat_secs=raft.heartbeat_interval_ms / 1000,
+        discovery=raft.discovery or "",
+        peers_file=config.persistence.data_dir / FILE_NAME,
     )
 
 

@@ -102,6 +102,11 @@ raft:
   # All members of the cluster; at the first start, its founding members. The list may
   # include this node. Allowed: a list of NODE_ID=HOST:PORT, such as node2=10.0.0.2:6380.
   #peers: []
+  # Address that leads to the Raft port of any node, such as a Kubernetes Service. It is
+  # dialled while a member is not found by its host name. TASKQ_DISCOVERY sets it, too;
+  # version 0.2.0 ignores that variable. Allowed: HOST:PORT, with an IPv6 address in
+  # brackets.
+  #discovery:
   # Shared secret that authenticates nodes if no certificates are set. Allowed: at least 16
   # characters.
   #secret:

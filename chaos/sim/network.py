@@ -125,7 +125,7 @@ class SimNetwork:
         on_failure: Callable[[BaseException], None] = _ignore,
         non_member_count_max: int = 0,
         timings: Timings | None = None,
-        resolver: Any = None,
+        **_names: Any,  # machines are found by their ids here
     ) -> None:
         self.machine, self.fabric, self._chance = machine, fabric, chance
         self.timings = timings or Timings()

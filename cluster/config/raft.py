@@ -68,6 +68,13 @@ class Raft(Group):
         " include this node.",
         f"a list of {A_PEER}, such as node2=10.0.0.2:6380",
     )
+    discovery: Address | None = text(
+        None,
+        "Address that leads to the Raft port of any node, such as a Kubernetes Service. It is"
+        " dialled while a member is not found by its host name. TASKQ_DISCOVERY sets it, too;"
+        " version 0.2.0 ignores that variable.",
+        AN_ADDRESS,
+    )
     secret: Annotated[SecretStr, Field(min_length=16)] | None = text(
         None,
         "Shared secret that authenticates nodes if no certificates are set.",

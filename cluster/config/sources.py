@@ -17,6 +17,8 @@ from taskq.text.spelling import plain
 
 ENV_PREFIX = "TASKQ_"
 FILE_SIZE_MAX = 1024 * 1024
+# Older versions refuse a key that they do not know, and ignore these. So one manifest serves both.
+_SHORT_NAMES = {"TASKQ_DISCOVERY": "raft.discovery"}
 
 
 def read_file(path: Path) -> Layer:
@@ -40,8 +42,9 @@ def _unreadable(path: Path, reason: str) -> Layer:
 def read_environment(env: Mapping[str, str]) -> Layer:
     """The layer of variables such as TASKQ_BROKER__PORT, in capitals or not.
 
-    Only names with two underscores are ours: Kubernetes itself sets TASKQ_BROKER_PORT and the like
-    for a service called taskq-broker, and TASKQ_URL belongs to clients.
+    But for `_SHORT_NAMES`, only names with two underscores are ours: Kubernetes itself sets
+    TASKQ_BROKER_PORT and the like for a service called taskq-broker, and TASKQ_URL belongs to
+    clients.
     """
     layer = Layer()
     for name in sorted(env):
@@ -53,6 +56,9 @@ def read_environment(env: Mapping[str, str]) -> Layer:
         group, _, key = rest.partition("__")
         path = f"{group}.{key}".lower()
         layer.set(path, Given(env[name], f"environment variable {name}"))
+    for name, path in _SHORT_NAMES.items():
+        if name in env and path not in layer.values:
+            layer.set(path, Given(env[name], f"environment variable {name}"))
     return layer
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
 from cluster.replication.peers.trust import Trust
 
@@ -23,3 +24,7 @@ class GroupSettings:
     election_timeout_secs: float = 1.0
     # A leader sends a heartbeat this often.
     heartbeat_secs: float = 0.3
+    # `raft.discovery`: "host:port" that leads to any node, or empty.
+    discovery: str = ""
+    # Where the IP addresses of the other nodes are kept for the next start.
+    peers_file: Path | None = None

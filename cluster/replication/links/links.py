@@ -90,6 +90,8 @@ class Links:
             on_silence=self._silent,
             on_failure=on_failure,
             non_member_count_max=NON_MEMBER_COUNT_MAX,
+            discovery=group.discovery,
+            file=group.peers_file,
         )
         self._members: dict[str, str] = {}
         self._spare: dict[str, str] = {}

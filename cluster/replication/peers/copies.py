@@ -4,7 +4,8 @@ In both cases another process connects with the same node id. A restarted node m
 once. A copy must not, or the two processes take each other's connections away for ever.
 
 The real node is the process at the address that the cluster dials for its id. If there is none, it
-is the process that connected first.
+is the process that connected first. A process that is known as a copy is not taken for a node that
+has moved.
 
     a new process connects                    it is admitted, and the present one is disconnected
     ... but the present one is at the         the new process has to wait for a moment
@@ -76,6 +77,10 @@ class Copies:
         if rival and present is not None:
             self._remember(known.displaced, present)
         return Place.ADMITTED
+
+    def is_copy(self, node_id: str, process: bytes) -> bool:
+        """Whether the process was found to run beside the node."""
+        return node_id in self._known and process in self._known[node_id].copies
 
     def _beside(
         self,

@@ -1,39 +1,56 @@
-"""Keeps one connection to one peer: dials, waits until it is lost, pauses, and dials again."""
+"""Keeps one connection to one peer (A13).
+
+While there is none, it dials in rounds. Each round dials the peer's address. If that is a name, it
+also dials the guesses (`whereabouts.py`) and `raft.discovery`, which leads to any node. A dial that
+hangs holds no other one up. The first one that finds the peer goes on with the handshake.
+
+A connection that was made by a guess is provisional: the name is still dialled now and then. If
+another process answers there, that one is the peer (`copies.py`), and gets the connection.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import random
 import secrets
-import socket
 import ssl
 from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple
 
 import structlog
 
+from cluster.replication.peers.dial import dial
 from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Dialling,
     NotAuthenticated,
     Refused,
     SecretRefused,
+    judge,
 )
 from cluster.replication.peers.introduction import Introduction
-from cluster.replication.peers.names import Names, Place, parse_address
+from cluster.replication.peers.names import Names, join_address, may_move, parse_address
 from cluster.replication.peers.sending import SendingLink
 from cluster.replication.peers.tally import Tally
 from cluster.replication.peers.timings import DENIALS_MIN, Timings
 from cluster.replication.peers.trust import Trust
-from cluster.replication.peers.tuning import tune
-from taskq.client.network.race import NoneWon, race
+from cluster.replication.peers.whereabouts import Guess, Whereabouts
+from taskq.client.network.race import STAGGER_SECONDS
 
 log = structlog.get_logger(__name__)
 
-# Each fourth dial goes to the second address, if there is one. So the first is dialled nearly as
-# often as without it.
+# The second address is dialled in each fourth round, so that the first one is preferred. So is the
+# name of a peer that was found by a guess.
 SPARE_EACH = 4
+# Guesses lead to other nodes, and to machines that are no longer ours. Without news of the peer
+# they are dialled in the first 200 rounds (30 s), and then in each 16th.
+EAGER_ROUNDS = 200
+GUESS_EACH = 16
+# How many dials of `raft.discovery` may hang, because they were sent to a node that is gone.
+DISCOVERY_COUNT_MAX = 8
 
 
 class Obstacle(NamedTuple):
@@ -43,175 +60,264 @@ class Obstacle(NamedTuple):
     text: str
 
 
-class Dialler:
-    """Dials one peer, one dial at a time.
+@dataclass(frozen=True)
+class Shared:
+    """What all diallers of a node use.
 
-    `places`: the peer's address, and a second address or an empty string. New values are used from
-    the next dial on.
-    `dialled`: the address of the last dial, and so of the present connection.
     `own()`: introduces the next connection of this node.
+    `is_copy(peer)`: whether this process was turned away as a copy.
+    `on_met(peer_id, place)`: a node answered a dial that was meant for another one.
     """
 
-    def __init__(
-        self,
-        peer_id: str,
-        places: tuple[str, str],
-        own: Callable[[], Introduction],
-        trust: Trust,
-        timings: Timings,
-        names: Names,
-        tally: Tally,
-        on_ready: Callable[[SendingLink], None],
-        on_lost: Callable[[SendingLink], None],
-    ) -> None:
+    own: Callable[[], Introduction]
+    trust: Trust
+    timings: Timings
+    names: Names
+    tally: Tally
+    whereabouts: Whereabouts
+    discovery: str
+    is_copy: Callable[[Introduction], bool]
+    on_met: Callable[[str, Guess], None]
+    on_ready: Callable[[SendingLink], None]
+    on_lost: Callable[[SendingLink], None]
+
+
+class _Way(Enum):
+    GIVEN = auto()  # an address of the configuration or the log
+    GUESS = auto()
+    DISCOVERY = auto()
+
+
+@dataclass
+class _Dial:
+    address: str
+    way: _Way
+    key_turn: int = 0
+    found: bool = False  # the node that answered gave the peer's id
+
+
+class _NeedlessError(FrameError):
+    """The dial found the peer, but is not to become its connection."""
+
+
+class Dialler:
+    """See the module.
+
+    `places`: the peer's address, and a second address or an empty string. New values are used from
+    the next round on.
+    `exact`: the peer must be found at its address; nothing is guessed.
+    `dialled`: the address of the present connection.
+    """
+
+    def __init__(self, peer_id: str, places: tuple[str, str], exact: bool, shared: Shared) -> None:
         self.places = places
+        self.exact = exact
         self.dialled = ""
-        self.obstacle: Obstacle | None = None  # None: not dialled yet, or the last dial succeeded
-        self._in_vain = 0  # failed dials since the last connection
-        self._denials = 0  # proofs in a row that the peer did not accept
-        self._key_turn = 0  # the secret that the next dial proves
+        self.obstacle: Obstacle | None = None  # None: not dialled yet, or there is a connection
         self._peer_id = peer_id
-        self._own = own
-        self._trust = trust
-        self._timings = timings
-        self._names = names
-        self._tally = tally
-        self._on_ready = on_ready
-        self._on_lost = on_lost
+        self._shared = shared
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
+        self._stopped = False
+        self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._link: SendingLink | None = None
+        self._provisional = False
+        self._proving: SendingLink | None = None  # the last link that went on with the handshake
+        self._round = 0  # since a connection was made or lost
+        self._eager_until = EAGER_ROUNDS
+        self._refused_until = 0  # up to this round, the peer's own refusal stays the obstacle
+        self._astray_since: float | None = None  # since when a stranger answers at its name
+        self._denials = 0  # proofs in a row that the peer did not accept
+        self._key_turn = 0  # the secret that the next dial proves
 
     def start(self) -> None:
         """Dials from now on."""
         self._task = self._loop.create_task(self._run())
 
-    def stop(self) -> asyncio.Task[None] | None:
-        """Stops dialling. A dial under way is cancelled, and a ready connection stays open. Returns
-        the task that is ending."""
-        if self._task is not None:
-            self._task.cancel()
-        return self._task
+    def stop(self) -> list[asyncio.Task[None]]:
+        """Stops dialling. Dials under way are cancelled, and a ready connection stays open. Returns
+        the tasks that are ending."""
+        self._stopped = True
+        tasks = [] if self._task is None else [self._task, *self._dials.values()]
+        for task in tasks:
+            task.cancel()
+        return tasks
+
+    def hurry(self) -> None:
+        """There is news of the peer."""
+        self._eager_until = self._round + EAGER_ROUNDS
+
+    @property
+    def may_move(self) -> bool:
+        """Whether the peer is known by a name, whose address may change."""
+        return any(may_move(one) for one in self.places if one)
+
+    # --- rounds -----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        timings = self._timings
+        timings = self._shared.timings
         while True:
-            try:
-                link = await self._dial()
-            except Refused as refused:
-                self._note(refused.verdict.name.lower(), refused)
-            except SecretRefused as error:
-                self._denials += 1
-                self._key_turn += 1
-                self._note("secret" if self._denials >= DENIALS_MIN else "unreachable", error)
-            except FrameError as error:
-                self._note("secret" if isinstance(error, NotAuthenticated) else "protocol", error)
-            except ssl.SSLError as error:
-                self._note("unreachable", error)
-                if _is_about_certificates(error):
-                    why = str(getattr(error, "verify_message", "") or error.reason).lower()
-                    self._tally.note("certificate", self._peer_id, f"{self.dialled}: {why}")
-                    self.obstacle = Obstacle("certificate", why)
-            except (OSError, TimeoutError) as error:
-                self._note("unreachable", error)
-            except Exception as error:  # a bug must not end the dials for ever
-                log.exception(
-                    "connecting to a node failed because of a bug and will be retried. Please"
-                    " report this",
-                    peer=self._peer_id,
-                )
-                self._note("bug", error)
-            else:
+            if self._link is not None and not self._provisional:
                 # The link outlives this task, so that it can send what is queued.
-                await asyncio.shield(link.lost)
-                self._note("lost", link.failure or ConnectionError("the peer closed it"))
+                await asyncio.shield(self._link.lost)
+            else:
+                self._round += 1
+                self._begin_round()
             # Always pause: a peer that accepts and closes at once must not keep the loop busy.
             await asyncio.sleep(random.uniform(timings.redial_secs_min, timings.redial_secs_max))
 
-    def _note(self, kind: str, error: Exception) -> None:
-        text = str(error) or type(error).__name__
-        self.obstacle = Obstacle(kind, text)
-        self._tally.note(kind, self._peer_id, f"{self.dialled}: {text}")
+    def _begin_round(self) -> None:
+        (address, spare), number = self.places, self._round
+        guesses = number <= self._eager_until or number % GUESS_EACH == 0
+        if self._link is not None and not (guesses and number % SPARE_EACH == 0):
+            return
+        self._begin(_Dial(address, _Way.GIVEN))
+        if spare and number % SPARE_EACH == 0:
+            self._begin(_Dial(spare, _Way.GIVEN))
+        if self._link is None and guesses and self.may_move and not self.exact:
+            _, usual_port = parse_address(address)
+            for host, port in self._shared.whereabouts.of(self._peer_id):
+                self._begin(_Dial(join_address(host, port or usual_port), _Way.GUESS))
+            if self._shared.discovery:
+                slot = random.randrange(DISCOVERY_COUNT_MAX)
+                self._begin(_Dial(self._shared.discovery, _Way.DISCOVERY), slot)
 
-    async def _dial(self) -> SendingLink:
-        """A ready connection. Raises OSError, TimeoutError, FrameError."""
-        self._in_vain += 1
-        address, spare = self.places
-        if spare and self._in_vain % SPARE_EACH == 0:
-            self.dialled = spare
-            async with asyncio.timeout(self._timings.dial_secs):
-                link = await self._dial_at(spare)
-        else:
-            self.dialled = address
-            link = await self._dial_at(address)
-        self._in_vain = self._denials = 0
-        self.obstacle = None
-        return link
+    def _begin(self, one: _Dial, slot: int = 0) -> None:
+        key = one.address, slot
+        if key not in self._dials:
+            self._dials[key] = task = self._loop.create_task(self._dial(one))
+            task.add_done_callback(lambda _: self._dials.pop(key))
 
-    async def _dial_at(self, address: str) -> SendingLink:
-        host, port = parse_address(address)
-        async with asyncio.timeout(self._timings.dial_secs):
-            places = await self._names.places(host, port)
-        failure: Exception | None = None if places else OSError(f"{host} has no address")
-        while places:
-            # A name may have several addresses, of which some refuse or are silent. So all are
-            # tried at the same time. Only one gets a handshake: the peer would keep only the last
-            # one.
-            attempts = [partial(self._connect, place) for place in places]
-            try:
-                place, stream = await race(attempts, lambda late: late[1].close())
-            except NoneWon as none:
-                # The answer of a node tells more than the silence of another address.
-                raise (failure or none.errors[-1]) from None
-            try:
-                return await self._greet(stream)
-            except (OSError, TimeoutError, FrameError) as error:
-                failure = error
-                places = [one for one in places if one != place]
-        assert failure is not None
-        raise failure
+    # --- one dial ---------------------------------------------------------------------------------
 
-    async def _connect(self, place: Place) -> tuple[Place, socket.socket]:
-        family, address = place
-        stream = socket.socket(family, socket.SOCK_STREAM)
+    async def _dial(self, one: _Dial) -> None:
+        shared = self._shared
+        if one.address != self.places[0]:
+            await asyncio.sleep(STAGGER_SECONDS)  # the first address wins, if it is right
+            if self._link is not None and one.way is not _Way.GIVEN:
+                return
         try:
-            stream.setblocking(False)
-            tune(stream, self._timings.stall_secs)
-            async with asyncio.timeout(self._timings.dial_secs):
-                await self._loop.sock_connect(stream, address)
-        except BaseException:
-            stream.close()
-            raise
-        return place, stream
+            make = partial(self._make_link, one)
+            await dial(one.address, make, shared.names, shared.trust, shared.timings)
+        except _NeedlessError:
+            pass
+        except (OSError, TimeoutError, FrameError) as error:
+            # Most guesses are wrong, which is no failure.
+            if self._link is None and (one.found or one.way is _Way.GIVEN):
+                self._failed(one, error)
+        except Exception as error:  # a bug must not end the dials for ever
+            log.exception(
+                "connecting to a node failed because of a bug and will be retried. Please"
+                " report this",
+                peer=self._peer_id,
+            )
+            self._note("bug", one.address, str(error))
 
-    async def _greet(self, stream: socket.socket) -> SendingLink:
-        context = self._trust.client_context
+    def _make_link(self, one: _Dial) -> SendingLink:
+        shared = self._shared
         # If the peer did not accept one of our secrets, the next dial proves the other one.
-        keys = self._trust.keys
-        key = keys[self._key_turn % len(keys)]
-        dialling = Dialling(self._own(), self._peer_id, key, secrets.token_bytes)
-        link = SendingLink(
-            dialling,
+        keys, one.key_turn = shared.trust.keys, self._key_turn
+        key = keys[one.key_turn % len(keys)]
+        return SendingLink(
+            Dialling(shared.own(), self._peer_id, key, secrets.token_bytes),
             self._peer_id,
-            trust=self._trust,
-            timings=self._timings,
-            on_ready=self._on_ready,
-            on_lost=self._on_lost,
+            trust=shared.trust,
+            timings=shared.timings,
+            on_answer=partial(self._answered, one),
+            on_ready=partial(self._ready, one),
+            on_lost=self._lost,
         )
+
+    def _answered(self, one: _Dial, link: SendingLink, peer: Introduction) -> None:
+        """A node gave its ids, which are not proved yet. Raises FrameError to hang up."""
+        given = one.way is _Way.GIVEN
         try:
-            async with asyncio.timeout(self._timings.handshake_secs):
-                await self._loop.create_connection(
-                    lambda: link,
-                    sock=stream,
-                    ssl=context,
-                    # We compare node ids (`trust.certifies`): they are not host names.
-                    server_hostname="" if context else None,
-                )
-                await link.ready
-        except BaseException:
-            link.abort()
-            stream.close()
-            raise
-        return link
+            judge(link.own, peer, wanted=self._peer_id, reached=peer.node_id)
+        except Refused:
+            if given and not may_move(one.address):
+                return  # a mistake of the operator: the handshake goes on, and both sides log it
+            if peer.cluster_id == link.own.cluster_id and one.way is not _Way.DISCOVERY:
+                self._shared.on_met(peer.node_id, link.far_end)
+            raise  # strangers are to be expected here; without our proof they have nothing to log
+        one.found = True
+        if not given and (self.exact or self._link is not None or self._shared.is_copy(peer)):
+            raise _NeedlessError
+        if self._link is not None:
+            present = self._link.peer
+            if present is not None and present.incarnation == peer.incarnation:
+                self._provisional, self.dialled = False, one.address
+            if not self._provisional:
+                raise _NeedlessError
+        if self._proving is not None and not self._proving.ready.done():
+            raise _NeedlessError  # the peer would keep only the last connection
+        self._proving = link
+
+    def _ready(self, one: _Dial, link: SendingLink) -> None:
+        replaced, self._link = self._link, link
+        if replaced is not None:
+            replaced.abort()
+            self._shared.on_lost(replaced)
+        self._provisional, self.dialled = one.way is not _Way.GIVEN, one.address
+        self.obstacle = self._astray_since = None
+        self._denials = 0
+        self._count_anew()
+        self._shared.on_ready(link)
+
+    def _lost(self, link: SendingLink) -> None:
+        if link is self._link:
+            self._link = None
+            self._count_anew()
+            if not self._stopped:
+                self._note("lost", self.dialled, str(link.failure or "the peer closed it"))
+        self._shared.on_lost(link)
+
+    def _count_anew(self) -> None:
+        self._round, self._eager_until, self._refused_until = 0, EAGER_ROUNDS, 0
+
+    # --- failures ---------------------------------------------------------------------------------
+
+    def _failed(self, one: _Dial, error: Exception) -> None:
+        kind, text = _kind_of(error), str(error) or type(error).__name__
+        if isinstance(error, SecretRefused):
+            self._denials += 1
+            self._key_turn = one.key_turn + 1
+            kind = "secret" if self._denials >= DENIALS_MIN else "unreachable"
+        if one.way is not _Way.GIVEN:
+            self._refused_until = self._round + 2 * GUESS_EACH
+        elif not one.found and self._round <= self._refused_until:
+            return
+        if kind == "certificate":
+            self._note("unreachable", one.address, text)
+            text = str(getattr(error, "verify_message", "") or getattr(error, "reason", "")).lower()
+        if kind == "unreachable" or one.found or not self._may_be_stale(one.address):
+            self._note(kind, one.address, text)
+        else:
+            self._note("unreachable", one.address, f"{text} (the name may have an old address)")
+            about_address = kind if kind == "certificate" else "wrong_node"
+            self.obstacle = Obstacle(about_address, text)
+
+    def _may_be_stale(self, address: str) -> bool:
+        """A stranger answered at `address`. Whether an old answer of the name server explains that,
+        so that it is no mistake of the operator yet."""
+        now = self._loop.time()
+        if self._astray_since is None:
+            self._astray_since = now
+        return may_move(address) and now - self._astray_since < self._shared.timings.stale_secs
+
+    def _note(self, kind: str, address: str, text: str) -> None:
+        self.obstacle = Obstacle(kind, text)
+        self._shared.tally.note(kind, self._peer_id, f"{address}: {text}")
+
+
+def _kind_of(error: Exception) -> str:
+    """The kind of a failed dial, as in `tally.py`."""
+    if isinstance(error, Refused):
+        return error.verdict.name.lower()
+    if isinstance(error, FrameError):
+        return "secret" if isinstance(error, NotAuthenticated) else "protocol"
+    if isinstance(error, ssl.SSLError) and _is_about_certificates(error):
+        return "certificate"
+    return "unreachable"
 
 
 def _is_about_certificates(error: ssl.SSLError) -> bool:

@@ -2,6 +2,7 @@
 
     length (4 bytes, big-endian, counts what follows) | kind (1 byte) | payload
     payload of MESSAGE: the message | seal (16 bytes)
+    payload of PLACES: a table of `whereabouts.py` | seal (16 bytes)
 
 The seal is HMAC-SHA256 over sequence number, kind and message under a key of this connection and
 direction, cut to 128 bits (RFC 2104, section 5: at least half of the digest). The number itself is
@@ -23,7 +24,7 @@ FRAME_SIZE_MAX = 32 * MIB
 SEAL_SIZE = 16
 MESSAGE_SIZE_MAX = FRAME_SIZE_MAX - SEAL_SIZE
 
-HELLO, CHALLENGE, PROOF, VERDICT, MESSAGE = range(1, 6)
+HELLO, CHALLENGE, PROOF, VERDICT, MESSAGE, PLACES = range(1, 7)
 
 _HEAD = Struct(">IB")
 HEAD_SIZE = _HEAD.size
@@ -91,15 +92,15 @@ class Sealer:
         self._key = hmac.new(key, digestmod="sha256")
         self._number = 0
 
-    def seal(self, message: bytes) -> bytes:
+    def seal(self, message: bytes, kind: int = MESSAGE) -> bytes:
         """The frame of the next message. Raises ValueError if it exceeds `MESSAGE_SIZE_MAX`."""
         if len(message) > MESSAGE_SIZE_MAX:
             raise ValueError(
                 f"a message must be at most {MESSAGE_SIZE_MAX} bytes, not {len(message)}"
             )
-        seal = _seal(self._key, self._number, message)
+        seal = _seal(self._key, self._number, kind, message)
         self._number += 1
-        head = _HEAD.pack(len(message) + SEAL_SIZE + 1, MESSAGE)
+        head = _HEAD.pack(len(message) + SEAL_SIZE + 1, kind)
         return b"".join((head, message, seal))
 
 
@@ -115,19 +116,19 @@ class Opener:
     def open(self, frame: Frame) -> bytes:
         """The message. Raises FrameError unless this is the next frame."""
         kind, payload = frame
-        if kind != MESSAGE or len(payload) < SEAL_SIZE:
+        if kind not in (MESSAGE, PLACES) or len(payload) < SEAL_SIZE:
             raise FrameError(
                 f"a frame of kind {kind} with {len(payload)} bytes after the handshake"
             )
         message, seal = payload[:-SEAL_SIZE], payload[-SEAL_SIZE:]
-        if not hmac.compare_digest(seal, _seal(self._key, self._number, message)):
+        if not hmac.compare_digest(seal, _seal(self._key, self._number, kind, message)):
             raise FrameError(f"message {self._number} of the connection failed authentication")
         self._number += 1
         return message
 
 
-def _seal(key: hmac.HMAC, number: int, message: bytes) -> bytes:
+def _seal(key: hmac.HMAC, number: int, kind: int, message: bytes) -> bytes:
     sealed = key.copy()  # OpenSSL 3 looks its algorithms up for each new one
-    sealed.update(_NUMBERED.pack(number, MESSAGE))
+    sealed.update(_NUMBERED.pack(number, kind))
     sealed.update(message)
     return sealed.digest()[:SEAL_SIZE]

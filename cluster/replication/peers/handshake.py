@@ -77,6 +77,7 @@ class Dialling:
         self._hello = encode_introduction(own, to, random(NONCE_SIZE))
         self._transcript: bytes | None = None
         self.peer: Introduction | None = None  # proved when `message_key` is set
+        self.version = 0  # the format of this connection; set with `peer`
         self.message_key: bytes | None = None  # seals the messages that this side sends
 
     @property
@@ -103,7 +104,7 @@ class Dialling:
         introduced = decode_introduction(payload)
         if introduced.version > FORMAT:
             raise FrameError(f"format {introduced.version} was not offered")
-        self.peer = introduced.peer
+        self.peer, self.version = introduced.peer, introduced.version
         self._transcript = _transcript(self._hello, payload)
         return pack_frame(PROOF, _mac(self._key, _DIALLER, self._transcript))
 
@@ -147,6 +148,14 @@ class Accepting:
     def claimed_id(self) -> str:
         """The node id that the peer gave; empty before. It may not be proved."""
         return "" if self._claimed is None else self._claimed.peer.node_id
+
+    @property
+    def is_misdirected(self) -> bool:
+        """Whether the peer says that it wants another node, or belongs to another cluster."""
+        if self._claimed is None:
+            return False
+        clusters = {self.own.cluster_id, self._claimed.peer.cluster_id} - {""}
+        return self._claimed.to != self.own.node_id or len(clusters) > 1
 
     def receive(self, frame: Frame) -> bytes:
         """Returns the answer to send, which may be empty. Raises NotAuthenticated and

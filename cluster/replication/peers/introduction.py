@@ -14,7 +14,9 @@ from cluster.replication.peers.errors import FrameError
 
 MAGIC = b"taskqRFT"
 # Grows when a frame or the handshake changes. Two nodes use the lower one of their formats.
-FORMAT = 1
+FORMAT = 2
+# From this format on, a node sends frames of the kind PLACES.
+FORMAT_OF_PLACES = 2
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 

@@ -13,6 +13,7 @@ import ipaddress
 import re
 import secrets
 import socket
+import ssl
 from collections import Counter
 from collections.abc import Callable, Container
 from typing import Protocol
@@ -34,6 +35,7 @@ from cluster.replication.peers.tally import UNAUTHENTICATED, Tally
 from cluster.replication.peers.timings import DENIALS_MIN, Timings
 from cluster.replication.peers.trust import Trust
 from cluster.replication.peers.tuning import tune
+from cluster.replication.peers.whereabouts import Table, decode_table
 from taskq.limits import NAME_PATTERN
 
 # How many connections may wait to be accepted. The kernel drops further ones.
@@ -53,8 +55,12 @@ class Receiver(Protocol):
     def heard(self, peer_id: str, message: bytes) -> None:
         """The next message of a peer."""
 
-    def greeted(self, peer: Introduction) -> None:
-        """A peer opened a connection. Undelivered messages of its older ones are dropped."""
+    def told(self, peer_id: str, table: Table) -> None:
+        """A peer told where nodes are."""
+
+    def greeted(self, peer: Introduction, host: str) -> None:
+        """A peer opened a connection from that IP address. Undelivered messages of its older ones
+        are dropped."""
 
     def silenced(self, peer_id: str) -> None:
         """The peer's connection is closed, and it has no newer one."""
@@ -148,15 +154,15 @@ class Listener:
                 self._tally.note("accept", UNAUTHENTICATED, str(error))
                 await asyncio.sleep(ACCEPT_PAUSE_SECS)
                 continue
-            self._let_in(stream, f"{address[0]}:{address[1]}")
+            self._let_in(stream, address[0], address[1])
 
-    def _let_in(self, stream: socket.socket, address: str) -> None:
+    def _let_in(self, stream: socket.socket, host: str, port: int) -> None:
         if len(self._unauthenticated) >= self._timings.unauthenticated_count_max:
             oldest = next(iter(self._unauthenticated))
             self._drop(oldest, "crowded", "too many unauthenticated connections")
         key, *others = self._trust.keys
         accepting = Accepting(self._own(), key, secrets.token_bytes, others)
-        link = ReceivingLink(self, accepting, address)
+        link = ReceivingLink(self, accepting, host, port)
         task = self._loop.create_task(self._attach(link, stream))
         self._unauthenticated[link] = task
         task.add_done_callback(lambda done: self._attached(link, stream, done))
@@ -181,8 +187,9 @@ class Listener:
             error: BaseException | None = asyncio.CancelledError()
         else:
             error = done.exception()
-            if error is not None:  # TLS failed, or the peer was gone
-                self._tally.note("attach", UNAUTHENTICATED, f"{link.address}: {error}")
+            if error is not None:
+                kind = "attach" if isinstance(error, ssl.SSLError) else "hung_up"
+                self._tally.note(kind, UNAUTHENTICATED, f"{link.address}: {error}")
         if error is not None:
             # A transport closes its socket by itself. If none was made, it is closed here.
             stream.close()
@@ -238,11 +245,10 @@ class Listener:
     def _refuse_copy(self, link: ReceivingLink, peer: Introduction) -> None:
         """Raises Refused for a second process with the id of a peer that is connected."""
         present = self._admitted.get(peer.node_id)
-        process = None if present is None else present.accepting.peer
         place = self._copies.judge(
             peer.node_id,
             peer.incarnation,
-            None if process is None else process.incarnation,
+            self.process_of(peer.node_id),
             0.0 if present is None else present.heard_at,
             self.now(),
         )
@@ -289,17 +295,23 @@ class Listener:
         self._admitted[peer.node_id] = link
         self._denials.pop(peer.node_id, None)
         self._newest[peer.node_id] = (peer.incarnation, peer.generation)
-        self._receiver.greeted(peer)
+        self._receiver.greeted(peer, link.host)
         link.pause(peer.node_id in self._paused)
 
     def deliver(self, link: ReceivingLink, message: bytes) -> None:
         """A message of an admitted connection."""
         self._receiver.heard(link.peer_id, message)
 
+    def deliver_places(self, link: ReceivingLink, data: bytes) -> None:
+        """A table of an admitted connection. Raises FrameError if it is invalid."""
+        self._receiver.told(link.peer_id, decode_table(data))
+
     def offended(self, link: ReceivingLink, error: FrameError) -> None:
         """The other side sent something that no node sends: its connection is closed."""
         peer_id, kind = link.peer_id, "protocol"
-        if isinstance(error, NotAuthenticated):
+        if isinstance(error, NotAuthenticated) and link.accepting.is_misdirected:
+            kind = "misdirected"
+        elif isinstance(error, NotAuthenticated):
             # The id that it told is not proved, but it helps to find the node.
             claimed = link.accepting.claimed_id
             peer_id, kind = (claimed if claimed in self._known else peer_id), "secret"
@@ -331,6 +343,22 @@ class Listener:
     def unauthenticated_count(self) -> int:
         """Connections that are not authenticated yet."""
         return len(self._unauthenticated)
+
+    def is_copy(self, peer: Introduction) -> bool:
+        """Whether this process was turned away as a copy."""
+        return self._copies.is_copy(peer.node_id, peer.incarnation)
+
+    def process_of(self, peer_id: str) -> bytes | None:
+        """The incarnation of the process whose connection is admitted, if there is one."""
+        link = self._admitted.get(peer_id)
+        peer = None if link is None else link.accepting.peer
+        return None if peer is None else peer.incarnation
+
+    def place(self, source: str) -> tuple[str, int]:
+        """Where this node listens, for a peer that it connects to from the IP address `source`."""
+        bound = [one.getsockname()[:2] for one in self._listeners]
+        host, port = next((one for one in bound if one[0] == source), bound[0])
+        return (source if ipaddress.ip_address(host).is_unspecified else host), port
 
     def heard(self) -> set[str]:
         """Peers with an admitted connection."""

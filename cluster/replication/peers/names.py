@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from taskq.client.network.names import Names, Place, Resolver, look_up
+from taskq.client.network.names import Names, Place, Resolver, is_number, look_up
 
-__all__ = ["Names", "Place", "Resolver", "look_up", "parse_address"]
+__all__ = ["Names", "Place", "Resolver", "join_address", "look_up", "may_move", "parse_address"]
 
 
 def parse_address(address: str) -> tuple[str, int]:
@@ -17,3 +17,14 @@ def parse_address(address: str) -> tuple[str, int]:
     if not (host and port.isascii() and port.isdigit() and 0 < int(port) < 1 << 16):
         raise ValueError(f"{address!r} is not HOST:PORT")
     return host, int(port)
+
+
+def join_address(host: str, port: int) -> str:
+    """As `parse_address` reads it."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def may_move(address: str) -> bool:
+    """Whether the host is a name, which may lead to another machine tomorrow."""
+    host, _ = parse_address(address)
+    return not is_number(host) and host != "localhost"

@@ -11,15 +11,18 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 import structlog
 
 from cluster.replication.peers.absences import Way
-from cluster.replication.peers.dialler import Dialler, Obstacle
+from cluster.replication.peers.dialler import Dialler, Obstacle, Shared
+from cluster.replication.peers.frames import PLACES
 from cluster.replication.peers.introduction import (
+    FORMAT_OF_PLACES,
     INCARNATION_SIZE,
     NONCE_SIZE,
     Introduction,
@@ -31,12 +34,15 @@ from cluster.replication.peers.sending import SendingLink
 from cluster.replication.peers.tally import Tally
 from cluster.replication.peers.timings import Timings
 from cluster.replication.peers.trust import Trust
+from cluster.replication.peers.whereabouts import Guess, Table, Whereabouts, encode_table
 
 log = structlog.get_logger(__name__)
 
 # How often unsent bytes are checked. A stalled connection lives at most this much longer. Seconds.
 REVIEW_SECS = 0.5
 CLOSE_SECS = 0.5
+# A process that runs connects again in less, if another one took its connection. Seconds.
+SUCCESSION_SECS = 1.0
 NOWHERE: Mapping[str, str] = MappingProxyType({})
 
 
@@ -57,6 +63,8 @@ class PeerNetwork:
     `on_failure(error)`: a callback raised, which is a bug. The message counts as delivered.
     `non_member_count_max`: at most this many nodes that are not peers are admitted. They must have
     the secret, and belong to this cluster or to none.
+    `discovery`: `HOST:PORT` that leads to any node, or empty.
+    `file`: where the peers' IP addresses are kept for the next start.
     """
 
     def __init__(
@@ -73,6 +81,8 @@ class PeerNetwork:
         on_silence: Callable[[str], None] = _ignore,
         on_failure: Callable[[BaseException], None] = _ignore,
         non_member_count_max: int = 0,
+        discovery: str = "",
+        file: Path | None = None,
         timings: Timings | None = None,
         resolver: Resolver = look_up,
     ) -> None:
@@ -80,8 +90,7 @@ class PeerNetwork:
             node_id, cluster_id, disk_id, secrets.token_bytes(INCARNATION_SIZE), 0
         )
         encode_introduction(self._own, node_id, bytes(NONCE_SIZE))  # raises for ids too long
-        self._trust = trust
-        self._timings = timings or Timings()
+        timings = timings or Timings()
         self._on_message = on_message
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
@@ -91,17 +100,31 @@ class PeerNetwork:
         self._loop = asyncio.get_running_loop()
         self._names = Names(resolver)
         self._tally = Tally(self._loop.time)
+        self._whereabouts = Whereabouts(file)
         self._diallers: dict[str, Dialler] = {}
         self._ready: dict[str, SendingLink] = {}
         self._listener = Listener(
             own=lambda: self._own,
             known=self._diallers,
             trust=trust,
-            timings=self._timings,
+            timings=timings,
             tally=self._tally,
             receiver=self,
             non_member_count_max=non_member_count_max,
             found=self._found,
+        )
+        self._shared = Shared(
+            own=self._introduce,
+            trust=trust,
+            timings=timings,
+            names=self._names,
+            tally=self._tally,
+            whereabouts=self._whereabouts,
+            discovery=discovery,
+            is_copy=self._listener.is_copy,
+            on_met=self._met,
+            on_ready=self._connected,
+            on_lost=self._disconnected,
         )
         self._reviewing: asyncio.TimerHandle | None = None
         self._running = False
@@ -129,12 +152,12 @@ class PeerNetwork:
         self._tally.absences.end()
         if self._reviewing is not None:
             self._reviewing.cancel()
-        tasks = [task for one in self._diallers.values() if (task := one.stop()) is not None]
+        tasks = [task for one in self._diallers.values() for task in one.stop()]
         links = list(self._ready.values())
         for link in links:
             link.close()
-        if links:
-            await asyncio.wait([link.lost for link in links], timeout=CLOSE_SECS)
+        if ending := [*(link.lost for link in links), *filter(None, [self._save()])]:
+            await asyncio.wait(ending, timeout=CLOSE_SECS)
         for link in links:
             link.abort()
         await self._listener.close()
@@ -147,7 +170,11 @@ class PeerNetwork:
         for link in list(self._ready.values()):
             link.review(now)
         self._tally.absences.review()
+        self._save()
         self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
+
+    def _save(self) -> asyncio.Future[None] | None:
+        return self._whereabouts.save(name for name, one in self._diallers.items() if one.may_move)
 
     # --- peers ------------------------------------------------------------------------------------
 
@@ -173,6 +200,8 @@ class PeerNetwork:
             self._hang_up(peer_id)
             self._listener.pause(peer_id, False)
             self._tally.absences.forget(peer_id)
+            if self._listener.process_of(peer_id) is None:
+                self._whereabouts.forget(peer_id)
         for peer_id, address in addresses.items():
             if peer_id != self._own.node_id:
                 self._set_peer(peer_id, (address, spare.get(peer_id, "")), peer_id in anew)
@@ -180,25 +209,17 @@ class PeerNetwork:
     def _set_peer(self, peer_id: str, places: tuple[str, str], anew: bool) -> None:
         known, link = self._diallers.get(peer_id), self._ready.get(peer_id)
         if known is not None:
-            astray = anew and link is not None and known.dialled != places[0]
-            if not astray and (link is not None or known.places == places):
-                known.places = places
+            if link is None:
+                stays = known.places == places and known.exact >= anew
+            else:
+                stays = not anew or known.dialled == places[0]
+            if stays:
+                known.places, known.exact = places, anew
                 return
             if link is not None:
                 link.abort()
             known.stop()
-        dialler = Dialler(
-            peer_id,
-            places,
-            own=self._introduce,
-            trust=self._trust,
-            timings=self._timings,
-            names=self._names,
-            tally=self._tally,
-            on_ready=self._connected,
-            on_lost=self._disconnected,
-        )
-        self._diallers[peer_id] = dialler
+        dialler = self._diallers[peer_id] = Dialler(peer_id, places, anew, self._shared)
         if self._running:
             dialler.start()
 
@@ -293,6 +314,7 @@ class PeerNetwork:
         self._ready[link.peer_id] = link
         self._tally.absences.back(link.peer_id, Way.TO)
         self._tally.mended(link.peer_id)
+        self._tell_places([link])
         self._tell(self._on_connected, link.peer_id)
 
     def _disconnected(self, link: SendingLink) -> None:
@@ -304,14 +326,56 @@ class PeerNetwork:
         """A message of a peer arrived."""
         self._tell(self._on_message, peer_id, message)
 
-    def greeted(self, peer: Introduction) -> None:
+    def greeted(self, peer: Introduction, host: str) -> None:
         """A peer connected to this node."""
         self._tally.absences.back(peer.node_id, Way.FROM)
+        self._whereabouts.connected(peer.node_id, host)
+        self._spread(peer.node_id)
+        link = self._ready.get(peer.node_id)
+        if link is not None and link.peer is not None and link.peer.incarnation != peer.incarnation:
+            self._loop.call_later(SUCCESSION_SECS, self._succeed, link, peer.incarnation)
         self._tell(self._on_hello, peer)
 
     def silenced(self, peer_id: str) -> None:
         """The connection on which a peer sent is closed."""
+        self._whereabouts.silenced(peer_id)
+        if peer_id not in self._diallers:  # non-members may use many names
+            self._whereabouts.forget(peer_id)
         self._tell(self._on_silence, peer_id)
+
+    # --- where the peers are ----------------------------------------------------------------------
+
+    def told(self, peer_id: str, table: Table) -> None:
+        """A peer told where it is, and where the nodes are that are connected to it."""
+        self._hurry(table)
+        if self._whereabouts.told(peer_id, table):
+            self._spread(peer_id)
+
+    def _met(self, peer_id: str, place: Guess) -> None:
+        if peer_id in self._diallers:
+            self._whereabouts.met(peer_id, place)
+
+    def _hurry(self, peer_ids: Iterable[str]) -> None:
+        for peer_id in self._diallers.keys() & peer_ids:
+            self._diallers[peer_id].hurry()
+
+    def _spread(self, peer_id: str) -> None:
+        """There is news of this peer."""
+        self._hurry([peer_id])
+        self._tell_places(link for link in self._ready.values() if link.peer_id != peer_id)
+
+    def _tell_places(self, links: Iterable[SendingLink]) -> None:
+        others = self._whereabouts.first_hand(self._listener.heard())
+        for link in links:
+            if link.version >= FORMAT_OF_PLACES and not self._stopped:
+                own = {self._own.node_id: [self._listener.place(link.near_end[0])]}
+                link.send(encode_table({**own, **others}), PLACES)
+
+    def _succeed(self, link: SendingLink, successor: bytes) -> None:
+        """Closes a connection to a process that another one has replaced. If its machine is gone,
+        the system would take `Timings.stall_secs` to notice."""
+        if not self._stopped and self._listener.process_of(link.peer_id) == successor:
+            link.abort()
 
     def _tell(self, callback: Callable[..., None], *arguments: Any) -> None:
         if self._stopped:

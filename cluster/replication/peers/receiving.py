@@ -13,8 +13,9 @@ import ssl
 from typing import TYPE_CHECKING, cast
 
 from cluster.replication.peers.errors import FrameError
-from cluster.replication.peers.frames import FRAME_SIZE_MAX, FrameReader, Opener
+from cluster.replication.peers.frames import FRAME_SIZE_MAX, MESSAGE, FrameReader, Opener
 from cluster.replication.peers.handshake import Accepting, Verdict
+from cluster.replication.peers.names import join_address
 from cluster.replication.peers.tally import UNAUTHENTICATED
 
 if TYPE_CHECKING:
@@ -24,9 +25,10 @@ if TYPE_CHECKING:
 class ReceivingLink(asyncio.Protocol):
     """See the module."""
 
-    def __init__(self, listener: Listener, accepting: Accepting, address: str) -> None:
+    def __init__(self, listener: Listener, accepting: Accepting, host: str, port: int) -> None:
         self.accepting = accepting
-        self.address = address
+        self.host = host
+        self.address = join_address(host, port)
         self.ssl_object: ssl.SSLObject | None = None
         self._listener = listener
         self._transport: asyncio.Transport | None = None
@@ -83,8 +85,10 @@ class ReceivingLink(asyncio.Protocol):
                     return
                 if self._opener is None:
                     self._greet(self.accepting.receive(frame))
-                else:
+                elif frame[0] == MESSAGE:
                     self._listener.deliver(self, self._opener.open(frame))
+                else:
+                    self._listener.deliver_places(self, self._opener.open(frame))
         except FrameError as error:
             self._listener.offended(self, error)
         finally:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import cast
 
 from cluster.replication.peers.errors import FrameError
-from cluster.replication.peers.frames import OVERHEAD, FrameReader, Sealer
+from cluster.replication.peers.frames import MESSAGE, OVERHEAD, FrameReader, Sealer
 from cluster.replication.peers.handshake import Dialling, Refused, SecretRefused, Verdict
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.timings import Timings
@@ -27,6 +27,9 @@ class SendingLink(asyncio.Protocol):
     `ready`: done when messages can be sent. If the connection ended before that, it has the
     FrameError or ConnectionError.
     `lost`: done when the connection is closed.
+    `near_end`, `far_end`: IP address and port of this side and the other.
+    `on_answer(link, peer)`: the other side gave its ids. If this raises FrameError, the connection
+    is closed before this side has proved anything.
     `on_ready(link)`, `on_lost(link)`: called at once; `on_lost` only after `on_ready`.
     """
 
@@ -36,6 +39,7 @@ class SendingLink(asyncio.Protocol):
         peer_id: str,
         trust: Trust,
         timings: Timings,
+        on_answer: Callable[[SendingLink, Introduction], None],
         on_ready: Callable[[SendingLink], None],
         on_lost: Callable[[SendingLink], None],
     ) -> None:
@@ -44,10 +48,12 @@ class SendingLink(asyncio.Protocol):
         self.ready: asyncio.Future[None] = loop.create_future()
         self.lost: asyncio.Future[None] = loop.create_future()
         self.failure: Exception | None = None  # why this side closed the connection, if it did
+        self.near_end = self.far_end = "", 0
         self._loop = loop
         self._dialling = dialling
         self._trust = trust
         self._timings = timings
+        self._on_answer = on_answer
         self._on_ready = on_ready
         self._on_lost = on_lost
         self._transport: asyncio.Transport | None = None
@@ -70,17 +76,19 @@ class SendingLink(asyncio.Protocol):
         """The introduction of the peer. It is proved when `ready` is done without an error."""
         return self._dialling.peer
 
+    @property
+    def version(self) -> int:
+        """The format that both sides use."""
+        return self._dialling.version
+
     # --- called by the transport ------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Sends the Hello, if the certificate is the peer's."""
+        """Sends the Hello."""
         # uvloop's transports are no subclasses of asyncio's.
         self._transport = cast("asyncio.Transport", transport)
-        ssl_object = cast("ssl.SSLObject | None", transport.get_extra_info("ssl_object"))
-        if not self._trust.certifies(ssl_object, self.peer_id):
-            text = f"the certificate at that address is not for {self.peer_id}"
-            self._fail(Refused(Verdict.WRONG_CERTIFICATE, text))
-            return
+        self.near_end = transport.get_extra_info("sockname")[:2]
+        self.far_end = (transport.get_extra_info("peername") or self.far_end)[:2]
         self._transport.write(self._dialling.hello())
 
     def data_received(self, data: bytes) -> None:
@@ -95,6 +103,7 @@ class SendingLink(asyncio.Protocol):
             while (frame := self._reader.next()) is not None:
                 answer = self._dialling.receive(frame)
                 if answer:
+                    self._check_answer(transport)
                     transport.write(answer)
             if self._dialling.message_key is not None:
                 if self._reader.pending:
@@ -107,6 +116,15 @@ class SendingLink(asyncio.Protocol):
             if not self.ready.done():
                 self.ready.set_result(None)
             self._on_ready(self)
+
+    def _check_answer(self, transport: asyncio.Transport) -> None:
+        """Raises FrameError unless the node that answered is to get this node's proof."""
+        assert self.peer is not None
+        self._on_answer(self, self.peer)
+        ssl_object = cast("ssl.SSLObject | None", transport.get_extra_info("ssl_object"))
+        if not self._trust.certifies(ssl_object, self.peer_id):
+            text = f"the certificate at that address is not for {self.peer_id}"
+            raise Refused(Verdict.WRONG_CERTIFICATE, text)
 
     def eof_received(self) -> bool:
         """The peer has ended: close."""
@@ -142,7 +160,7 @@ class SendingLink(asyncio.Protocol):
 
     # --- messages ---------------------------------------------------------------------------------
 
-    def send(self, message: bytes) -> bool:
+    def send(self, message: bytes, kind: int = MESSAGE) -> bool:
         """Queues a message. Returns false if there is no room for it, or no connection. Raises
         ValueError if it exceeds `MESSAGE_SIZE_MAX`."""
         transport, sealer = self._transport, self._sealer
@@ -153,7 +171,7 @@ class SendingLink(asyncio.Protocol):
             self._unsent = transport.get_write_buffer_size()
             if self._out_size + self._unsent > room:
                 return False
-        frame = sealer.seal(message)
+        frame = sealer.seal(message, kind)
         if not self._out:
             self._loop.call_soon(self.flush)
         self._out.append(frame)

@@ -19,8 +19,8 @@ log = structlog.get_logger(__name__)
 UNAUTHENTICATED = "unauthenticated"  # replaces the id of a peer that has not proved one
 # Kinds that mean a missing connection, and its direction.
 _ABSENCES = {"unreachable": Way.TO, "lost": Way.TO, "left": Way.FROM}
-# The peer connects again in a moment, and is admitted then.
-_PASSING = frozenset({"superseded"})
+# The peer connects again in a moment and is admitted then, or it has lost interest.
+_PASSING = frozenset({"superseded", "hung_up"})
 # Log lines of the other kinds. A verdict that is missing here has `_REFUSED`.
 _TEXTS = {
     "secret": "a node has a different raft.secret and cannot connect: set the same raft.secret on"
@@ -37,7 +37,9 @@ _TEXTS = {
     "slow": "a connection to the Raft port was closed: it did not authenticate in time",
     "crowded": "a connection to the Raft port was closed: there are too many unauthenticated ones."
     " Check which programs connect there",
-    "attach": "a connection to the Raft port was lost immediately, or its TLS handshake failed",
+    "attach": "the TLS handshake of a connection to the Raft port failed",
+    "misdirected": "a connection to the Raft port was closed: it was meant for another node or"
+    " another cluster",
     "accept": "the Raft port cannot accept a connection: check the open file limit",
     "full": "a message to a member was dropped, because the send buffer is full: check the"
     " network and that node",

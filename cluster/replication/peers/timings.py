@@ -27,6 +27,9 @@ class Timings:
     # A connection whose unsent bytes did not move for this long is closed: Raft's repeated messages
     # would only wait after them.
     stall_secs: float = 10.0
+    # For this long a stranger at a peer's name is put down to an old answer of the name server.
+    # Kubernetes keeps answers for 30 s, and a machine may have a cache in front of that.
+    stale_secs: float = 60.0
     # How many bytes may wait for one peer: sixteen batches of entries, or two of the largest
     # frames.
     unsent_size_max: int = 64 * MIB

@@ -160,6 +160,21 @@ def test_an_address_for_the_others_has_a_port() -> None:
     assert "raft.advertise = h (command line): must be HOST:PORT" in said
 
 
+@acts("raft.discovery")
+def test_the_address_of_any_node_has_a_variable_that_older_versions_ignore() -> None:
+    given = {"raft.enabled": "true", "raft.peers": "node2=h:1", "raft.secret": A_SECRET}
+    short = {"TASKQ_DISCOVERY": "any:1"}
+    for env, found in (
+        ({}, ""),
+        (short, "any:1"),
+        (short | {"TASKQ_RAFT__DISCOVERY": "b:2"}, "b:2"),
+    ):
+        group = group_of(load_config(None, env, given))
+        assert group is not None
+        assert group.discovery == found
+    assert "raft.discovery = h (command line): must be HOST:PORT" in refusal("raft.discovery=h")
+
+
 @acts("raft.peers")
 def test_peers_without_raft_are_a_mistake() -> None:
     assert "requires raft.enabled: true" in refusal("raft.peers=node2=h:6380")

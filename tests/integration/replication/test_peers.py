@@ -310,7 +310,7 @@ async def test_a_look_up_that_hangs_is_not_begun_again(make: Make) -> None:
     b = await make("b")
     timings = Timings(dial_secs=0.05, redial_secs_max=0.06)
     a = await make("a", resolver=resolve, timings=timings)
-    introduce(b, a)
+    b.network.set_peers({"a": f"{HOST}:1"})  # else its connection would show where it is
     a.network.set_peers({"b": "b.example:1"})
     await until(lambda: a.network.counts["unreachable"] >= 3)
     assert begun == 1

@@ -29,6 +29,7 @@ from cluster.replication.peers.handshake import (
     judge,
 )
 from cluster.replication.peers.introduction import (
+    FORMAT,
     TEXT_SIZE_MAX,
     Introduction,
     decode_introduction,
@@ -261,8 +262,8 @@ def test_a_node_without_a_cluster_talks_to_any() -> None:
 def test_an_older_format_is_taken_and_a_newer_one_is_not() -> None:
     hello = encode_introduction(A, "b", b"n" * 32, version=9)
     kind, challenge = cut(accepting().receive((HELLO, hello)))
-    assert decode_introduction(challenge).version == 1
-    newer = encode_introduction(B, "a", b"n" * 32, version=2)
+    assert decode_introduction(challenge).version == FORMAT
+    newer = encode_introduction(B, "a", b"n" * 32, version=FORMAT + 1)
     with pytest.raises(FrameError, match="not offered"):
         dialling().receive((kind, newer))
 
@@ -273,7 +274,12 @@ TEXT = st.text(max_size=50)
 @given(TEXT, TEXT, TEXT, TEXT, st.integers(0, (1 << 64) - 1))
 def test_introductions_come_back(node: str, cluster: str, disk: str, to: str, number: int) -> None:
     own = Introduction(node, cluster, disk, b"i" * 16, number)
-    assert decode_introduction(encode_introduction(own, to, b"n" * 32)) == (own, to, b"n" * 32, 1)
+    assert decode_introduction(encode_introduction(own, to, b"n" * 32)) == (
+        own,
+        to,
+        b"n" * 32,
+        FORMAT,
+    )
 
 
 def test_the_longest_introduction_fits_before_the_proof() -> None:
