@@ -7,6 +7,7 @@ resources:
   - statefulset.yaml
   - services.yaml
   - disruption.yaml
+  - guard.yaml
   - network.yaml
 
 # The name ends in a hash of the content: a change of a setting is a change of the pods, which are
@@ -14,3 +15,5 @@ resources:
 configMapGenerator:
   - name: taskq
     files: [taskq.yaml]
+  - name: taskq-guard
+    files: [guard.py]

@@ -30,7 +30,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # preStop (5 s), handing over the lead (at most 5 s), the state to disk.
+      # preStop (3 s), handing over the lead (at most 5 s), the state to disk.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -102,25 +102,21 @@ spec:
             failureThreshold: 6
             # One that is wedged does not use its grace.
             terminationGracePeriodSeconds: 10
+          # A member with a full disk still votes, and a pod that is not ready may always be evicted.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?exclude=disk
               port: monitoring
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # New connections come until all endpoints have heard that this pod goes; then SIGTERM
-            # comes, at which the node hands the lead over, lets requests end and stops. The only
-            # one of its kind has nobody who would serve meanwhile, and does not wait.
+            # SIGURG tells the other members not to rely on this one any more. New connections come
+            # until all machines have heard that this pod goes. Then SIGTERM comes, at which the node
+            # hands the lead over, lets requests end and stops.
             preStop:
               exec:
-                command:
-                  - sh
-                  - -c
-                  - >-
-                    test "$(timeout 3 getent ahosts taskq-peers | cut -d ' ' -f 1 | sort -u | wc -l)" = 1
-                    || sleep 5
+                command: [sh, -c, kill -URG 1; sleep 3]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

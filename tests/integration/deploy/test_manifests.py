@@ -111,11 +111,10 @@ def test_what_selects_nodes_selects_nodes(objects: Objects) -> None:
     owner = objects.one("StatefulSet", "taskq")
     labels = owner["spec"]["template"]["metadata"]["labels"].items()
     headless, clients = objects.one("Service", "taskq-peers"), objects.one("Service", "taskq")
-    budget = objects.one("PodDisruptionBudget", "taskq")
     policy = objects.one("NetworkPolicy", "taskq")
     selectors = [
         *(headless["spec"]["selector"], clients["spec"]["selector"]),
-        *(budget["spec"]["selector"]["matchLabels"], policy["spec"]["podSelector"]["matchLabels"]),
+        policy["spec"]["podSelector"]["matchLabels"],
         owner["spec"]["selector"]["matchLabels"],
     ]
     assert all(selector.items() <= labels for selector in selectors)
@@ -170,12 +169,27 @@ def test_a_node_has_time_to_stop_and_to_start(objects: Objects) -> None:
     assert pod.spec["terminationGracePeriodSeconds"] > 2 * (PRE_STOP_SECS + HAND_OVER_SECS)
     probes = [pod.container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")]
     assert probes[0]["periodSeconds"] * probes[0]["failureThreshold"] >= 600
-    assert [one["httpGet"]["path"] for one in probes] == ["/startupz", "/livez", "/readyz"]
+    paths = [one["httpGet"]["path"] for one in probes]
+    assert paths == ["/startupz", "/livez", "/readyz?exclude=disk"]
 
 
 def test_one_at_a_time(objects: Objects) -> None:
     assert objects.one("PodDisruptionBudget", "taskq")["spec"]["maxUnavailable"] == 1
     assert objects.one("StatefulSet", "taskq")["spec"]["updateStrategy"]["type"] == "RollingUpdate"
+
+
+def test_the_budget_covers_the_nodes_and_one_guard(objects: Objects) -> None:
+    selector = objects.one("PodDisruptionBudget", "taskq")["spec"]["selector"]
+    (among,) = selector["matchExpressions"]
+    covered = {
+        name
+        for name, template in templates(objects).items()
+        if selector["matchLabels"].items() <= template["metadata"]["labels"].items()
+        and template["metadata"]["labels"][among["key"]] in among["values"]
+    }
+    assert covered == {"StatefulSet/taskq", "Deployment/taskq-guard"}
+    guard = objects.one("Deployment", "taskq-guard")["spec"]
+    assert (guard["replicas"], guard["strategy"]["rollingUpdate"]["maxSurge"]) == (1, 0)
 
 
 def test_the_raft_port_is_for_members_only(objects: Objects) -> None:
