@@ -8,6 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -63,8 +64,17 @@ def load_certificates(path: Path) -> list[x509.Certificate]:
     return x509.load_pem_x509_certificates(pem_of(path.read_bytes(), CERTIFICATE))
 
 
+def unusual_key(pem: bytes) -> str:
+    """The kind of the first certificate's key if BoringSSL's clients do not accept it by default;
+    else empty. Raises ValueError."""
+    key = x509.load_pem_x509_certificates(pem)[0].public_key()
+    if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP521R1):
+        return "ECDSA P-521"
+    return "Ed25519" if isinstance(key, ed25519.Ed25519PublicKey) else ""
+
+
 def certificates_pem(path: Path) -> bytes:
-    """The same as PEM, without anything else that the file has."""
+    """The certificates of a file as PEM, without anything else that it has."""
     return b"".join(one.public_bytes(Encoding.PEM) for one in load_certificates(path))
 
 

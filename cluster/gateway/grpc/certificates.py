@@ -8,10 +8,14 @@ from pathlib import Path
 from typing import cast
 
 import grpc
+import structlog
 
+from cluster.certificates.certificate import unusual_key
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.watched_files import WatchedFiles
 from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
+
+log = structlog.get_logger(__name__)
 
 
 class GrpcCertificates:
@@ -47,6 +51,13 @@ class GrpcCertificates:
 
 def _read(files: PortFiles) -> grpc.ServerCertificateConfiguration:
     pair = (_pem(files.key_file, PRIVATE_KEY), _pem(files.cert_file, CERTIFICATE))
+    if kind := unusual_key(pair[1]):
+        log.warning(
+            "most gRPC clients cannot connect with this kind of key: use RSA, or ECDSA with P-256"
+            " or P-384",
+            setting="api.key_file",
+            kind=kind,
+        )
     authority = None if files.ca_file is None else _pem(files.ca_file, CERTIFICATE)
     return grpc.ssl_server_certificate_configuration([pair], authority)
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import shlex
 import ssl
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from cluster.certificates.certificate import read_certificates
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.config import load_config
 from taskq.client.network.address import parse_url
@@ -122,3 +125,47 @@ def test_show_where_there_is_none(taskq: Any, tmp_path: Path, target: str, words
     target = str(tmp_path / target) if "." in target else target
     outcome = taskq("certs", "show", target)
     assert (outcome.exit_code, words in outcome.stderr) == (1, True), outcome.stderr
+
+
+def test_renew_replaces_one_or_all_and_keeps_what_they_are_for(taskq: Any, tmp_path: Path) -> None:
+    init(taskq, tmp_path, *NODES, "--client", "mailer", "--days", "1")
+    (tmp_path / "node1.key").chmod(0o640)
+    before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+    old = {path: read_certificates(path)[0] for path in tmp_path.glob("*.pem")}
+
+    def changed() -> set[str]:
+        return {one.name for one in tmp_path.iterdir() if one.read_bytes() != before[one.name]}
+
+    assert taskq("certs", "renew", str(tmp_path), "node1", "node3").exit_code == 1
+    assert not changed()
+    advice = taskq("certs", "init", str(tmp_path), *NODES[:2]).stderr.split("`")[1]
+    assert taskq(*shlex.split(advice)[1:]).exit_code == 0
+    assert changed() == {"node1.pem", "node1.key"}
+    check("certs renew", json.loads(taskq("certs", "renew", str(tmp_path), "--json").stdout))
+    assert changed() == before.keys() - {"ca.pem", "ca.key"}
+    for path, was in old.items():
+        (now,) = read_certificates(path)
+        assert (now.subject, now.names, now.uses) == (was.subject, was.names, was.uses)
+        assert now.not_after > datetime.now(UTC) + timedelta(days=364)
+    assert (tmp_path / "node1.key").stat().st_mode & 0o777 == 0o640
+    files = (tmp_path / name for name in ("node1.pem", "node1.key", "ca.pem"))
+    assert PortCertificates(PortFiles("raft", *files, named="node1"), dials=True).client  # type: ignore[arg-type, misc]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (["renew"], "has no ca.pem and ca.key"),
+        (["secret"], "--namespace"),
+        (["secret", "--namespace", "My.Shop"], "must be 1 to 63 characters"),
+        (["secret", "--namespace", "shop", "--host", "a:1"], "neither a host name nor an address"),
+        (["secret", "--namespace", "shop", "--trust", __file__], "contains no certificate"),
+    ],
+)
+def test_a_mistake_makes_no_authority(
+    taskq: Any, tmp_path: Path, arguments: list[str], words: str
+) -> None:
+    outcome = taskq("certs", *arguments, str(tmp_path / "certs"))
+    assert outcome.exit_code in (1, 2)
+    assert words in outcome.stderr.replace("\n", " ")
+    assert not any(tmp_path.iterdir())
