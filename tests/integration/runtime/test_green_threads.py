@@ -48,6 +48,13 @@ def test_a_patch_that_leaves_something_out(run, left_out: str) -> None:
     program = """
         for one in [spawn(client.submit, "green") for _ in range(8)]:
             end(one)
+        # A thread that has switched to a hub of its own can crash the process at its exit.
+        from gevent._hub_local import get_hub_if_exists
+        from gevent.monkey import is_module_patched
+        from taskq.client.runtime.loop_thread import loop_thread
+        async def hub_has_run():
+            return bool(get_hub_if_exists())
+        assert is_module_patched("threading") or not loop_thread().run(hub_has_run())
     """
     patch = PATCHES["gevent"].replace("patch_all()", f"patch_all({left_out}=False)")
     run(patch, IMPORT, program)
