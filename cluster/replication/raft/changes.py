@@ -185,6 +185,7 @@ class Changes:
         return self._told(learner.node_id, ChangeStage.CATCHING_UP, lag)
 
     def _unreached(self, learner: Learner) -> Refusal:
+        """The command line knows this refusal by its words (`taskq/cli/members/changing.py`)."""
         node_id, announced = learner.node_id, self._announced(learner.node_id)
         text = f"{node_id} cannot be reached at {learner.address}: nothing was changed. "
         if announced and announced != learner.address:

@@ -14,6 +14,7 @@ from taskq.cli.command import CommandGroup, Failure, pass_client, report, senten
 from taskq.cli.members.clocks import clock_text
 from taskq.cli.members.members import add_member, remove_member, replace_member
 from taskq.cli.members.recover import examine_command, recover_command
+from taskq.cli.members.resize import resize_cluster
 from taskq.cli.members.survey import survey
 from taskq.cli.members.upgrade import level_text, upgrade_cluster
 from taskq.cli.terminal.output import note, print_answer, print_json, print_json_line, show
@@ -66,6 +67,7 @@ for command in (
     add_member,
     remove_member,
     replace_member,
+    resize_cluster,
     upgrade_cluster,
     examine_command,
     recover_command,

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from cluster.replication.raft.changes import Changes, Learner
 from taskq.cli.members import members
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import (
@@ -176,6 +177,40 @@ def test_ctrl_c_says_what_becomes_of_it(
         "",
         "If the change has started, it continues; the same command shows its progress" + rest,
     ]
+
+
+def unreached(address: str, announced: str = "") -> RequestRefused:
+    """The leader's own words."""
+    changes = Changes(None, None, None, None, lambda _: announced)
+    refusal = changes._unreached(Learner("node4", address, 0.0))
+    return RequestRefused(ErrorCode.WRONG_STATE, refusal.message)
+
+
+@pytest.mark.parametrize(
+    ("address", "announced", "waits"),
+    [
+        ("node4.peers:6380", "", True),
+        ("10.0.0.4:6380", "", True),
+        ("node4.peers.shop.svc:6380", "node4.peers:6380", True),
+        ("node4.peers:6379", "node4.peers:6380", False),
+        ("10.0.0.9:6380", "10.0.0.4:6380", False),
+    ],
+)
+def test_a_node_that_may_yet_come_is_waited_for(
+    fake: Any, taskq: Any, address: str, announced: str, waits: bool
+) -> None:
+    round_ = [MemberChange("node4", "connecting", None, THREE), unreached(address, announced)]
+    answers(fake, *round_ * 20, MemberChange("node4", "done", None, FOUR))
+    shown = taskq("cluster", "add", "node4", address)
+    assert shown.exit_code == (0 if waits else 1)
+    assert shown.stderr.count(f"node4: waiting for it at {address}") == waits
+
+
+def test_a_node_that_never_comes_is_given_up(fake: Any, taskq: Any) -> None:
+    alternately(fake, unreached("node4:6380"), MemberChange("node4", "connecting", None, THREE))
+    failed = taskq("cluster", "add", "node4", "node4:6380", "--timeout", "1m")
+    assert failed.exit_code == 1
+    assert "(node4: waiting for it at node4:6380. Check that" in failed.stderr.splitlines()[-1]
 
 
 def test_what_is_refused_ends_it(fake: Any, taskq: Any) -> None:

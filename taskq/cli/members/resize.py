@@ -1,0 +1,267 @@
+"""`taskq cluster resize`: makes the members follow the replicas of a StatefulSet.
+
+It keeps nothing: before each step it asks the leader and plans again (`resize_plan.py`). So an
+interrupted run can be repeated, and two runs with the same count may overlap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import click
+
+from taskq.cli.command import Command, Failure, pass_client, warn
+from taskq.cli.members.changing import AGAIN_SECS, LEADERLESS_SECS, Teller, insist
+from taskq.cli.members.members import advice, timeout_option
+from taskq.cli.members.resize_plan import Plan, name_of, nodes_of, plan
+from taskq.cli.members.survey import ANSWER_SECS, survey
+from taskq.cli.terminal.output import note, print_json, print_text
+from taskq.cli.terminal.quantity import list_text
+from taskq.client import Client
+from taskq.client.network.address import parse_address
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
+from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, TaskqError, Unavailable
+from taskq.quorum import missing, relied_on, voters
+from taskq.results import ClusterStatus, MemberChange
+from taskq.text.duration import duration_text
+
+COUNT_MAX = 99
+# Under load a member may be behind for a moment. A refusal waits so long for it. Seconds.
+RECOVERY_SECS = 5.0
+# How many names beyond the wanted ones are looked up if the cluster cannot be asked.
+BEYOND_COUNT = 8
+NODE = "{node}"
+
+_NO_ANSWER = (Unavailable, OutcomeUnknown, ConnectionFailed)
+
+
+def _checked_address(_ctx: click.Context, _param: click.Parameter, text: str | None) -> str | None:
+    if text is not None and (NODE not in text or not text.rpartition(":")[2].isdecimal()):
+        raise click.BadParameter(f"must be HOST:PORT with {NODE}, such as {NODE}.taskq-peers:6380")
+    return text
+
+
+@click.command("resize", cls=Command)
+@click.argument("count", type=click.IntRange(1, COUNT_MAX))
+@click.option("--name", metavar="NAME", help="The StatefulSet. Default: as the members are named.")
+@click.option(
+    "--address",
+    metavar="HOST:PORT",
+    callback=_checked_address,
+    help=f"The Raft port of a new node. Default: {NODE}.NAME-peers:6380.",
+)
+@click.option("--only-remove", is_flag=True, help="Add no members. For use before scaling.")
+@timeout_option
+@pass_client
+def resize_cluster(
+    client: Client,
+    count: int,
+    name: str | None,
+    address: str | None,
+    only_remove: bool,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Make the first COUNT pods of a StatefulSet the members: NAME-0, NAME-1 and so on.
+
+    Run it after scaling up, and before scaling down. It waits for new pods, and changes one member
+    at a time. If the remaining members would have no healthy majority, it changes nothing. You can
+    run it again at any time.
+    """
+    if count % 2 == 0:
+        warn(f"{count} members survive no more failures than {count - 1}. Use an odd number.")
+    run = _Resizing(client, count, name, address, only_remove, timeout)
+    try:
+        status = run.to_end()
+    except KeyboardInterrupt:
+        note(f"\n{run.so_far()} The same command continues from there.")
+        raise
+    members = [] if status is None else voters(nodes_of(status))
+    if as_json:
+        ids = [one.node_id for one in members]
+        print_json({"members": ids, "added": run.added, "removed": run.removed})
+        return
+    listed = f" The members are {list_text(one.node_id for one in members)}." if members else ""
+    print_text(f"{run.so_far()}{listed}")
+    if run.last_change is not None and run.added:
+        print_text(advice(run.last_change))
+    if run.removed and (ailing := [one.node_id for one in members if not relied_on(one)]):
+        warn(f"not healthy: {list_text(ailing)}. See `taskq cluster status`.")
+
+
+@dataclass
+class _Resizing:
+    """One run of the command."""
+
+    client: Client
+    count: int
+    name: str | None
+    address: str | None
+    only_remove: bool
+    timeout: float
+    added: list[str] = field(default_factory=list)
+    removed: list[str] = field(default_factory=list)
+    last_change: MemberChange | None = None
+
+    def __post_init__(self) -> None:
+        self._until = time.monotonic() + self.timeout
+        self._teller = Teller()
+        self._changed: set[str] = set()
+
+    def so_far(self) -> str:
+        """What was changed, as a sentence."""
+        lists = (("added", self.added), ("removed", self.removed))
+        text = "; ".join(f"{verb} {list_text(nodes)}" for verb, nodes in lists if nodes)
+        return f"{text[:1].upper()}{text[1:]}." if text else "Nothing was changed."
+
+    def to_end(self) -> ClusterStatus | None:
+        """Takes all steps. Returns the last status, if there is one. Raises TaskqError."""
+        fit_at = time.monotonic()
+        while (status := self._status()) is not None:
+            todo = self._plan(status)
+            if todo.is_done:
+                return status
+            if not todo.obstacle:
+                self._step(status, todo)
+                fit_at = time.monotonic()
+            elif time.monotonic() >= min(fit_at + RECOVERY_SECS, self._until):
+                raise Failure(f"{todo.obstacle} {self.so_far()}")
+            else:
+                time.sleep(AGAIN_SECS)
+        return None
+
+    def _plan(self, status: ClusterStatus) -> Plan:
+        self.name = name_of(status, self.name)
+        return plan(status, self.name, self.count, adds=not self.only_remove)
+
+    def _address_of(self, node_id: str) -> str:
+        return (self.address or f"{NODE}.{self.name}-peers:6380").replace(NODE, node_id)
+
+    def _wait(self, reason: str) -> None:
+        """Pauses before the next attempt. Raises Failure if the time is up."""
+        if time.monotonic() >= self._until:
+            raise Failure(
+                f"Not finished after {duration_text(self.timeout)}: {reason}. {self.so_far()} The"
+                " same command continues from there."
+            )
+        self._teller.trouble(f"waiting: {reason}")
+        time.sleep(AGAIN_SECS)
+
+    # --- steps ------------------------------------------------------------------------------------
+
+    def _step(self, status: ClusterStatus, todo: Plan) -> None:
+        if todo.cancel:
+            self._change(RemoveMember(todo.cancel[0]))
+        elif todo.add:
+            # All new nodes first: with only some of them the cluster would be easier to stop.
+            if absent := _absent(self.client, status, todo.add):
+                self._wait(absent)
+            else:
+                self._change(AddMember(todo.add[0], self._address_of(todo.add[0])))
+                self.added.append(todo.add[0])
+        elif todo.successor:
+            try:
+                note(f"{self.client.call(TransferLeadership(todo.successor)).leader}: now leads")
+            except _NO_ANSWER as error:
+                self._wait(str(error))
+        else:
+            self._change(RemoveMember(todo.remove[0]))
+            self.removed.append(todo.remove[0])
+
+    def _change(self, change: AddMember | RemoveMember) -> None:
+        if change.node_id in self._changed:
+            raise Failure(
+                f"Another command has undone the change of {change.node_id}. Wait until it has"
+                " ended, and try again."
+            )
+        self._changed.add(change.node_id)
+        left = max(round(self._until - time.monotonic()), 1)
+        self.last_change = insist(self.client, change, left)
+        note(f"{change.node_id}: {'added' if isinstance(change, AddMember) else 'removed'}")
+
+    # --- asking -----------------------------------------------------------------------------------
+
+    def _status(self) -> ClusterStatus | None:
+        """The leader's status, when there is one. With `only_remove` it must not stand in the way
+        of an upgrade that repairs the cluster: None if no member would lose its pod."""
+        patience = time.monotonic() + LEADERLESS_SECS
+        while True:
+            known, error = None, None
+            try:
+                with suppress(*_NO_ANSWER):
+                    status: ClusterStatus = self.client.call(GetCluster())
+                    return status
+                known = survey(self.client, self.client.call(GetCluster(stale=True))).status
+                reason = f"there is no leader ({missing(nodes_of(known)) or 'election under way'})"
+            except (*_NO_ANSWER, PermissionDenied) as failed:
+                error, reason = failed, f"the cluster does not answer ({failed})"
+            if self.only_remove and self._nothing_to_lose(known):
+                warn(f"{reason}. No member would lose its pod.")
+                return None
+            is_late = self.only_remove and time.monotonic() >= patience
+            if is_late or isinstance(error, PermissionDenied):
+                raise error or Failure(f"Members cannot be removed: {reason}. {self.so_far()}")
+            self._wait(reason)
+
+    def _nothing_to_lose(self, known: ClusterStatus | None) -> bool:
+        if known is not None and known.cluster_id and not self._plan(known).remove:
+            return True
+        beyond = (f"{self.name}-{self.count + more}" for more in range(BEYOND_COUNT))
+        return self.name is not None and not any(map(_resolves, map(self._address_of, beyond)))
+
+
+def _resolves(address: str) -> bool:
+    try:
+        return bool(socket.getaddrinfo(address.rpartition(":")[0], None))
+    except (OSError, UnicodeError):
+        return False
+
+
+def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
+    """Which of the new nodes do not run yet, in words. They are asked at addresses like that of the
+    leader. If that does not work for the leader, as from outside Kubernetes, none counts as absent.
+    Raises Failure if one has the data of another cluster."""
+    leader = status.leader
+    like = next(one.address for one in nodes_of(status) if one.node_id == leader)
+    if not like.startswith(f"{leader}."):
+        return ""
+    addresses = [one + like.removeprefix(leader) for one in new]
+    own, *answers = ask_each(client, [like, *addresses])
+    if own is None and not any(answers):
+        return ""
+    absent = []
+    for node_id, answer in zip(new, answers, strict=True):
+        if answer is None or answer.node_id != node_id or not answer.cluster_id:
+            absent.append(node_id)
+        elif answer.cluster_id != status.cluster_id:
+            raise Failure(
+                f"{node_id} cannot be added: it has the data of another cluster,"
+                f" {answer.cluster_id}, such as the one before a restore. If you do not need them,"
+                f" run `kubectl delete pvc/data-{node_id} pod/{node_id}`, and try again."
+            )
+    return f"no node of this cluster runs yet as {list_text(absent)}" if absent else ""
+
+
+def ask_each(client: Client, addresses: Sequence[str]) -> list[ClusterStatus | None]:
+    """What the node at each address says; None if it does not answer."""
+
+    async def ask(address: str) -> ClusterStatus | None:
+        near = client.core.channel.to_node(parse_address(address), ANSWER_SECS)
+        try:
+            status: ClusterStatus = await near.send(GetCluster(stale=True))
+        except TaskqError:
+            return None
+        finally:
+            await near.close()
+        return status
+
+    async def ask_all() -> list[ClusterStatus | None]:
+        return await asyncio.gather(*map(ask, addresses))
+
+    return loop_thread().run(ask_all())
