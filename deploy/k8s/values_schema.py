@@ -7,6 +7,7 @@ settings of a node. This file adds only what a default cannot show.
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -132,4 +133,4 @@ def schema() -> Schema:
 
 
 if __name__ == "__main__":
-    print(json.dumps(schema(), indent=1))
+    sys.stdout.write(f"{json.dumps(schema(), indent=1)}\n")

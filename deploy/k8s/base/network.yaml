@@ -33,7 +33,9 @@ spec:
             matchLabels: *labels
       ports:
         - port: raft
-    # Names.
+        # Commands that run in a node's pod ask the other nodes, and so does its gateway.
+        - port: client
+    # DNS. For webhooks, add the component of that name.
     - ports:
         - port: 53
           protocol: UDP

@@ -49,3 +49,22 @@ spec:
     - name: grpc
       port: 9090
       targetPort: grpc
+---
+# Leads to any node, ready or not, by an address that never changes. Nodes find each other through it
+# while DNS still has their old addresses.
+apiVersion: v1
+kind: Service
+metadata:
+  name: taskq-discovery
+  labels:
+    app.kubernetes.io/name: taskq
+    app.kubernetes.io/component: discovery
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: taskq
+    app.kubernetes.io/component: node
+  ports:
+    - name: raft
+      port: 6380
+      targetPort: raft

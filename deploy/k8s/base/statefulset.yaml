@@ -73,6 +73,9 @@ spec:
             # What clients are told; they may be in another namespace.
             - name: TASKQ_BROKER__ADVERTISE
               value: $(TASKQ_RAFT__NODE_ID).taskq-peers.$(POD_NAMESPACE).svc:6379
+            # Sets raft.discovery. Version 0.2.0 ignores this variable, but would refuse the setting.
+            - name: TASKQ_DISCOVERY
+              value: taskq-discovery:6380
           ports:
             - name: client
               containerPort: 6379
@@ -107,9 +110,9 @@ spec:
             httpGet:
               path: /readyz?exclude=disk
               port: monitoring
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 2
+            failureThreshold: 4
           lifecycle:
             # SIGURG tells the other members not to rely on this one any more. New connections come
             # until all machines have heard that this pod goes. Then SIGTERM comes, at which the node

@@ -106,7 +106,8 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# For the nodes and the chart's jobs. Workers have their own.
+# For the nodes, the chart's jobs, and the guard, a small pod that holds back evictions while no member
+# can be spared. Workers have their own.
 nodeSelector: {}
 tolerations: []
 

@@ -21,7 +21,7 @@ A name that had to be changed for that ends in a hash, so that two releases neve
 {{/* (root, component) */}}
 {{- define "taskq.selector" -}}
 {{- $component := last . -}}
-app.kubernetes.io/name: {{ ternary "taskq" (print "taskq-" $component) (has $component (list "node" "clients" "discovery" "monitoring")) }}
+app.kubernetes.io/name: {{ ternary "taskq" (print "taskq-" $component) (has $component (list "node" "clients" "discovery" "guard" "monitoring")) }}
 app.kubernetes.io/component: {{ $component }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 {{- end }}

@@ -4,15 +4,7 @@ kind: Component
 
 resources:
   - service-monitor.yaml
-  - rules.yaml
   - network.yaml
   - access.yaml
-
-# Grafana's sidecar takes dashboards from ConfigMaps with this label.
-configMapGenerator:
-  - name: taskq-dashboard
-    files: [taskq.json=dashboard.json]
-    options:
-      disableNameSuffixHash: true
-      labels:
-        grafana_dashboard: "1"
+  # rules.yaml and dashboard.json, which the chart uses too.
+  - ../../chart/monitoring

@@ -66,3 +66,6 @@ replacements:
         options:
           delimiter: '"'
           index: 5
+
+# For one certificate that all nodes share, instead of one for each node:
+# transformers: [shared-certificate.yaml]

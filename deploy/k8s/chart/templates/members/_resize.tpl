@@ -6,8 +6,8 @@
 {{- /* The upgrade that enables keys has not created them yet, and the nodes ask for none. */ -}}
 {{- $args = concat (list "sh" "-c" `[ -e "${TASKQ_API_KEY#@}" ] || unset TASKQ_API_KEY; exec "$@"` "-") $args -}}
 {{- end -}}
-backoffLimit: 0
-# A pod that is evicted is replaced. A refusal is final.
+backoffLimit: {{ .retries | default 0 }}
+# An eviction is not a failure.
 podFailurePolicy:
   rules:
     - action: Ignore

@@ -1,7 +1,7 @@
-{{- /* The dashboard of components/monitoring, limited to this release. */ -}}
+{{- /* The dashboard, limited to this release. */ -}}
 {{- if and .Values.monitoring.enabled .Values.monitoring.dashboard.enabled }}
 {{- $name := include "taskq.name" . }}
-{{- $dashboard := .Files.Get "files/dashboard.json" | replace "taskq-peers" (print $name "-peers") | fromJson }}
+{{- $dashboard := .Files.Get "monitoring/dashboard.json" | replace "taskq-peers" (print $name "-peers") | fromJson }}
 {{- $_ := set $dashboard "title" (printf "taskq: %s/%s" .Release.Namespace $name) }}
 {{- $_ := set $dashboard "uid" (print "taskq-" (sha256sum $dashboard.title | trunc 16)) }}
 {{- range $dashboard.templating.list }}

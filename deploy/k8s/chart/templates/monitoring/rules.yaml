@@ -1,11 +1,11 @@
-{{- /* The alerts of components/monitoring, limited to this release. */ -}}
+{{- /* The alerts, limited to this release. */ -}}
 {{- if and .Values.monitoring.enabled .Values.monitoring.rules.enabled }}
 {{- $name := include "taskq.name" . }}
 {{- $series := include "taskq.series" . }}
 {{- $disabled := .Values.monitoring.rules.disabled }}
 {{- $unknown := $disabled }}
 {{- $groups := list }}
-{{- range $group := (.Files.Get "files/rules.yaml" | fromYaml).spec.groups }}
+{{- range $group := (.Files.Get "monitoring/rules.yaml" | fromYaml).spec.groups }}
 {{- $rules := list }}
 {{- range $rule := $group.rules }}
 {{- $unknown = without $unknown $rule.alert }}
