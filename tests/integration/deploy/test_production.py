@@ -99,8 +99,8 @@ def test_nodes_are_upgraded_before_their_clients(changed: Callable[[Change], Obj
 
 
 def test_a_label_for_the_prometheus_operator(changed: Callable[[Change], Objects]) -> None:
-    """As README.md has it."""
-    text = (ROOT / "README.md").read_text("utf-8")
+    """As kustomize.md has it."""
+    text = (ROOT / "kustomize.md").read_text("utf-8")
     (block,) = [one for one in re.findall(r"```yaml\n(.*?)```", text, re.S) if "release" in one]
     (patch,) = yaml.safe_load(textwrap.dedent(block))
     objects = changed(lambda settings: settings["patches"].append(patch))

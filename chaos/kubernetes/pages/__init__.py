@@ -1,0 +1,61 @@
+"""Plays the pages of deploy/k8s on the real Kubernetes, command by command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from chaos.kubernetes import lab, s3
+from chaos.kubernetes.pages.reader import reader
+
+# The blocks that are not played, by a part of their text, with the reason.
+NOT_PLAYED = {
+    ".ci/image": "there is no registry; the image is already on all machines",
+    "kubectl drain": "an exercise drains machines under load",
+    "kubectl taint": "an exercise switches a machine off under load",
+    "monitoring.coreos.com": "there is no Prometheus operator; a test of the manifests renders it",
+    "kubectl patch pvc": "local volumes cannot be expanded",
+}
+
+
+def substitutions(image: str, endpoint: str) -> dict[str, str]:
+    """All that differs from what the pages and manifests say: patterns, and their replacements."""
+    tag, written = image.partition(":")[2], r"(?:dev|\d+\.\d+\.\d+[.\w]*)\b"
+    return {
+        r"registry\.example\.com/": "",
+        rf"(taskq:|tag=){written}": rf"\g<1>{tag}",
+        rf"([Tt]ag: ){written}": rf'\1"{tag}"',
+        r"https://s3\.example\.com": endpoint,
+        # Five nodes must fit on three machines.
+        r"antiAffinity: required": "antiAffinity: preferred",
+    }
+
+
+@dataclass(frozen=True)
+class Reading:
+    """Pages that one reader follows in order, and the namespaces that they create."""
+
+    pages: tuple[str, ...]
+    namespaces: tuple[str, ...]
+    needs_s3: bool = False
+
+    def __call__(self, image: str) -> None:
+        """Plays the pages with this image, and deletes their namespaces. Raises Failed."""
+        with ExitStack() as stack:
+            server = stack.enter_context(s3.server()) if self.needs_s3 else None
+            stack.callback(lab.kubectl, "delete", "ns", "--ignore-not-found", *self.namespaces)
+            replaced = substitutions(image, server.endpoint if server else "")
+            somebody = stack.enter_context(reader(replaced, server.environment if server else {}))
+            for page in self.pages:
+                somebody.follow(page)
+
+
+READINGS = {
+    "first-cluster": Reading(("README.md",), ("taskq-dev",)),
+    "production": Reading(
+        ("production.md", "operations.md", "recovery.md"), ("taskq", "shop"), needs_s3=True
+    ),
+    "kustomize": Reading(("kustomize.md",), ("taskq-dev", "taskq")),
+}
+PAGES: dict[str, Callable[[str], None]] = dict(READINGS)
