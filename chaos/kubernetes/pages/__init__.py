@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from chaos.kubernetes import lab, s3
-from chaos.kubernetes.pages.reader import reader
+from chaos.kubernetes.pages.reader import new_reader
 
 # The blocks that are not played, by a part of their text, with the reason.
 NOT_PLAYED = {
@@ -46,7 +46,9 @@ class Reading:
             server = stack.enter_context(s3.server()) if self.needs_s3 else None
             stack.callback(lab.kubectl, "delete", "ns", "--ignore-not-found", *self.namespaces)
             replaced = substitutions(image, server.endpoint if server else "")
-            somebody = stack.enter_context(reader(replaced, server.environment if server else {}))
+            somebody = stack.enter_context(
+                new_reader(replaced, server.environment if server else {})
+            )
             for page in self.pages:
                 somebody.follow(page)
 

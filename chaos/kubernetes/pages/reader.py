@@ -85,7 +85,9 @@ def substituted(text: str, substitutions: Mapping[str, str]) -> str:
 
 
 @contextmanager
-def reader(substitutions: Mapping[str, str], environment: Mapping[str, str]) -> Iterator[Reader]:
+def new_reader(
+    substitutions: Mapping[str, str], environment: Mapping[str, str]
+) -> Iterator[Reader]:
     """A reader who has `kubectl`, `helm` and this environment's `taskq`."""
     with tempfile.TemporaryDirectory(prefix="taskq-pages-") as folder:
         home = Path(folder)

@@ -1,13 +1,12 @@
 """The steps that a page asks of its reader. Pure.
 
-| block | step |
-|---|---|
-| `console` | `$ ` begins a command, which must exit with 0. The lines after it are its whole output. |
-| `yaml` | is merged into the file that the paragraph before it names last. |
-| any other | is not played. |
+- In a `console` block, `$ ` begins a command, which continues after a backslash or a pipe. It must
+  exit with 0, and the lines after it are its whole output.
+- A `yaml` block is merged into the file that the paragraph before it names last.
+- Other blocks are not played.
 
-A command continues after a backslash or a pipe. In an output, `...` stands for any text within a line, or
-alone on its line for any number of lines. The width of spaces and empty lines do not count.
+In an output, `...` stands for any text within a line, or alone on its line for any number of lines.
+The width of spaces and empty lines do not count.
 """
 
 from __future__ import annotations
