@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from taskq.client.network.names import Names, Place, Resolver, is_number, look_up
+from taskq.client.network import names
+from taskq.client.network.names import Names, Place, Resolver, look_up
 
 __all__ = ["Names", "Place", "Resolver", "join_address", "look_up", "may_move", "parse_address"]
 
@@ -25,6 +26,5 @@ def join_address(host: str, port: int) -> str:
 
 
 def may_move(address: str) -> bool:
-    """Whether the host is a name, which may lead to another machine tomorrow."""
-    host, _ = parse_address(address)
-    return not is_number(host) and host != "localhost"
+    """Whether the address has a name that may lead to another machine tomorrow."""
+    return names.may_move(parse_address(address)[0])

@@ -15,15 +15,19 @@ from typing import Any, NamedTuple
 from taskq.client import Client
 from taskq.client.network.address import Address, parse_address
 from taskq.client.network.channel import Channel
+from taskq.client.network.names import may_move
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import GetCluster
 from taskq.condition import Condition
 from taskq.errors import TaskqError
-from taskq.quorum import COUNTED, OUTSIDE
+from taskq.quorum import COUNTED, OUTSIDE, relied_on
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Time-out for all nodes, which are asked at the same time. A running node answers in milliseconds.
 ANSWER_SECS = 1.5
+# Time-out for the name of a member that the leader finds healthy. The name may still have the
+# address from before a restart, and the member's own answer adds little.
+HEALTHY_SECS = 0.25
 # How a broken connection between two nodes looks from one end. A node that answers is not frozen.
 _CUT = (Condition.SILENT, Condition.ONE_WAY)
 # Each answer may name further nodes, which are asked in the next round.
@@ -88,9 +92,17 @@ def ask_all(client: Client, first: ClusterStatus) -> Answers:
 async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
     asked: Answers = {}
     wanted = {*channel.addresses, *_addresses(MemberView(*one).address for one in first.members)}
+    healthy = _healthy_names(first) - {*channel.addresses}
+
+    async def ask(address: Address) -> ClusterStatus | None:
+        if address not in healthy:
+            return await _ask(channel, address, ANSWER_SECS)
+        status = await _ask(channel, address, HEALTHY_SECS)
+        return status if status is None or status.cluster_id == first.cluster_id else None
+
     for _ in range(ROUNDS_MAX):
         new = sorted(wanted - asked.keys(), key=str)
-        found = await asyncio.gather(*(_ask(channel, address) for address in new))
+        found = await asyncio.gather(*map(ask, new))
         asked.update(zip(new, found, strict=True))
         for status in found:
             if status is not None:
@@ -98,8 +110,15 @@ async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
     return asked
 
 
-async def _ask(channel: Channel, address: Address) -> ClusterStatus | None:
-    near = channel.to_node(address, ANSWER_SECS)
+def _healthy_names(status: ClusterStatus) -> set[Address]:
+    """If this is the leader's answer: the addresses of healthy members that have a host name."""
+    members = [MemberView(*one) for one in status.members if status.leader == status.node_id]
+    found = _addresses(one.address for one in members if relied_on(one) and not one.condition)
+    return {one for one in found if may_move(one.host)}
+
+
+async def _ask(channel: Channel, address: Address, secs: float) -> ClusterStatus | None:
+    near = channel.to_node(address, secs)
     try:
         status: ClusterStatus = await near.send(GetCluster(stale=True))
     except TaskqError:

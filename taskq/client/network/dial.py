@@ -7,6 +7,7 @@ named.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
@@ -15,9 +16,10 @@ from taskq.client.calls.growth import doubled
 from taskq.client.network.address import Address, Target, parse_address
 from taskq.client.network.connection import Connection
 from taskq.client.network.known_cluster import KnownCluster
-from taskq.client.network.names import Names, is_number
+from taskq.client.network.names import Names, is_number, may_move
 from taskq.client.network.race import NoneWon, race
 from taskq.client.network.tls import ClientTls, TlsRefused, failure
+from taskq.client.runtime.jitter import jitter
 from taskq.errors import ConnectionFailed, PermissionDenied, RequestRefused, TaskqError
 from taskq.results import HelloReply
 
@@ -25,6 +27,9 @@ from taskq.results import HelloReply
 # little, and grows in later rounds, so that a slow node can answer.
 CONNECT_SECONDS = 1.0
 CONNECT_SECONDS_MAX = 10.0
+# While a round waits for silent addresses, the configured ones are tried again after about this
+# long: one of them may be a load balancer that has a node again.
+AGAIN_SECONDS = 0.4
 
 _log = logging.getLogger("taskq.client")
 
@@ -57,6 +62,7 @@ class Dialer:
         self._members: dict[str, Address] = {}
         self._names = Names()
         self._shared: set[Address] = set()  # host names with several IP addresses
+        self._greeted: set[Connection] = set()  # connected, and waiting for the node's Hello
 
     def learn(self, hello: HelloReply) -> None:
         """Takes over the members that a node named, except those with an invalid address."""
@@ -106,8 +112,9 @@ class Dialer:
         ConnectionFailed.
         """
         seconds = doubled(CONNECT_SECONDS, number, CONNECT_SECONDS_MAX)
+        once = partial(self.race, self.candidates(avoided), seconds, avoided)
         try:
-            connection = await self.race(self.candidates(avoided), seconds, avoided)
+            connection = await race([once, self._keep_trying], _call_off, lambda _: True)
         except ConnectionFailed:
             now = asyncio.get_running_loop().time()
             if not self._cluster.move(self._target.addresses, now):
@@ -116,6 +123,16 @@ class Dialer:
         if connection.address in self._target.addresses:
             self._first = self._target.addresses.index(connection.address)
         return connection
+
+    async def _keep_trying(self) -> Connection:
+        """Tries the configured addresses until one opens, but for those of nodes that are only
+        slow to answer."""
+        while True:
+            await asyncio.sleep(jitter().uniform(0.5, 1.5) * AGAIN_SECONDS)
+            slow = {one.address for one in self._greeted}
+            addresses = [one for one in self._target.addresses if one not in slow]
+            with contextlib.suppress(TaskqError):
+                return await self.race(addresses, CONNECT_SECONDS)
 
     async def race(
         self, addresses: Sequence[Address], seconds: float, avoided: Collection[Address] = ()
@@ -172,8 +189,7 @@ class Dialer:
                     ssl=context,
                     server_hostname=address.host if context else None,
                 )
-            hello = await connection.opened
-            self._cluster.check(address, hello.cluster_id, loop.time())
+            await self._greet(connection, address)
         except TaskqError as error:
             connection.abort(error)
             raise
@@ -191,6 +207,29 @@ class Dialer:
             connection.abort(ConnectionFailed("closed"))
             raise
         return connection
+
+    async def _greet(self, connection: Connection, address: Address) -> None:
+        """Waits for the node's Hello. Raises TaskqError.
+
+        A name server may still give a member's former address, where a node of another cluster runs
+        now. That node's refusal ends no call, and the client never moves to its cluster. With TLS
+        the node has proved the name."""
+        doubted = (
+            self._tls is None and may_move(address.host) and address not in self._target.addresses
+        )
+        self._greeted.add(connection)
+        try:
+            hello = await connection.opened
+        except PermissionDenied as error:
+            if doubted:
+                raise ConnectionFailed(str(error)) from error
+            raise
+        finally:
+            self._greeted.discard(connection)
+        has_name = dict(hello.members).get(hello.node_id) == str(address)
+        if doubted and not has_name and self._cluster.is_other(hello.cluster_id):
+            raise ConnectionFailed("a node of another cluster answered")
+        self._cluster.check(address, hello.cluster_id, asyncio.get_running_loop().time())
 
     async def _winner(
         self,

@@ -42,9 +42,13 @@ class KnownCluster:
         self._others.clear()
         self._others_since = None
 
+    def is_other(self, cluster_id: str) -> bool:
+        """Whether a node that names this id belongs to another cluster than the known one."""
+        return bool(cluster_id and self.id and cluster_id != self.id)
+
     def check(self, address: Address, cluster_id: str, now: float) -> None:
         """A node at `address` named its cluster. Raises OtherCluster if it is another one."""
-        if not cluster_id or not self.id or cluster_id == self.id:
+        if not self.is_other(cluster_id):
             self._others.pop(address, None)
             return
         self._others[address] = cluster_id

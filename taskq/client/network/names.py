@@ -22,6 +22,11 @@ Place = tuple[int, tuple[Any, ...]]
 # Looks up (host, port). Raises OSError if the name is not known.
 Resolver = Callable[[str, int], Awaitable[list[Place]]]
 
+# If the name server takes longer than this, its last answer is used meanwhile (RFC 8767).
+SLOW_SECONDS = 0.25
+# How many last answers are kept.
+ANSWER_COUNT_MAX = 256
+
 # `getaddrinfo` encodes names with this codec. It is loaded here, not at first use: a child that was
 # forked while another thread imported something might never get it.
 codecs.lookup("idna")
@@ -78,6 +83,11 @@ def is_number(host: str) -> bool:
     return True
 
 
+def may_move(host: str) -> bool:
+    """Whether it is a name that may lead to another machine tomorrow."""
+    return not is_number(host) and host != "localhost"
+
+
 def _ask(host: str | bytes, port: int) -> list[Place]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -88,11 +98,12 @@ def _ask(host: str | bytes, port: int) -> list[Place]:
 
 class Names:
     """Looks names up, with at most one look-up for each name at a time: a look-up blocks a thread
-    and cannot be cancelled."""
+    and cannot be cancelled. While the name server is slow or down, its last answer is used."""
 
     def __init__(self, resolver: Resolver = look_up) -> None:
         self._resolver = resolver
         self._pending: dict[tuple[str, int], asyncio.Future[list[Place]]] = {}
+        self._last: dict[tuple[str, int], list[Place]] = {}
 
     async def places(self, host: str, port: int) -> list[Place]:
         """The places of a host now. Raises OSError."""
@@ -103,12 +114,23 @@ class Names:
             self._pending[key] = pending
             pending.add_done_callback(lambda done: self._forget(key, done))
         # If the caller gives up, the look-up goes on, and the next caller waits for the same one.
+        if key in self._last:
+            await asyncio.wait([pending], timeout=SLOW_SECONDS)
+            if key in self._last:
+                return self._last[key]
         return await asyncio.shield(pending)
 
     def _forget(self, key: tuple[str, int], done: asyncio.Future[list[Place]]) -> None:
         self._pending.pop(key, None)
-        if not done.cancelled():
-            done.exception()  # retrieved, so that asyncio does not report it
+        if done.cancelled():
+            return
+        error = done.exception()
+        if error is None:
+            if len(self._last) >= ANSWER_COUNT_MAX:
+                self._last.clear()
+            self._last[key] = done.result()
+        elif getattr(error, "errno", None) != socket.EAI_AGAIN:
+            self._last.pop(key, None)
 
     def stop(self) -> None:
         """Stops waiting for look-ups."""

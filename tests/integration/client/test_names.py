@@ -17,6 +17,7 @@ import pytest
 import uvloop
 
 from taskq import AsyncClient, ConnectionFailed
+from taskq.errors import ErrorCode, Refusal
 from tests.integration.black_hole import black_hole
 from tests.integration.client.scripted_node import ScriptedNode, settled
 from tests.integration.serving import serving_node
@@ -217,3 +218,43 @@ late = Late()
 """
     ended = run(program, port)
     assert "Python is shutting down" in ended.stdout, ended.stderr
+
+
+async def test_a_balancer_is_tried_again_while_old_addresses_are_silent(
+    names: dict[str, list[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A round that waits for the member would outlast the call."""
+    monkeypatch.setattr("taskq.client.network.dial.CONNECT_SECONDS", 600.0)
+    monkeypatch.setattr("taskq.client.network.dial.CONNECT_SECONDS_MAX", 600.0)
+    monkeypatch.setattr("taskq.client.network.dial.AGAIN_SECONDS", 0.02)
+    async with ScriptedNode() as node:
+        node.hello["members"] = [("n1", f"n1.test:{node.port}")]
+        names.update({"any.test": [node.host], "n1.test": [SILENT]})
+        async with AsyncClient(f"taskq://any.test:{node.port}", timeout=20) as client:
+            await client.submit("q")
+            with black_hole(SILENT, node.port):
+                names["any.test"] = ["127.0.0.3"]  # refuses
+                node.drop_all()
+                asyncio.get_running_loop().call_later(0.2, names.update, {"any.test": [node.host]})
+                await client.submit("q")
+        assert len(node.tasks) == 2
+
+
+@pytest.mark.parametrize("refuses", [False, True])
+async def test_another_cluster_at_a_members_old_address_is_passed_over(
+    names: dict[str, list[str]], monkeypatch: pytest.MonkeyPatch, refuses: bool
+) -> None:
+    monkeypatch.setattr("taskq.client.network.known_cluster.LOYAL_SECONDS", 0.0)
+    async with ScriptedNode(cluster_id="ours") as node, ScriptedNode(cluster_id="other") as other:
+        if refuses:
+            other.greeting = Refusal(ErrorCode.PERMISSION_DENIED.value, "unknown key", 0)
+        node.hello["members"] = [("n1", node.address), ("n2", f"n2.test:{other.port}")]
+        names["n2.test"] = [other.host]
+        async with AsyncClient(node.url) as client:
+            await client.submit("q")
+            await node.stop()
+            submit = asyncio.ensure_future(client.submit("q"))
+            await settled(lambda: other.connection_count > 1 or submit.done())
+            await node.start()
+            await submit
+        assert (len(node.tasks), len(other.tasks)) == (2, 0)

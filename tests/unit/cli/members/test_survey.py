@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -120,3 +121,20 @@ def test_only_members_to_rely_on_are_counted(
     partly = told("n2", "n2", *members)
     found = asked(monkeypatch, partly, n2=partly)
     assert said(found) == "2 of 3 nodes are healthy; the cluster stops if one more fails."
+
+
+async def test_the_name_of_a_healthy_member_is_not_waited_for_nor_believed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """n3 has moved, and a node of another cluster has its old address."""
+    first = SERVING._replace(members=[member("n1", GONE), *SERVING.members[1:]])
+    waited: dict[str, float] = {}
+
+    async def ask(_: Any, address: Address, secs: float) -> ClusterStatus | None:
+        waited[address.host] = secs
+        return told("n3", "n3", cluster_id="other") if address.host == "n3" else None
+
+    monkeypatch.setattr(survey, "_ask", ask)
+    channel: Any = SimpleNamespace(addresses=[parse_address("n2:6379")])
+    assert not any((await survey._ask_all(channel, first)).values())
+    assert [host for host, secs in waited.items() if secs < survey.ANSWER_SECS] == ["n3"]
