@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import structlog
 
+from taskq.condition import Condition
 from taskq.quorum import COUNTED, OUTSIDE, majority, missing, voters
 from taskq.results import ClusterStatus, MemberView
 
@@ -14,6 +15,11 @@ log = structlog.get_logger(__name__)
 # Elections and the founding of a cluster take less. Seconds.
 WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0
+# A node that has just started may wait this long for members of version 0.2.0: they dial it only by
+# its name, and a name server may still give its former address.
+FOUND_AFTER_SECS = 60.0
+# A longer time between two looks was spent otherwise, as on reading the log at the start.
+LOOK_SECS_MAX = 1.0
 # This node may be the one that is cut off, while the others serve.
 REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
 
@@ -26,9 +32,15 @@ class LeaderWatch:
         self._since = now  # since when no leader is known
         self._missing = ""  # the missing members that were logged last
         self._said_at: float | None = None
+        self._looked_at = now
+        self._is_new = True  # it has not known a leader yet
+        self._waits = False  # it has logged that it waits to be found
 
     def look(self, leader: str, now: float) -> None:
         """Twice a second. `leader`: empty if none is known. `now`: loop time."""
+        if self._said_at is None:
+            self._since += max(now - self._looked_at - LOOK_SECS_MAX, 0.0)
+        self._looked_at = now
         if not leader:
             if now - self._since >= WARN_AFTER_SECS:
                 self._say(now)
@@ -36,23 +48,39 @@ class LeaderWatch:
         if self._said_at is not None:
             secs = round(now - self._since, 1)
             log.warning("there is a leader again", leader=leader, after_secs=secs)
-        self._since, self._said_at = now, None
+        self._since, self._said_at, self._is_new = now, None, False
 
     def _say(self, now: float) -> None:
         status = self._status()
         members = [MemberView(*one) for one in status.members]
         if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
             return  # not a member: it hears no leader, and has logged that it is none
+        if self._waits_to_be_found(members, now):
+            return
         gone = missing(members) or "none: an election is in progress"
         if self._said_at is not None and gone == self._missing and now - self._said_at < AGAIN_SECS:
             return
         self._said_at, self._missing = now, gone
         counted = sum(one.role in COUNTED for one in members)
         log.error(
-            "NO LEADER: the cluster accepts no requests, and clients wait",
+            "NO LEADER is known to this node: it accepts no requests, and its clients wait",
             for_secs=round(now - self._since, 1),
             available=f"{counted} of {len(voters(members))} members",
             needed=majority(members),
             missing=gone,
             **({"remedy": REMEDY} if counted < majority(members) else {}),
         )
+
+    def _waits_to_be_found(self, members: list[MemberView], now: float) -> bool:
+        """Whether the others run and may well serve, but have not yet connected to this node."""
+        one_way = [one.node_id for one in members if one.condition == Condition.ONE_WAY]
+        if not (one_way and self._is_new and now - self._since < FOUND_AFTER_SECS):
+            return False
+        if not self._waits:
+            self._waits = True
+            log.info(
+                "waiting for members to connect to this node: its name may still have an old"
+                " address",
+                members=", ".join(one_way),
+            )
+        return True

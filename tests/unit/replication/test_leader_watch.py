@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from structlog.testing import capture_logs
 
-from cluster.replication.leader_watch import AGAIN_SECS, WARN_AFTER_SECS, LeaderWatch
+from cluster.replication.leader_watch import (
+    AGAIN_SECS,
+    FOUND_AFTER_SECS,
+    WARN_AFTER_SECS,
+    LeaderWatch,
+)
+from taskq.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 LOST = "lost its log; does not vote until it is whole"
@@ -75,3 +81,21 @@ def test_its_end_is_said_where_its_beginning_was() -> None:
     cluster.look(WARN_AFTER_SECS)
     assert cluster.look(1.0, leader="n3") == ["there is a leader again"]
     assert cluster.look(WARN_AFTER_SECS - 0.5) == []
+
+
+def test_the_time_before_the_first_look_does_not_count() -> None:
+    cluster = Cluster()
+    cluster.now += 600  # the log was read
+    assert cluster.look(WARN_AFTER_SECS - 1.5) == []
+
+
+def test_a_new_process_waits_quietly_for_members_that_have_its_old_address() -> None:
+    cluster = Cluster()
+    cluster.members[1] = cluster.members[1]._replace(condition=Condition.ONE_WAY.value)
+    with capture_logs() as said:
+        cluster.look_on(FOUND_AFTER_SECS - 0.5)
+        assert [line["log_level"] for line in said] == ["info"]
+        cluster.look_on(0.5)
+        assert [line["log_level"] for line in said] == ["info", "error"]
+    cluster.look(1.0, leader="n3")
+    assert cluster.look(WARN_AFTER_SECS) == ["n2 cannot be reached"]
