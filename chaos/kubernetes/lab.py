@@ -16,6 +16,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -124,6 +125,12 @@ def get(*words: str) -> Any:
 def machines() -> list[str]:
     """The names of all machines."""
     return [node["metadata"]["name"] for node in get("nodes")["items"]]
+
+
+@cache
+def version() -> str:
+    """The version of Kubernetes, such as 1.34.3."""
+    return str(get("nodes")["items"][0]["status"]["nodeInfo"]["kubeletVersion"]).removeprefix("v")
 
 
 def until(find: Callable[[], T | None], what: str, timeout_secs: float = TIMEOUT_SECS) -> T:

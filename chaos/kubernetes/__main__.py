@@ -1,0 +1,154 @@
+"""`make kubernetes`: plays the pages and the exercises on a real Kubernetes."""
+
+from __future__ import annotations
+
+import json
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+
+import click
+
+from chaos.kubernetes import images, lab
+from chaos.kubernetes.exercises import record
+from chaos.kubernetes.exercises.catalog import EXERCISES, UPGRADE, Exercise
+from chaos.kubernetes.exercises.series import FORMS, Series
+from chaos.kubernetes.pages import PAGES
+
+# The exit code if this machine cannot run Kubernetes, as for a skipped test of Automake.
+UNAVAILABLE = 77
+BEGAN = time.monotonic()
+
+
+def say(text: str) -> None:
+    """Reports progress."""
+    print(f"{time.monotonic() - BEGAN:4.0f} s  {text}", file=sys.stderr, flush=True)
+
+
+@click.command()
+@click.option("--list", "listed", is_flag=True, help="List the pages and exercises, and exit.")
+@click.option("--page", "pages", multiple=True, type=click.Choice(list(PAGES)), help="Repeatable.")
+@click.option(
+    "--exercise",
+    "names",
+    multiple=True,
+    type=click.Choice([*EXERCISES, "all"]),
+    help="Repeatable.",
+)
+@click.option("--form", type=click.Choice(list(FORMS)), help="Of the exercises. Default: both.")
+@click.option(
+    "--image",
+    metavar="NAME:TAG",
+    help="An image in Docker or on the machines. Default: build this tree.",
+)
+@click.option(
+    "--machines",
+    type=click.IntRange(1, 9),
+    default=3,
+    show_default=True,
+    help="How many to start, unless Kubernetes is already running.",
+)
+@click.option("--seed", type=int, help="Of the load. Default: random.")
+@click.option("--keep/--no-keep", default=True, help="Put the results into the table (default).")
+@click.option("--json", "as_json", is_flag=True, help="Print each result as one line of JSON.")
+def main(
+    listed: bool,
+    pages: tuple[str, ...],
+    names: tuple[str, ...],
+    form: str | None,
+    image: str | None,
+    machines: int,
+    seed: int | None,
+    keep: bool,
+    as_json: bool,
+) -> None:
+    """Play the pages and the exercises: all of them, unless some are named.
+
+    Kubernetes is started and stopped, unless it is already running. The exit code is 1 if something
+    failed, and 77 if this machine cannot run Kubernetes.
+    """
+    if listed:
+        print(*(f"page {name}" for name in PAGES), sep="\n")
+        print(*(f"exercise {name}: {one.told}" for name, one in EXERCISES.items()), sep="\n")
+        return
+    if image is not None and ":" not in image:
+        raise click.BadParameter("must have a tag, as in taskq:dev", param_hint="--image")
+    if why := lab.unavailable():
+        print(f"SKIPPED. {why}", file=sys.stderr)
+        sys.exit(UNAVAILABLE)
+    if not pages and not names:
+        pages, names = tuple(PAGES), ("all",)
+    exercises = [one for one in EXERCISES.values() if {one.name, "all"} & set(names)]
+    _check_machines(exercises, len(lab.machines()) if lab.is_up() else machines)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    seed = random.SystemRandom().randrange(2**32) if seed is None else seed
+    failed = 0
+    with ExitStack() as stack:
+        try:
+            image, previous = _prepare(stack, image, machines, previous=UPGRADE in exercises)
+        except lab.Failed as error:
+            raise click.ClickException(str(error)) from error
+        for name in pages:
+            error_text = _play_page(name, image)
+            failed += bool(error_text)
+            line = f"page {name}: " + (f"FAILED: {error_text}" if error_text else "passed")
+            print(json.dumps({"page": name, "error": error_text or None}) if as_json else line)
+        for one in [form] if form else FORMS:
+            for rows in _run(exercises, partial(Series, one, image, previous, seed, say)):
+                failed += sum(not record.passed(row) for row in rows)
+                for row in rows:
+                    print(json.dumps(row, sort_keys=True) if as_json else record.told(row))
+                sys.stdout.flush()
+                if keep:
+                    record.keep(rows)
+    say(f"{failed} failed or could not be checked." if failed else "All passed.")
+    sys.exit(1 if failed else 0)
+
+
+def _check_machines(exercises: Sequence[Exercise], count: int) -> None:
+    for one in exercises:
+        if one.machines > count:
+            raise click.UsageError(f"{one.name} needs {one.machines} machines, not {count}.")
+
+
+def _prepare(
+    stack: ExitStack, image: str | None, machines: int, *, previous: bool
+) -> tuple[str, str]:
+    """Starts Kubernetes. Returns the names of this version's image and of the previous one's."""
+    stack.enter_context(images.engine())
+    say("Building images; the first time this takes several minutes ...")
+    names = image or images.build(), images.build_previous() if previous else ""
+    stack.enter_context(lab.running(machines))
+    say("Copying images to the machines ...")
+    for name in filter(None, names):
+        images.load(name)
+    return names
+
+
+def _play_page(name: str, image: str) -> str:
+    """Returns what went wrong, if anything."""
+    say(f"Playing the page {name} ...")
+    try:
+        lab.recycle_volumes()
+        PAGES[name](image)
+    except lab.Failed as error:
+        return str(error)
+    return ""
+
+
+def _run(exercises: Sequence[Exercise], series: Callable[[], Series]) -> Iterator[list[record.Row]]:
+    """The rows of each series. After a failure the other exercises get a new installation."""
+    for waiting in ([one for one in exercises if (one is UPGRADE) == old] for old in (False, True)):
+        while waiting:
+            rows = series().run(waiting)
+            del waiting[: len(rows)]
+            yield rows
+
+
+if __name__ == "__main__":
+    main()
