@@ -200,6 +200,7 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
 		{ rm -f docs/.page; exit 1; }
+	@$(BIN)/python -m chaos.kubernetes.exercises.record
 
 .PHONY: clean
 clean: ## Remove what was built: .venv, caches, packages (never data)
