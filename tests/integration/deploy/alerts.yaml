@@ -19,8 +19,9 @@ tests:
             exp_annotations:
               summary: The taskq cluster in taskq has no leader
               description: >-
-                No task can be submitted or claimed. A majority of the nodes must reach each
-                other: kubectl get pods, taskq cluster status.
+                No task can be submitted or claimed. A majority of the nodes must reach each other. See
+                `kubectl -n taskq get pods` and `kubectl -n taskq exec service/taskq-peers -- taskq
+                cluster status`.
 
   - name: a node does not answer, and is not the only series of that kind
     interval: 15s
@@ -39,7 +40,8 @@ tests:
               {severity: warning, namespace: taskq, pod: taskq-1, job: taskq-peers}
             exp_annotations:
               summary: taskq-1 of taskq is down
-              description: Prometheus cannot scrape it. See kubectl describe pod, and its log.
+              description: >-
+                Prometheus cannot scrape it. See `kubectl -n taskq describe pod taskq-1`, and its log.
 
   - name: one of three is far behind
     interval: 15s
@@ -81,7 +83,9 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: Tasks wait in taskq, and there is no worker
-              description: "Check that the workers have started: taskq workers, kubectl get pods."
+              description: >-
+                Check that the workers have started, with `kubectl -n taskq get pods` and `kubectl -n
+                taskq exec service/taskq-peers -- taskq workers`.
 
   - name: a gateway that is down, one that keeps restarting, and webhooks that pile up
     interval: 1m
@@ -144,7 +148,9 @@ tests:
               {severity: warning, namespace: taskq, pod: taskq-0, job: taskq-peers}
             exp_annotations:
               summary: The volume of taskq-0 will be full in less than twelve hours
-              description: Enlarge the claim (kubectl patch pvc), or let workers catch up.
+              description: >-
+                Let workers catch up, or raise spec.resources.requests.storage with `kubectl -n taskq
+                edit pvc data-taskq-0`.
 
   - name: leases over their end
     interval: 15s
@@ -177,8 +183,9 @@ tests:
             exp_annotations:
               summary: A certificate of taskq-0 expires in less than seven days
               description: >-
-                Put new ones into the Secret taskq-tls; nodes reload them without a restart. taskq
-                certs show prints the expiry dates.
+                Renew it in the Secret taskq-tls (docs/operations/certificates.md); nodes reload it
+                without a restart. `kubectl -n taskq exec taskq-0 -- taskq certs show localhost:6379`
+                shows the one in use.
 
   - name: all nodes run, but none answers
     interval: 15s
@@ -201,8 +208,8 @@ tests:
             exp_annotations: &no_majority
               summary: Most nodes of taskq in taskq are down
               description: >-
-                No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
-                disks are permanently lost, see docs/operations/quorum-lost.md.
+                No task can be submitted or claimed. See `kubectl -n taskq get pods` and `kubectl -n
+                taskq describe pod taskq-0`. If disks are permanently lost, see deploy/k8s/recovery.md.
 
   - name: two of five members are left; elsewhere the only member runs
     interval: 15s
@@ -251,8 +258,9 @@ tests:
             exp_annotations:
               summary: The member taskq-4 of taskq in taskq is missing or unhealthy
               description: >-
-                The cluster tolerates one failure less. taskq cluster status shows the reason. If the pod was
-                scaled away, scale up again, or remove the member with taskq cluster resize.
+                The cluster tolerates one failure less. `kubectl -n taskq exec service/taskq-peers --
+                taskq cluster status` shows the reason. If the pod was scaled away, scale up again, or
+                run `kubectl -n taskq exec service/taskq-peers -- taskq cluster remove taskq-4`.
 
   - name: a removed node is not behind, and seven members that restart make no frequent elections
     interval: 1m
@@ -279,8 +287,9 @@ tests:
             exp_annotations:
               summary: taskq-7 of taskq is running, but is not a member
               description: >-
-                It serves nobody, and blocks the eviction of the other pods. Add it with taskq cluster resize,
-                or lower the number of replicas.
+                It serves nobody, and blocks the eviction of the other pods. Lower the number of
+                replicas, or add it with `kubectl -n taskq exec service/taskq-peers -- taskq cluster add
+                taskq-7 taskq-7.taskq-peers:6380`.
 
   - name: one of three is away
     interval: 15s
@@ -314,8 +323,8 @@ tests:
             exp_annotations:
               summary: Prometheus finds no taskq node in taskq
               description: >-
-                No pod has an address, or Prometheus lacks permission: kubectl get pods, kubectl get
-                endpoints taskq-peers.
+                No pod has an address, or Prometheus lacks permission. See `kubectl -n taskq get pods`
+                and `kubectl -n taskq describe service taskq-peers`.
 
   - name: a replaced volume, whose node says term 0 for a scrape
     interval: 15s
@@ -373,7 +382,9 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations: &missing
               summary: There is no recent backup of taskq in taskq
-              description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."
+              description: >-
+                See `kubectl -n taskq describe cronjob taskq-backup`, the log of its last pod, and
+                whether the backups' volume or bucket is full.
       - eval_time: 12m
         alertname: TaskqBackupMissing
         exp_alerts:
@@ -382,7 +393,9 @@ tests:
           - exp_labels: {severity: warning, namespace: never}
             exp_annotations:
               summary: There is no recent backup of taskq in never
-              description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."
+              description: >-
+                See `kubectl -n never describe cronjob taskq-backup`, the log of its last pod, and
+                whether the backups' volume or bucket is full.
 
   - name: a schedule of taskq in taskq is late
     interval: 15s
@@ -398,7 +411,9 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: A schedule of taskq in taskq is late
-              description: Run taskq schedules list to see which one, and what it is waiting for.
+              description: >-
+                Run `kubectl -n taskq exec service/taskq-peers -- taskq schedules list` to see which one,
+                and what it is waiting for.
 
   - name: schedules of taskq in taskq have missed runs
     interval: 15s
@@ -414,7 +429,10 @@ tests:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
               summary: Schedules of taskq in taskq have missed runs
-              description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
+              description: >-
+                Their catch_up setting skipped the runs. Find the NAME with `kubectl -n taskq exec
+                service/taskq-peers -- taskq schedules list`. `kubectl -n taskq exec service/taskq-peers
+                -- taskq schedules backfill NAME --since 1d` submits the runs of the last day.
 
   - name: the limit openai in taskq has held tasks back for 30 minutes
     interval: 15s
@@ -430,7 +448,9 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq, limit: openai}
             exp_annotations:
               summary: The limit openai in taskq has held tasks back for 30 minutes
-              description: Tasks arrive faster than the limit allows, or it is closed. See taskq limits list.
+              description: >-
+                Tasks arrive faster than the limit allows, or it is closed. See `kubectl -n taskq exec
+                service/taskq-peers -- taskq limits list`.
 
   - name: tasks in taskq have been blocked for an hour
     interval: 15s
@@ -464,7 +484,10 @@ tests:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
               summary: Tasks of taskq in taskq have failed permanently
-              description: Inspect them with taskq dead list, and retry them with taskq dead redrive.
+              description: >-
+                Inspect them with `kubectl -n taskq exec service/taskq-peers -- taskq dead list`, and
+                retry all of them with `kubectl -n taskq exec service/taskq-peers -- taskq dead redrive
+                --all`.
       - eval_time: 22m
         alertname: TaskqDeadLetters
 
@@ -493,7 +516,10 @@ tests:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
               summary: Tasks of taskq in taskq have failed permanently
-              description: Inspect them with taskq dead list, and retry them with taskq dead redrive.
+              description: >-
+                Inspect them with `kubectl -n taskq exec service/taskq-peers -- taskq dead list`, and
+                retry all of them with `kubectl -n taskq exec service/taskq-peers -- taskq dead redrive
+                --all`.
 
   - name: runs are missed during an outage of half an hour
     interval: 1m
@@ -511,7 +537,10 @@ tests:
           - exp_labels: {severity: info, namespace: taskq}
             exp_annotations:
               summary: Schedules of taskq in taskq have missed runs
-              description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
+              description: >-
+                Their catch_up setting skipped the runs. Find the NAME with `kubectl -n taskq exec
+                service/taskq-peers -- taskq schedules list`. `kubectl -n taskq exec service/taskq-peers
+                -- taskq schedules backfill NAME --since 1d` submits the runs of the last day.
       - eval_time: 50m
         alertname: TaskqDueTimesMissed
 
@@ -571,14 +600,18 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: A schedule of taskq in taskq is late
-              description: Run taskq schedules list to see which one, and what it is waiting for.
+              description: >-
+                Run `kubectl -n taskq exec service/taskq-peers -- taskq schedules list` to see which one,
+                and what it is waiting for.
       - eval_time: 11m
         alertname: TaskqNobodyWorks
         exp_alerts:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: Tasks wait in taskq, and there is no worker
-              description: "Check that the workers have started: taskq workers, kubectl get pods."
+              description: >-
+                Check that the workers have started, with `kubectl -n taskq get pods` and `kubectl -n
+                taskq exec service/taskq-peers -- taskq workers`.
       - eval_time: 61m
         alertname: TaskqTasksBlocked
         exp_alerts:

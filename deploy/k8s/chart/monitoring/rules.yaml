@@ -26,8 +26,9 @@ spec:
           annotations:
             summary: The taskq cluster in {{ $labels.namespace }} has no leader
             description: >-
-              No task can be submitted or claimed. A majority of the nodes must reach each
-              other: kubectl get pods, taskq cluster status.
+              No task can be submitted or claimed. A majority of the nodes must reach each other. See
+              `kubectl -n {{ $labels.namespace }} get pods` and `kubectl -n {{ $labels.namespace }} exec
+              service/taskq-peers -- taskq cluster status`.
         # Members are counted by the nodes: a pod without an address is no target, and a member may
         # have no pod at all. The second half is for the case that no node answers.
         - alert: TaskqNoMajority
@@ -40,8 +41,9 @@ spec:
           annotations:
             summary: Most nodes of taskq in {{ $labels.namespace }} are down
             description: >-
-              No task can be submitted or claimed. kubectl get pods, kubectl describe pod taskq-0. If
-              disks are permanently lost, see docs/operations/quorum-lost.md.
+              No task can be submitted or claimed. See `kubectl -n {{ $labels.namespace }} get pods` and
+              `kubectl -n {{ $labels.namespace }} describe pod taskq-0`. If disks are permanently lost,
+              see deploy/k8s/recovery.md.
         # Each member has a clock of its own, so a rolling restart may take as long as it needs.
         - alert: TaskqMemberMissing
           expr: last_over_time(max by (namespace, member) (tq_member_healthy)[2m:15s]) == 0
@@ -51,8 +53,10 @@ spec:
           annotations:
             summary: The member {{ $labels.member }} of taskq in {{ $labels.namespace }} is missing or unhealthy
             description: >-
-              The cluster tolerates one failure less. taskq cluster status shows the reason. If the pod was
-              scaled away, scale up again, or remove the member with taskq cluster resize.
+              The cluster tolerates one failure less. `kubectl -n {{ $labels.namespace }} exec
+              service/taskq-peers -- taskq cluster status` shows the reason. If the pod was scaled away,
+              scale up again, or run `kubectl -n {{ $labels.namespace }} exec service/taskq-peers --
+              taskq cluster remove {{ $labels.member }}`.
         - alert: TaskqNodeNotMember
           expr: tq_is_member == 0
           for: 15m
@@ -61,8 +65,9 @@ spec:
           annotations:
             summary: "{{ $labels.pod }} of taskq is running, but is not a member"
             description: >-
-              It serves nobody, and blocks the eviction of the other pods. Add it with taskq cluster resize,
-              or lower the number of replicas.
+              It serves nobody, and blocks the eviction of the other pods. Lower the number of replicas,
+              or add it with `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq
+              cluster add {{ $labels.pod }} {{ $labels.pod }}.taskq-peers:6380`.
         - alert: TaskqGone
           expr: absent(up{job="taskq-peers",namespace="taskq"})
           for: 2m
@@ -71,8 +76,9 @@ spec:
           annotations:
             summary: Prometheus finds no taskq node in {{ $labels.namespace }}
             description: >-
-              No pod has an address, or Prometheus lacks permission: kubectl get pods, kubectl get
-              endpoints taskq-peers.
+              No pod has an address, or Prometheus lacks permission. See `kubectl -n
+              {{ $labels.namespace }} get pods` and `kubectl -n {{ $labels.namespace }} describe service
+              taskq-peers`.
         - alert: TaskqNodeDown
           expr: up{job="taskq-peers"} == 0
           for: 2m
@@ -80,7 +86,9 @@ spec:
             severity: warning
           annotations:
             summary: "{{ $labels.pod }} of taskq is down"
-            description: Prometheus cannot scrape it. See kubectl describe pod, and its log.
+            description: >-
+              Prometheus cannot scrape it. See `kubectl -n {{ $labels.namespace }} describe pod
+              {{ $labels.pod }}`, and its log.
         - alert: TaskqNodeBehind
           expr: >-
             max by (namespace) (tq_commit_index) - on (namespace) group_right ()
@@ -109,7 +117,9 @@ spec:
             severity: warning
           annotations:
             summary: The volume of {{ $labels.pod }} will be full in less than twelve hours
-            description: Enlarge the claim (kubectl patch pvc), or let workers catch up.
+            description: >-
+              Let workers catch up, or raise spec.resources.requests.storage with `kubectl -n
+              {{ $labels.namespace }} edit pvc data-{{ $labels.pod }}`.
         - alert: TaskqDiskFull
           expr: tq_growth_refused == 1
           for: 1m
@@ -118,8 +128,9 @@ spec:
           annotations:
             summary: "{{ $labels.pod }} of taskq refuses new data: its volume is full"
             description: >-
-              Submits are refused with DISK_FULL while this node is the leader; tasks can still complete. Enlarge
-              the claim (kubectl patch pvc).
+              Submits are refused with DISK_FULL while this node is the leader; tasks can still complete.
+              Raise spec.resources.requests.storage with `kubectl -n {{ $labels.namespace }} edit pvc
+              data-{{ $labels.pod }}`.
         - alert: TaskqConnectionsRefused
           expr: rate(tq_connections_refused_total[5m]) > 0
           for: 5m
@@ -151,8 +162,9 @@ spec:
           annotations:
             summary: A certificate of {{ $labels.pod }} expires in less than seven days
             description: >-
-              Put new ones into the Secret taskq-tls; nodes reload them without a restart. taskq certs
-              show prints the expiry dates.
+              Renew it in the Secret taskq-tls (docs/operations/certificates.md); nodes reload it without
+              a restart. `kubectl -n {{ $labels.namespace }} exec {{ $labels.pod }} -- taskq certs show
+              localhost:6379` shows the one in use.
     - name: taskq-tasks
       rules:
         # Gaps are not bridged: leases are rightly overdue while a leader is losing its majority.
@@ -176,7 +188,9 @@ spec:
             severity: warning
           annotations:
             summary: Tasks wait in {{ $labels.namespace }}, and there is no worker
-            description: "Check that the workers have started: taskq workers, kubectl get pods."
+            description: >-
+              Check that the workers have started, with `kubectl -n {{ $labels.namespace }} get pods` and
+              `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq workers`.
         - alert: TaskqNearlyFull
           expr: >-
             last_over_time(max by (namespace) (tq_waiting_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
@@ -205,7 +219,10 @@ spec:
             severity: info
           annotations:
             summary: Tasks of taskq in {{ $labels.namespace }} have failed permanently
-            description: "Inspect them with taskq dead list, and retry them with taskq dead redrive."
+            description: >-
+              Inspect them with `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq
+              dead list`, and retry all of them with `kubectl -n {{ $labels.namespace }} exec
+              service/taskq-peers -- taskq dead redrive --all`.
         # Each node counts these for itself, while it leads.
         - alert: TaskqWebhooksOverflow
           expr: sum by (namespace) (increase(tq_webhook_overflows_total[15m])) > 0
@@ -223,7 +240,9 @@ spec:
             severity: warning
           annotations:
             summary: A schedule of taskq in {{ $labels.namespace }} is late
-            description: Run taskq schedules list to see which one, and what it is waiting for.
+            description: >-
+              Run `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq schedules list`
+              to see which one, and what it is waiting for.
         - alert: TaskqDueTimesMissed
           expr: >-
             max by (namespace) (last_over_time(tq_schedule_due_times_total{outcome="missed"}[1m]))
@@ -234,7 +253,11 @@ spec:
             severity: info
           annotations:
             summary: Schedules of taskq in {{ $labels.namespace }} have missed runs
-            description: Their catch_up setting skipped the runs. Use taskq schedules backfill to submit them.
+            description: >-
+              Their catch_up setting skipped the runs. Find the NAME with `kubectl -n
+              {{ $labels.namespace }} exec service/taskq-peers -- taskq schedules list`. `kubectl -n
+              {{ $labels.namespace }} exec service/taskq-peers -- taskq schedules backfill NAME --since
+              1d` submits the runs of the last day.
         # A busy limit has room for a moment after each run, and a scrape may meet that moment.
         - alert: TaskqLimitHoldsWork
           expr: max by (namespace, limit) (max_over_time(tq_limit_held_tasks[2m])) > 0
@@ -243,7 +266,9 @@ spec:
             severity: warning
           annotations:
             summary: The limit {{ $labels.limit }} in {{ $labels.namespace }} has held tasks back for 30 minutes
-            description: Tasks arrive faster than the limit allows, or it is closed. See taskq limits list.
+            description: >-
+              Tasks arrive faster than the limit allows, or it is closed. See `kubectl -n
+              {{ $labels.namespace }} exec service/taskq-peers -- taskq limits list`.
         - alert: TaskqTasksBlocked
           expr: last_over_time(max by (namespace) (tq_blocked_tasks)[2m:15s]) > 0
           for: 1h
@@ -265,4 +290,6 @@ spec:
             severity: warning
           annotations:
             summary: There is no recent backup of taskq in {{ $labels.namespace }}
-            description: "Check kubectl get jobs, kubectl logs job/..., and whether the claim taskq-backups is full."
+            description: >-
+              See `kubectl -n {{ $labels.namespace }} describe cronjob taskq-backup`, the log of its last
+              pod, and whether the backups' volume or bucket is full.
