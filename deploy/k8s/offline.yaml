@@ -1,6 +1,6 @@
-# A pod that holds a node's volume while that node does not run, and the backups: for `taskq backup
-# restore`, `taskq cluster examine`, `taskq cluster recover`, and to copy backups elsewhere. README.md
-# says when. Put in your own: the image, and the claim of the node that it is about.
+# A pod that holds a node's volume while that node does not run: for `taskq backup restore`, `taskq
+# cluster examine` and `taskq cluster recover`. Put in your own image, and the claim of the node.
+# It has only one claim, because two volumes may be bound to different machines or zones.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -40,14 +40,7 @@ spec:
       volumeMounts:
         - name: data
           mountPath: /var/lib/taskq
-        - name: backups
-          mountPath: /backups
   volumes:
     - name: data
       persistentVolumeClaim:
         claimName: data-taskq-0
-    # Take it out where no machine reaches both volumes, and for a cluster without this component: a
-    # file comes in by `kubectl exec -i taskq-offline -- taskq backup restore - ... < FILE`, too.
-    - name: backups
-      persistentVolumeClaim:
-        claimName: taskq-backups

@@ -288,6 +288,8 @@ restore:
   # A new release starts with the tasks of this backup: s3://BUCKET/PREFIX/ for the newest one, or
   # s3://BUCKET/PREFIX/FILE. It is restored only once, so the value may stay.
   from: ""
+  # The id of a cluster, if the prefix has backups of several. `taskq backup list` shows them.
+  cluster: ""
 
 # How backup.to and restore.from reach S3.
 s3:

@@ -128,8 +128,10 @@ containers:
     securityContext: {{- toYaml $values.securityContext | nindent 6 }}
     resources: {{- toYaml $values.jobs.resources | nindent 6 }}
     volumeMounts:
+      - {name: scratch, mountPath: /tmp}
       {{- include "taskq.clientMounts" .root | indent 6 }}
 volumes:
+  - {name: scratch, emptyDir: {}}
   {{- include "taskq.clientVolumes" (list .root "admin" (not (empty .early))) | indent 2 }}
 {{- end }}
 

@@ -5,8 +5,10 @@
 {{- if and .early $values.keys.enabled -}}
 {{- /* The upgrade that enables keys has not created them yet, and the nodes ask for none. */ -}}
 {{- $args = concat (list "sh" "-c" `[ -e "${TASKQ_API_KEY#@}" ] || unset TASKQ_API_KEY; exec "$@"` "-") $args -}}
+{{- else if $values.keys.enabled -}}
+{{- $args = concat (list "sh" "-c" (.root.Files.Get "files/retry.sh") "-") $args -}}
 {{- end -}}
-backoffLimit: {{ .retries | default 0 }}
+backoffLimit: 0
 # An eviction is not a failure.
 podFailurePolicy:
   rules:

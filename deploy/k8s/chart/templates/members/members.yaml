@@ -9,8 +9,8 @@ kind: ConfigMap
 metadata:
   {{- include "taskq.metadata" (list . "-members" "node") | nindent 2 }}
 data:
-  replicas: {{ quote .Values.replicas }}
   peers: {{ join "," $peers }}
   {{- with .Values.restore.from }}
   restore: {{ quote . }}
+  restoreCluster: {{ quote $.Values.restore.cluster }}
   {{- end }}

@@ -8,7 +8,9 @@ The backup's URL is read at each attempt, so that an upgrade can correct it.
   args:
     - sh
     - -c
-    - '[ -n "$RESTORED" ] || [ -z "$RESTORE_FROM" ] || exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml'
+    - |
+      [ -z "$RESTORED" ] && [ -n "$RESTORE_FROM" ] || exit 0
+      exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml ${RESTORE_CLUSTER:+--cluster "$RESTORE_CLUSTER"}
   {{- include "taskq.s3Env" (list . (include "taskq.restoreEnv" .)) | nindent 2 }}
   terminationMessagePolicy: FallbackToLogsOnError
   securityContext: {{- toYaml .Values.securityContext | nindent 4 }}
@@ -24,6 +26,9 @@ The backup's URL is read at each attempt, so that an upgrade can correct it.
 - name: RESTORE_FROM
   valueFrom:
     configMapKeyRef: {name: {{ $name }}-members, key: restore, optional: true}
+- name: RESTORE_CLUSTER
+  valueFrom:
+    configMapKeyRef: {name: {{ $name }}-members, key: restoreCluster, optional: true}
 - name: RESTORED
   valueFrom:
     configMapKeyRef: {name: {{ $name }}-restored, key: from, optional: true}
