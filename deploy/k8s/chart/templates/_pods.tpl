@@ -84,7 +84,7 @@ Secret a client gets only the CA: tls.key would let it act as a node.
 
 {{/* (root, entry of keys.clients). The Secret that has the key, and its entry. */}}
 {{- define "taskq.keySource" -}}
-{{- $client := get (first .).Values.keys.clients (last .) -}}
+{{- $client := get ((first .).Values.keys.clients | default dict) (last .) | default dict -}}
 secret: {{ $client.existingSecret | default (print (include "taskq.name" (first .)) "-clients") | quote }}
 key: {{ $client.existingSecretKey | default (last .) | quote }}
 {{- end }}

@@ -1,0 +1,69 @@
+"""The objects for KEDA, cert-manager and the Prometheus operator fit the schemas of their CRDs.
+
+The schemas are the pydantic models that cloudcoil generates from the CRDs. Current versions need
+Python 3.14, so they get an environment of their own.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.integration.deploy.rendering import ROOT, no_kubectl, render
+from tests.integration.helm.charts import NEEDS_HELM, PRODUCTION, chart
+
+pytestmark = [
+    *NEEDS_HELM,
+    pytest.mark.thorough,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(not shutil.which("python3.14"), reason="there is no python3.14"),
+]
+
+PACKAGES = [
+    "cloudcoil-models-cert-manager==1.21.1.1",
+    "cloudcoil-models-keda==2.20.2.1",
+    "cloudcoil-models-prometheus-operator==0.93.1.1",
+]
+MODULES = {
+    "cert-manager.io/v1": "cert_manager.v1",
+    "keda.sh/v1alpha1": "keda.v1alpha1",
+    "monitoring.coreos.com/v1": "prometheus_operator.v1",
+}
+# Prints a list with the errors of each object.
+VALIDATE = """
+import importlib, json, sys, pydantic
+def errors(module, one):
+    model = getattr(importlib.import_module("cloudcoil.models." + module), one["kind"])
+    try:
+        model.model_validate_json(json.dumps(one), extra="forbid", strict=True)
+    except pydantic.ValidationError as error:
+        return str(error)
+    return ""
+json.dump([errors(*pair) for pair in json.load(sys.stdin)], sys.stdout)
+"""
+
+
+def test_the_objects_fit_their_schemas(tmp_path: Path) -> None:
+    if missing := no_kubectl():
+        pytest.skip(missing)
+    scaling = {"autoscaling": {"authenticationRef": "prometheus", "authModes": "bearer"}}
+    rendered = [
+        *chart({**PRODUCTION, "workerDefaults": scaling}),
+        *render(ROOT / "overlays/production"),
+    ]
+    objects = [one for one in rendered if one["apiVersion"] in MODULES]
+    kinds = {one["kind"] for one in objects}
+    assert kinds == {"Certificate", "ScaledObject", "ServiceMonitor", "PrometheusRule"}
+    wrong = [{**one, "spec": {**one["spec"], "misspelt": 1}} for one in objects]
+
+    python = tmp_path / "bin/python"
+    subprocess.run(["python3.14", "-m", "venv", tmp_path], check=True)
+    subprocess.run([python, "-m", "pip", "install", "-q", "--no-compile", *PACKAGES], check=True)
+    asked = json.dumps([(MODULES[one["apiVersion"]], one) for one in (*objects, *wrong)])
+    errors = json.loads(subprocess.check_output([python, "-c", VALIDATE], input=asked, text=True))
+    assert errors[: len(objects)] == [""] * len(objects)
+    assert all("misspelt" in one for one in errors[len(objects) :])

@@ -1,0 +1,130 @@
+"""Wrong values are refused by name, and right ones reach the nodes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from cluster.config import load_config
+from taskq.cli.node.keys import hash_of
+from tests.integration.deploy.rendering import RenderFailed
+from tests.integration.helm.charts import CHART, NEEDS_HELM, PRODUCTION, chart, pods
+
+pytestmark = NEEDS_HELM
+
+KEY = "tq_0123456789abcdef"
+
+
+def test_all_misspelt_values_are_named() -> None:
+    values = """
+        replica: 5
+        tls: {enbled: true, issuerRef: {nmae: ca}}
+        config: {broker: {max_conections: 1}, raft: {peers: []}, webhooks: {secret: x}}
+        keys: {clients: {shop: {role: producer, queus: x}}}
+        workers: {mail: {autoscaling: {maxReplica: 3}}}
+        resources: {limit: {}}
+        restore: {from: /backups}
+    """
+    with pytest.raises(RenderFailed) as refused:
+        chart(yaml.safe_load(values))
+    names = "replica enbled nmae max_conections peers secret queus maxReplica limit from"
+    assert [name for name in names.split() if name not in str(refused.value)] == []
+
+
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [
+        ("tls: {enabled: true}", "either tls.existingSecret or tls.issuerRef"),
+        ("tls: {existingSecret: a}", "require tls.enabled"),
+        ("backup: {to: 's3://a/'}", "requires backup.enabled"),
+        ("keys: {clients: {shop: {role: viewer}}}", "keys.clients.shop requires keys.enabled"),
+        ("keys: {enabled: true, clients: {admin: null}}", "keys.clients.admin must"),
+        ("workers: {a: {}}", "workers.a.app is required"),
+        ("{keys: {enabled: true}, workers: {a: {app: 'a:b', key: x}}}", "workers.a.key"),
+        ("workers: {a: {app: 'a:b', autoscaling: {enabled: true}}}", "requires workers.a.queues"),
+        ("monitoring: {enabled: true, rules: {disabled: [Nope]}}", "no alert Nope"),
+    ],
+)
+def test_values_that_would_have_no_effect_are_refused(values: str, said: str) -> None:
+    with pytest.raises(RenderFailed, match=said):
+        chart(yaml.safe_load(values))
+
+
+def test_a_worker_can_set_a_default_to_zero_or_false() -> None:
+    objects = chart(
+        {
+            "workerDefaults": {"app": "a:b", "autoscaling": {"enabled": True}},
+            "workers": {"a": {"replicas": 0, "autoscaling": {"enabled": False}}, "b": None},
+        }
+    )
+    assert objects.one("Deployment", "taskq-worker-a")["spec"]["replicas"] == 0
+    assert len(objects.of("Deployment")) == 2
+
+
+def run(args: list[str], home: Path, programs: dict[str, str], **env: str) -> Any:
+    """Runs a container's script with its folders in `home`, and shell scripts as its programs."""
+    for name, script in programs.items():
+        (home / name).write_text(f"#!/bin/sh\n{script}\n")
+        (home / name).chmod(0o755)
+    moved = [one.replace("/tmp/", f"{home}/").replace("/etc/taskq-keys", str(home)) for one in args]
+    env["PATH"] = f"{home}:{os.environ['PATH']}"
+    return subprocess.run(moved, env=env, capture_output=True, text=True, timeout=20)
+
+
+def start_node(values: dict[str, Any], home: Path, keys: dict[str, str]) -> Any:
+    for name, key in keys.items():
+        (home / name).write_text(key)
+    (node,) = pods(chart(values))["StatefulSet/taskq"]["spec"]["containers"]
+    return run(node["args"], home, {"tq-broker": "env | grep ^TASKQ_"})
+
+
+def test_a_node_accepts_generated_existing_and_hashed_keys(tmp_path: Path) -> None:
+    clients = {
+        "shop": {"role": "producer", "queues": "shop.[ab]*", "existingSecret": "shop"},
+        "007": {"role": "viewer", "hash": hash_of("elsewhere")},
+        "worker": None,
+    }
+    values = {"keys": {"enabled": True, "clients": clients}}
+    done = start_node(values, tmp_path, {"admin": KEY, "shop": f"{KEY}2\r\n"})
+    auth = load_config(None, dict(one.split("=", 1) for one in done.stdout.splitlines()), {}).auth
+    assert auth.enabled
+    assert [(one.name, one.role, one.queues, one.hash) for one in auth.api_keys] == [
+        ("007", "viewer", "*", hash_of("elsewhere")),
+        ("admin", "admin", "*", hash_of(KEY)),
+        ("shop", "producer", "shop.[ab]*", hash_of(f"{KEY}2")),
+    ]
+
+
+def test_a_node_does_not_start_with_an_empty_key(tmp_path: Path) -> None:
+    done = start_node(PRODUCTION, tmp_path, {"admin": KEY, "worker": KEY, "shop": "\n"})
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "keys.clients.shop" in done.stderr
+
+
+def test_a_job_repeats_only_for_a_key_that_is_not_accepted_yet(tmp_path: Path) -> None:
+    taskq = f"""cd {tmp_path}
+        if [ -e asked ]; then echo no majority >&2; exit 3; fi
+        touch asked; echo UNAUTHENTICATED >&2; exit 1"""
+    (job,) = pods(chart(PRODUCTION))["Job/taskq-await-members"]["spec"]["containers"]
+    done = run(job["args"], tmp_path, {"taskq": taskq, "sleep": ""})
+    assert (done.returncode, done.stdout) == (3, "UNAUTHENTICATED\nno majority\n")
+
+
+@pytest.mark.parametrize("restored", ["", "s3://backups/old/"])
+def test_a_release_is_restored_only_once(tmp_path: Path, restored: str) -> None:
+    (first,) = pods(chart(PRODUCTION))["StatefulSet/taskq"]["spec"]["initContainers"]
+    done = run(
+        first["args"], tmp_path, {"taskq": 'echo "$@"'}, RESTORE_FROM="s3://a/", RESTORED=restored
+    )
+    assert done.returncode == 0
+    assert done.stdout.startswith("backup bootstrap s3://a/") == (not restored)
+
+
+def test_helm_finds_nothing_to_complain_of() -> None:
+    done = subprocess.run(["helm", "lint", "--strict", CHART], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
