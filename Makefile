@@ -198,6 +198,8 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m taskq.app.reference > docs/.page && mv docs/.page docs/reference.md || \
 		{ rm -f docs/.page; exit 1; }
+	@$(BIN)/python -m deploy.k8s.values_schema > docs/.page && \
+		mv docs/.page deploy/k8s/chart/values.schema.json || { rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.kubernetes.exercises.record

@@ -42,7 +42,7 @@ def images(objects: Objects) -> dict[str, str]:
     """By kind of who runs them."""
     found = {}
     for kind in ("StatefulSet", "Deployment", "CronJob"):
-        (one,) = objects.of(kind)
+        (one,) = [one for one in objects.of(kind) if one["metadata"]["name"] != "taskq-guard"]
         spec = one["spec"]["jobTemplate"]["spec"] if kind == "CronJob" else one["spec"]
         (container,) = spec["template"]["spec"]["containers"]
         found[kind] = container["image"]
@@ -116,3 +116,21 @@ def test_an_operator_without_rights_elsewhere_is_let_in(
     subject = {"kind": "ServiceAccount", "name": "prometheus-k8s", "namespace": "monitoring"}
     assert binding["subjects"] == [subject]
     assert binding["roleRef"]["name"] == objects.one("Role", "taskq-prometheus")["metadata"]["name"]
+
+
+def test_a_shared_certificate_and_backups_to_s3(changed: Callable[[Change], Objects]) -> None:
+    def switch(settings: dict[str, Any]) -> None:
+        settings["transformers"] = ["shared-certificate.yaml"]
+        settings["components"].append("../../components/backup-s3")
+
+    objects = changed(switch)
+    (node,) = objects.one("StatefulSet", "taskq")["spec"]["template"]["spec"]["containers"]
+    files = {one["value"] for one in node["env"] if one["name"].endswith("_FILE")}
+    assert files == {f"/etc/taskq-tls/{name}" for name in ("tls.crt", "tls.key", "ca.crt")}
+    backup = objects.one("CronJob", "taskq-backup")["spec"]["jobTemplate"]
+    for owner in (backup, objects.one("Deployment", "taskq-worker")):
+        volumes = {one["name"]: one for one in owner["spec"]["template"]["spec"]["volumes"]}
+        items = [{"key": "ca.crt", "path": "ca.pem"}]
+        assert volumes["authority"]["secret"] == {"secretName": "taskq-tls", "items": items}
+    assert "/backups" not in str(backup)
+    assert not objects.of("PersistentVolumeClaim")
