@@ -27,6 +27,8 @@ SET_BY_THE_CHART = frozenset(
         *("raft.discovery", "raft.cert_file", "raft.key_file", "raft.ca_file"),
         *("api.rest_port", "api.grpc_port", "api.enable_tls", "api.cert_file", "api.key_file"),
         *("auth.enabled", "auth.api_keys"),
+        # The chart's jobs have no client certificate.
+        "api.client_ca_file",
     }
 )
 TYPES = {bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}

@@ -19,13 +19,15 @@ imagePullSecrets: []
 # The name of the Service and the StatefulSet, and the beginning of all other names. Default: the
 # release's name, followed by -taskq unless it contains taskq. It cannot be changed later.
 fullnameOverride: ""
-# The DNS domain of the Kubernetes cluster. Only the names in the Certificate depend on it.
+# The DNS domain of the Kubernetes cluster. Nodes and clients work with any; it is needed for the full
+# name of the Service, in the Certificate and in api.host_names.
 clusterDomain: cluster.local
 # Labels for all objects and pods.
 commonLabels: {}
 
 # The nodes' taskq.yaml (docs/configuration.md), such as {broker: {max_connections: 5000}}. A change
 # restarts the nodes one by one. The chart sets ports, addresses, folders, certificates and keys.
+# Client certificates (api.client_ca_file) are not supported.
 # Secret settings belong in extraEnv, for example TASKQ_WEBHOOKS__SECRET from a secretKeyRef.
 config: {}
 

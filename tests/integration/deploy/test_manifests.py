@@ -247,11 +247,7 @@ def test_the_pod_for_stopped_nodes_is_as_theirs(objects: Objects) -> None:
     assert pod.spec["securityContext"] == theirs.spec["securityContext"]
     assert pod.container["securityContext"] == CLOSED
     (claim,) = objects.one("StatefulSet", "taskq")["spec"]["volumeClaimTemplates"]
-    backups = objects.one("PersistentVolumeClaim", "taskq-backups")["metadata"]["name"]
-    assert pod.claims == {
-        "/var/lib/taskq": f"{claim['metadata']['name']}-taskq-0",
-        "/backups": backups,
-    }
+    assert pod.claims == {"/var/lib/taskq": f"{claim['metadata']['name']}-taskq-0"}
     labels = [set(one.template["metadata"]["labels"].values()) for one in (pod, theirs)]
     assert labels[0].isdisjoint(labels[1])
 

@@ -51,8 +51,9 @@ def test_the_objects_fit_their_schemas(tmp_path: Path) -> None:
     if missing := no_kubectl():
         pytest.skip(missing)
     scaling = {"autoscaling": {"authenticationRef": "prometheus", "authModes": "bearer"}}
+    https = {"monitoring": {"enable_tls": True}}
     rendered = [
-        *chart({**PRODUCTION, "workerDefaults": scaling}),
+        *chart({**PRODUCTION, "workerDefaults": scaling, "config": https}),
         *render(ROOT / "overlays/production"),
     ]
     objects = [one for one in rendered if one["apiVersion"] in MODULES]

@@ -128,3 +128,13 @@ def test_a_release_is_restored_only_once(tmp_path: Path, restored: str) -> None:
 def test_helm_finds_nothing_to_complain_of() -> None:
     done = subprocess.run(["helm", "lint", "--strict", CHART], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_full_name_works_in_another_cluster_domain() -> None:
+    tls = {"enabled": True, "issuerRef": {"name": "ca"}}
+    objects = chart({"clusterDomain": "k8s.example.com", "tls": tls})
+    name = "taskq.taskq.svc.k8s.example.com"
+    assert name in objects.one("Certificate", "taskq")["spec"]["dnsNames"]
+    settings = pods(objects)["StatefulSet/taskq"]["metadata"]["annotations"]["taskq/settings"]
+    assert yaml.safe_load(settings)["api"]["host_names"] == [name]
+    assert "cluster.local" not in str(objects.all)

@@ -89,12 +89,14 @@ secret: {{ $client.existingSecret | default (print (include "taskq.name" (first 
 key: {{ $client.existingSecretKey | default (last .) | quote }}
 {{- end }}
 
-{{/* (root, variables as YAML). The environment of a container that uses S3. The Secret is optional, so that
-restored nodes still start after it was deleted. */}}
+{{/*
+(root, env as YAML, envFrom). The environment of a container that uses S3. The Secret is optional, so that
+restored nodes still start after it was deleted.
+*/}}
 {{- define "taskq.s3Env" -}}
 {{- $s3 := (first .).Values.s3 -}}
 env:
-  {{- last . | nindent 2 }}
+  {{- index . 1 | nindent 2 }}
   {{- with $s3.endpoint }}
   - {name: AWS_ENDPOINT_URL, value: {{ quote . }}}
   {{- end }}
@@ -102,10 +104,9 @@ env:
   - {name: AWS_DEFAULT_REGION, value: {{ quote . }}}
   {{- end }}
   {{- include "taskq.items" $s3.extraEnv | indent 2 }}
-{{- with $s3.existingSecret }}
-envFrom:
-  - secretRef: {name: {{ quote . }}, optional: true}
-{{- end }}
+{{- $sources := last . }}
+{{- with $s3.existingSecret }}{{ $sources = append $sources (dict "secretRef" (dict "name" . "optional" true)) }}{{ end }}
+{{- include "taskq.optional" (dict "envFrom" $sources) }}
 {{- end }}
 
 {{/*

@@ -32,7 +32,7 @@ spec:
               {{- include "taskq.image" (list . .Values.jobs.image) | nindent 14 }}
               args: [taskq, backup, create, {{ print ($backup.to | default "/backups" | trimSuffix "/") "/" | quote }}, --keep, "{{ int $backup.keep }}"]
               {{- if $backup.to }}
-              {{- include "taskq.s3Env" (list . $env) | nindent 14 }}
+              {{- include "taskq.s3Env" (list . $env list) | nindent 14 }}
               {{- else }}
               env: {{- $env | nindent 16 }}
               {{- end }}

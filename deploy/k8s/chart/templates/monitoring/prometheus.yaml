@@ -11,6 +11,16 @@ spec:
   endpoints:
     - port: monitoring
       interval: {{ $monitoring.interval }}
+      {{- if include "taskq.monitoringScheme" . }}
+      {{- $ca := .Values.tls.ca }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ $name }}
+        ca:
+          {{ ternary "secret" "configMap" (empty $ca.configMap) }}:
+            name: {{ $ca.configMap | default $ca.secret | default (include "taskq.tlsSecret" .) | quote }}
+            key: {{ quote $ca.key }}
+      {{- end }}
 {{- with $monitoring.prometheus.serviceAccount }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

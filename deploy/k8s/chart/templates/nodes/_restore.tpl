@@ -11,7 +11,7 @@ The backup's URL is read at each attempt, so that an upgrade can correct it.
     - |
       [ -z "$RESTORED" ] && [ -n "$RESTORE_FROM" ] || exit 0
       exec taskq backup bootstrap "$RESTORE_FROM" --config /etc/taskq/taskq.yaml ${RESTORE_CLUSTER:+--cluster "$RESTORE_CLUSTER"}
-  {{- include "taskq.s3Env" (list . (include "taskq.restoreEnv" .)) | nindent 2 }}
+  {{- include "taskq.s3Env" (list . (include "taskq.restoreEnv" .) .Values.extraEnvFrom) | nindent 2 }}
   terminationMessagePolicy: FallbackToLogsOnError
   securityContext: {{- toYaml .Values.securityContext | nindent 4 }}
   resources: {{- toYaml .Values.resources | nindent 4 }}

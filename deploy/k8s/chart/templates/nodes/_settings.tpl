@@ -5,7 +5,17 @@
 {{- $files := dict "cert_file" "/etc/taskq-tls/tls.crt" "key_file" "/etc/taskq-tls/tls.key" -}}
 {{- $_ := merge $own (dict "raft" (merge (dict "ca_file" "/etc/taskq-ca/ca.crt") $files) "api" (merge (dict "enable_tls" true) $files)) -}}
 {{- end -}}
+{{- if not (or .Values.keys.enabled (eq .Values.clusterDomain "cluster.local")) -}}
+{{- /* Without keys, the REST port refuses a host name that may be public. */ -}}
+{{- $host := printf "%s.%s.svc.%s" (include "taskq.name" .) .Release.Namespace .Values.clusterDomain -}}
+{{- $_ := merge $own (dict "api" (dict "host_names" (list $host))) -}}
+{{- end -}}
 {{- mergeOverwrite $own .Values.config | toYaml -}}
+{{- end }}
+
+{{/* HTTPS if the monitoring port uses it, otherwise nothing. */}}
+{{- define "taskq.monitoringScheme" -}}
+{{- if has (dig "monitoring" "enable_tls" false .Values.config | toString | lower) (list "true" "yes" "on" "1") }}HTTPS{{ end -}}
 {{- end }}
 
 {{/*

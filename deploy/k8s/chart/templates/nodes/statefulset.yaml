@@ -6,7 +6,7 @@ in the template, not in a ConfigMap: while wrong ones are rolled out, the other 
 */ -}}
 {{- $name := include "taskq.name" . }}
 {{- $selector := include "taskq.selector" (list . "node") | fromYaml }}
-{{- $scheme := ternary "HTTPS" "" (has (dig "monitoring" "enable_tls" false .Values.config | toString | lower) (list "true" "yes" "on" "1")) }}
+{{- $scheme := include "taskq.monitoringScheme" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
