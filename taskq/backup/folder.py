@@ -41,22 +41,22 @@ class Folder:
             file.seek(start)
             return file.read(size)
 
-    def sizes(self) -> dict[str, int]:
-        return {name: status.st_size for name, status in self._files()}
+    def sizes(self, suffix: str) -> dict[str, int]:
+        return {name: status.st_size for name, status in self._files(suffix)}
 
     def delete(self, name: str) -> None:
         (self._path / name).unlink(missing_ok=True)
 
     def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
-        for name, status in self._files():
+        for name, status in self._files(".part"):
             partial = _PARTIAL.fullmatch(name)
             if partial and wanted(partial[1]) and time.time() - status.st_mtime > ABANDONED_SECS:
                 self.delete(name)
 
-    def _files(self) -> Iterator[tuple[str, os.stat_result]]:
+    def _files(self, suffix: str) -> Iterator[tuple[str, os.stat_result]]:
         for path in list(self._path.iterdir()):
             with contextlib.suppress(FileNotFoundError):  # another command has just deleted it
-                if path.is_file():
+                if path.name.endswith(suffix) and path.is_file():
                     yield path.name, path.stat()
 
 

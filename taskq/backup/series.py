@@ -56,7 +56,7 @@ def is_generated(name: str) -> bool:
 
 def backups(store: Store, wanted: Callable[[str], bool] = lambda name: True) -> list[Backup]:
     """The backups with a wanted name, the newest first."""
-    names = [one for one in store.sizes().items() if one[0].endswith(SUFFIX) and wanted(one[0])]
+    names = [one for one in store.sizes(SUFFIX).items() if wanted(one[0])]
     return sorted(filter(None, (_backup(store, *one) for one in names)), reverse=True)
 
 

@@ -15,6 +15,8 @@ from taskq.errors import TaskqError
 # An unfinished backup that has not grown for this time belongs to a command that was killed. A
 # running one cannot pause for so long: its node would have closed the state. Seconds.
 ABANDONED_SECS = 2 * 3600
+# The code of a StoreError for a connection that failed.
+BROKEN = "Broken"
 
 
 class StoreError(TaskqError):
@@ -23,6 +25,11 @@ class StoreError(TaskqError):
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
         self.code = code
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the server answered."""
+        return self.code not in ("", BROKEN)
 
 
 class Sink(Protocol):
@@ -56,8 +63,8 @@ class Store(Protocol):
     def read(self, name: str, start: int, size: int) -> bytes:
         """A piece of a backup. It must not reach past the end."""
 
-    def sizes(self) -> dict[str, int]:
-        """The sizes of all files, by name."""
+    def sizes(self, suffix: str) -> dict[str, int]:
+        """The sizes of the files whose names end in `suffix`, by name."""
 
     def delete(self, name: str) -> None:
         """Deletes a backup, if it exists."""

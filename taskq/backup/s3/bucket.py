@@ -13,7 +13,7 @@ from taskq.backup.s3.service import Service
 from taskq.backup.s3.upload import Upload
 from taskq.backup.store import ABANDONED_SECS, StoreError
 
-# A broken connection costs at most so many bytes, which are read again.
+# The size of one read from the connection.
 READ_SIZE = 256 * 1024
 
 
@@ -38,11 +38,10 @@ class Bucket:
         with io.BufferedReader(Download(self._service, self._prefix + name, start, size)) as piece:
             return piece.read(size)
 
-    def sizes(self) -> dict[str, int]:
+    def sizes(self, suffix: str) -> dict[str, int]:
         pages = self._service.pages("list_objects_v2", Prefix=self._prefix, Delimiter="/")
-        return {
-            name: one["Size"] for page in pages for name, one in self._named(page.get("Contents"))
-        }
+        found = (entry for page in pages for entry in self._named(page.get("Contents")))
+        return {name: one["Size"] for name, one in found if name.endswith(suffix)}
 
     def delete(self, name: str) -> None:
         # One at a time: a request for many needs a checksum on which the servers do not agree.

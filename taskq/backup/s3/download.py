@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 from typing import Any
 
-from taskq.backup.s3.service import BROKEN, Service
-from taskq.backup.store import StoreError
+from taskq.backup.s3.service import Service
+from taskq.backup.store import BROKEN, StoreError
 
 # The download fails after so many connections in a row that brought no byte.
 BREAKS_MAX = 5

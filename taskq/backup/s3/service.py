@@ -9,15 +9,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from taskq.backup.store import StoreError, name_taken
+from taskq.backup.store import BROKEN, StoreError, name_taken
 
 CONNECT_SECS = 10
 # The default of AWS_MAX_ATTEMPTS. The pauses between so many outlast the restart of a server.
 ATTEMPTS = 6
 # The time-out of a request that cleans up: the user may be waiting after Ctrl-C. Seconds.
 HASTY_SECS = 5
-# The code of a connection that failed, as opposed to an answer of the server.
-BROKEN = "Broken"
 
 _CREDENTIALS = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 _REGION = "Set AWS_REGION to the region of the bucket"
@@ -48,7 +46,6 @@ _REQUESTS = {
     "upload_part": ("write", "s3:PutObject"),
 }
 DENIED = ("AccessDenied", "403")
-UNSUPPORTED = ("NotImplemented", "501")
 
 
 class Service:

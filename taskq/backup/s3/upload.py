@@ -5,10 +5,11 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import io
 from typing import Any
 
 from taskq.backup.file_format import END_SIZE
-from taskq.backup.s3.service import DENIED, UNSUPPORTED, Service
+from taskq.backup.s3.service import DENIED, Service
 from taskq.backup.store import StoreError, name_taken
 from taskq.limits import MIB
 
@@ -18,6 +19,8 @@ PART_SIZE_MAX = 5 * 1024 * MIB
 EQUAL_COUNT = 5_000
 # If the backup is much larger than expected, the size then doubles after every so many parts.
 DOUBLING_COUNT = 500
+# The answers of servers that have no conditional writes.
+_UNSUPPORTED = ("NotImplemented", "501", "InvalidArgument", "InvalidRequest")
 
 
 def part_size(number: int, expected: int) -> int:
@@ -36,7 +39,8 @@ class Upload:
         self._key = key
         self._overwrite = overwrite
         self._expected = 0
-        self._buffer = bytearray()
+        # Sent as a file: a time-out then applies to each block, and not to the whole part.
+        self._part = io.BytesIO()
         self._end = b""
         self._parts: list[dict[str, Any]] = []
         self._committed = False
@@ -50,14 +54,14 @@ class Upload:
         self._end = (self._end + data[-END_SIZE:])[-END_SIZE:]
         rest = memoryview(data)
         while rest:
-            room = part_size(len(self._parts) + 1, self._expected) - len(self._buffer)
-            self._buffer += rest[:room]
+            room = part_size(len(self._parts) + 1, self._expected) - self._part.tell()
+            self._part.write(rest[:room])
             if len(rest) >= room:
                 self._send_part()
             rest = rest[room:]
 
     def commit(self) -> None:
-        if self._buffer:
+        if self._part.tell():
             self._send_part()
         self._refuse_existing()  # some servers ignore the condition below
         try:
@@ -77,9 +81,11 @@ class Upload:
         return self._service.call(request, Key=self._key, UploadId=self._id, **fields)
 
     def _send_part(self) -> None:
-        part, self._buffer = self._buffer, bytearray()
+        part, self._part = self._part, io.BytesIO()
+        part.seek(0)
         number = len(self._parts) + 1
-        md5 = base64.b64encode(hashlib.md5(part, usedforsecurity=False).digest()).decode()
+        digest = hashlib.md5(part.getbuffer(), usedforsecurity=False).digest()
+        md5 = base64.b64encode(digest).decode()
         answer = self._call("upload_part", PartNumber=number, Body=part, ContentMD5=md5)
         self._parts.append({"PartNumber": number, "ETag": answer["ETag"]})
 
@@ -90,7 +96,7 @@ class Upload:
                 self._call("complete_multipart_upload", MultipartUpload=parts, IfNoneMatch="*")
                 return
             except StoreError as error:
-                if error.code not in (*UNSUPPORTED, "InvalidArgument", "InvalidRequest"):
+                if error.code not in _UNSUPPORTED:
                     raise
         self._call("complete_multipart_upload", MultipartUpload=parts)
 

@@ -14,7 +14,6 @@ from taskq.backup.contents import Contents
 from taskq.backup.file_format import Head, NotWhole
 from taskq.backup.location import Location
 from taskq.backup.reading import BackupReader
-from taskq.backup.s3.service import DENIED, UNSUPPORTED
 from taskq.backup.store import Store, StoreError
 from taskq.backup.writing import BackupWriter
 from taskq.cli.backup.feed import Feed
@@ -93,16 +92,17 @@ def create_backup(
 
 def _write(feed: Feed, target: Location | None, overwrite: bool) -> dict[str, Any]:
     """Raises NotWhole if the state from the node is incomplete."""
+    warning = ""
     with ExitStack() as stack:
         if target is None:
             stack.enter_context(feed)
             writer = BackupWriter(None)
         elif target.name:  # a name that is taken is refused before a node does any work
             writer = stack.enter_context(_writer(target, target.name, overwrite))
-            _remove_abandoned(target)
+            warning = _remove_abandoned(target)
             stack.enter_context(feed)
         else:
-            _remove_abandoned(target)
+            warning = _remove_abandoned(target)
             name = series.name_for(stack.enter_context(feed).source.head)
             writer = stack.enter_context(_writer(target, name, overwrite))
         source = feed.source
@@ -115,6 +115,7 @@ def _write(feed: Feed, target: Location | None, overwrite: bool) -> dict[str, An
                 reach(writer.size)
             contents.check()
             sha256 = writer.finish()
+    warn(warning)
     return head_document(source.head) | {"size": writer.size, "sha256": sha256}
 
 
@@ -122,15 +123,17 @@ def _writer(target: Location, name: str, overwrite: bool) -> BackupWriter:
     return BackupWriter(target.store.create(name, overwrite=overwrite))
 
 
-def _remove_abandoned(target: Location) -> None:
-    """Removes what killed commands have left. The permission for it is not required."""
+def _remove_abandoned(target: Location) -> str:
+    """Removes what killed commands have left. Returns a warning if the store refuses, because that
+    must not prevent the backup."""
     wanted = target.name.__eq__ if target.name else series.is_generated
     try:
         target.store.remove_abandoned(wanted)
     except (StoreError, PermissionError) as error:
-        if isinstance(error, StoreError) and error.code not in (*DENIED, *UNSUPPORTED):
+        if isinstance(error, StoreError) and not error.is_refusal:
             raise
-        warn(f"unfinished backups are not removed. {sentence(error)}")
+        return f"unfinished backups were not removed. {sentence(error)}"
+    return ""
 
 
 def _read_back(store: Store, name: str, sha256: str) -> None:

@@ -16,7 +16,7 @@ from taskq.cli.backup.files import cluster_option, opened, size_progress
 from taskq.cli.command import Command, Failure, json_option
 from taskq.cli.local.process import require_broker
 from taskq.cli.terminal.output import note, print_answer, print_text
-from taskq.cli.terminal.quantity import count_text
+from taskq.cli.terminal.quantity import count_text, counted
 
 if TYPE_CHECKING:
     from cluster.replication.links.group_settings import GroupSettings
@@ -145,7 +145,7 @@ def _restore(
 
 def _summary(document: dict[str, Any]) -> str:
     return (
-        f"{document['data_dir']} holds {count_text(document['tasks'])} tasks, as of entry "
+        f"{document['data_dir']} holds {counted(document['tasks'], 'task')}, as of entry "
         f"{count_text(document['index'])}. The id of the new cluster is {document['cluster_id']}."
     )
 
