@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cluster.config import ConfigError, load_config
-from tests.integration.deploy.backups import check_backups
+from taskq.cli.backup.create import create_backup
 
 UNITS = Path(__file__).parents[3] / "deploy/systemd"
 # Here are the programs of this environment.
@@ -135,17 +135,10 @@ def test_a_failed_backup_is_told() -> None:
     assert settings_of("taskq-backup.service")["OnFailure"] == "taskq-backup-failed.service"
 
 
-def backup_script(folder: Path, programs: Path) -> list[str]:
-    """What the unit runs, as systemd reads it, with other places for files and programs."""
-    text = (UNITS / "taskq-backup.service").read_text("utf-8").replace("\\\n", "")
-    (line,) = re.findall(r"^ExecStart=(.*)", text, re.M)
-    words = [word.replace("$$", "$").replace("%%", "%") for word in shlex.split(line)]
-    places = {"/var/lib/taskq-backups": str(folder), "/opt/taskq/bin": str(programs)}
-    for before, now in places.items():
-        words = [word.replace(before, now) for word in words]
-    return words
-
-
-@pytest.mark.parametrize("works", [True, False])
-def test_a_backup_leaves_the_newest(tmp_path: Path, works: bool) -> None:
-    check_backups(backup_script(tmp_path / "kept", tmp_path / "bin"), tmp_path, works)
+def test_the_backup_is_a_valid_command_for_the_units_own_folder() -> None:
+    unit = settings_of("taskq-backup.service")
+    name, _, folder = unit["Environment"].partition("=")
+    assert folder == f"/var/lib/{unit['StateDirectory']}/"
+    _, *words = shlex.split(unit["ExecStart"].replace(f"${{{name}}}", folder))
+    given = create_backup.make_context("create", words[2:]).params
+    assert (words[:2], given["file"], given["keep"]) == (["backup", "create"], folder, 14)

@@ -81,7 +81,7 @@ def test_the_wheel_says_what_it_needs(metadata: Message) -> None:
     lines = metadata.get_all("Requires-Dist") or []
     base = {one.name for one in map(Requirement, lines) if one.marker is None}
     assert base == {"click", "cronsim", "msgpack", "rich"}
-    extras = {"broker", "celery", "dev", "django", "examples", "otel"}
+    extras = {"broker", "celery", "dev", "django", "examples", "otel", "s3"}
     assert set(metadata.get_all("Provides-Extra") or []) == extras
     assert "Typing :: Typed" in (metadata.get_all("Classifier") or [])
 

@@ -34,13 +34,15 @@ spec:
           containers:
             - name: backup
               image: taskq-client
-              # A file is there under its name when it is whole; older ones go when it has been
-              # checked. What a backup that was cut off has left goes first, two hours later: no job
-              # takes longer (activeDeadlineSeconds). For one more than is kept there has to be room.
+              # The claim needs room for one backup more than is kept. The lines after `fi` are for
+              # images of version 0.2.0 and earlier, which have no --keep.
               args:
                 - sh
                 - -ec
                 - |
+                  if taskq backup create --help | grep -q -e --keep; then
+                    exec taskq backup create /backups/ --keep 14
+                  fi
                   find /backups -name 'taskq-*.part' -mmin +120 -delete
                   file=/backups/taskq-$(date -u +%Y%m%dT%H%M%SZ).backup
                   taskq backup create "$file"
