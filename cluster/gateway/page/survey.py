@@ -5,6 +5,7 @@ Every view shows the sentence that comes of it, so it is made once for all of th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -24,6 +25,7 @@ PAST_HOURS = 6
 FAILED_MINUTES = 5
 
 GOOD, WARN, BAD = "good", "warn", "bad"
+_SHOUTED = re.compile("^[A-Z ]+:")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,9 @@ class Survey:
             "stale": self.stale,
             "role": self.rights[0],
             "scope": self.rights[1],
-            "cluster": verdict(status, members, ()).replace("NO LEADER", "No leader"),
+            "cluster": _SHOUTED.sub(
+                lambda found: found[0].capitalize(), verdict(status, members, ())
+            ),
             "level": BAD if not status.leader else GOOD if whole else WARN,
             "needs": [
                 {"queue": name, "level": level_of(cause), "code": cause.code}

@@ -44,6 +44,10 @@ WATCH_SECS = 1.0
 # So begins the state of a node that was not added when it wrote it. It may be a member by now.
 # How nodes of every version begin this state (`cluster/replication/links/note.py`).
 NO_MEMBER_YET = "no member yet"
+_RECOVERING = (
+    "With a surviving node stopped, `taskq cluster recover --data-dir DIR` explains what would be"
+    " lost, and changes nothing."
+)
 _CLEAR = "\x1b[H\x1b[2J"
 
 _ROLE_STYLES = {
@@ -82,7 +86,7 @@ for command in (
 def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: bool) -> None:
     """Show the members, the leader, and how up to date each member is.
 
-    Asks all nodes in the URL and all members. If there is no leader, the exit code is 1. With
+    Asks all nodes in the URL and all members. If no leader is found, the exit code is 1. With
     --watch and --json, it prints one JSON document a line.
     """
     if watch:
@@ -90,9 +94,9 @@ def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: boo
     found = survey(client, _ask_leader(client))
     status = found.status
     if as_json:
-        print_json(document_of(status))
+        print_json(document_of(status, found.silent))
     else:
-        show(*drawn(status, found.unasked), *found.remarks)
+        show(*drawn(status, found.unasked, found.silent), *found.remarks)
     ctx.exit(exits.OK if status.leader else exits.FAILED)
 
 
@@ -180,7 +184,7 @@ def _up_to_date(status: ClusterStatus) -> ClusterStatus:
     )
 
 
-def document_of(status: ClusterStatus) -> dict[str, Any]:
+def document_of(status: ClusterStatus, silent: Sequence[str] | None = None) -> dict[str, Any]:
     """The document for `--json`. Times are in seconds, as in all documents of the command line."""
     document = status._asdict()
     document["cluster_time"] = document.pop("elapsed_ms") / 1000
@@ -192,18 +196,39 @@ def document_of(status: ClusterStatus) -> dict[str, Any]:
         heard = member.pop("heard_ms_ago")
         member["heard_secs_ago"] = None if heard is None else heard / 1000
     document["members"] = members
+    document["leader_unknown"] = bool(hiding_a_leader(status, silent))
     return document
 
 
-def drawn(status: ClusterStatus, unasked: Sequence[str] | None = None) -> list[Any]:
-    """The status as tables, with a row for each member, and a sentence that sums it up. `unasked`:
-    see `verdict`."""
+def hiding_a_leader(status: ClusterStatus, silent: Sequence[str] | None = None) -> list[str]:
+    """If the status has no leader: the members that did not answer, if they are enough to have one
+    among themselves. `silent`: see `verdict`."""
+    members = voters([MemberView(*one) for one in status.members])
+    if silent is None:
+        others = [one for one in members if one.node_id != status.node_id]
+        silent = [one.node_id for one in others if one.role == MemberRole.UNREACHABLE]
+    return list(silent) if not status.leader and len(silent) >= majority(members) else []
+
+
+def leader_text(status: ClusterStatus, silent: Sequence[str] | None = None) -> str:
+    """The leader's id, "none" or "unknown"."""
+    return status.leader or ("unknown" if hiding_a_leader(status, silent) else "none")
+
+
+def drawn(
+    status: ClusterStatus, unasked: Sequence[str] | None = None, silent: Sequence[str] | None = None
+) -> list[Any]:
+    """The status as tables, with a row for each member, and a sentence that sums it up. `unasked`,
+    `silent`: see `verdict`."""
     from taskq.cli.terminal.table import pairs, table
 
     members = [MemberView(*member) for member in status.members]
     facts = [
         ("cluster", status.cluster_id or "being founded"),
-        ("leader", f"{status.leader}, term {status.term}" if status.leader else "none"),
+        (
+            "leader",
+            leader_text(status, silent) + (f", term {status.term}" if status.leader else ""),
+        ),
         ("asked", status.node_id),
         ("committed", f"entry {count_text(status.commit_index)}"),
         ("cluster time", duration_text(status.elapsed_ms / 1000)),
@@ -227,6 +252,7 @@ def drawn(status: ClusterStatus, unasked: Sequence[str] | None = None) -> list[A
         "log size",
         "",
     )
+    said = verdict(status, members, unasked, silent)
     numbers = ("log", "applied", "lag", "heard", "free", "log size")
     return [
         pairs("Cluster", facts),
@@ -239,7 +265,8 @@ def drawn(status: ClusterStatus, unasked: Sequence[str] | None = None) -> list[A
             keep=("node", "role"),
             spare=("log", "log size", "address", "free", "applied", "version"),
         ),
-        verdict(status, members, unasked),
+        said,
+        *([_RECOVERING] if said.endswith(REMEDY) else []),
         *(
             _no_vote(one)
             for one in members
@@ -272,21 +299,29 @@ def _known(value: int | None, as_text: Callable[[int], str]) -> str:
 
 
 def verdict(
-    status: ClusterStatus, members: list[MemberView], unasked: Sequence[str] | None = None
+    status: ClusterStatus,
+    members: list[MemberView],
+    unasked: Sequence[str] | None = None,
+    silent: Sequence[str] | None = None,
 ) -> str:
     """A sentence that says whether the cluster serves, and how many more members it can lose.
     `unasked`: members that could not be asked, because their addresses are not known. None stands
-    for all members without an address."""
+    for all members without an address. `silent`: members that did not answer. None stands for those
+    that the answering node cannot reach."""
     own = next((one for one in members if one.node_id == status.node_id), None)
     if own is not None and own.role in OUTSIDE:
         return _no_vote(own)
+    hiding = hiding_a_leader(status, silent)
     if not status.cluster_id:
-        return (
+        text = (
             "The cluster is being founded. It accepts requests once all founding members have"
             " started."
         )
+        if hiding:
+            text += f" {list_text(hiding)} could not be asked, and may have a cluster already."
+        return text
     if not status.leader:
-        return _no_leader(members, unasked)
+        return _no_leader(status.node_id, members, unasked, hiding)
     leader = next((one for one in members if one.node_id == status.leader), None)
     if leader is not None and leader.condition in (Condition.DISK_STUCK, Condition.DISK_FULL):
         return _hampered(leader, members)
@@ -310,16 +345,25 @@ def _hampered(leader: MemberView, members: list[MemberView]) -> str:
     return f"{leader.node_id} is the leader, but {leader.state}.{way_out}"
 
 
-def _no_leader(members: list[MemberView], unasked: Sequence[str] | None) -> str:
+def _no_leader(
+    asked: str, members: list[MemberView], unasked: Sequence[str] | None, hiding: Sequence[str]
+) -> str:
     """The sentence for a cluster without a leader: which members are missing, and what to do. A
     command that loses data is named only if nothing else can help."""
     count, needed = len(voters(members)), majority(members)
     counted = sum(one.role in COUNTED for one in voters(members))
     gone = missing(members)
-    text = (
-        f"NO LEADER: requests are waiting. {counted} of {count} nodes available; {needed} must"
-        f" reach each other to elect a leader.{f' Missing: {gone}.' if gone else ''}"
-    )
+    if hiding:
+        text = (
+            f"LEADER UNKNOWN: {asked} knows no leader. {list_text(hiding)} could not be asked, and"
+            " may be serving: run `taskq cluster status` there."
+        )
+    else:
+        text = (
+            f"NO LEADER: requests are waiting. {counted} of {count} nodes available; {needed} must"
+            " reach each other to elect a leader."
+        )
+    text += f" Missing: {gone}." if gone else ""
     lost = [one for one in voters(members) if one.role not in COUNTED]
     if unasked is None:
         unasked = [one.node_id for one in lost if not one.address]
@@ -331,7 +375,7 @@ def _no_leader(members: list[MemberView], unasked: Sequence[str] | None) -> str:
             f"{text} {list_text(unasked)} {were} not queried, because no node knows the client"
             " address. List all nodes in --url and try again."
         )
-    return f"{text} {REMEDY}"
+    return f"{text} They may also be down. {REMEDY}" if hiding else f"{text} {REMEDY}"
 
 
 def _no_vote(member: MemberView) -> str:
@@ -342,7 +386,8 @@ def _watch_json(client: Client) -> None:
     """Prints a document every second, or an error. Ends with Ctrl-C."""
     while True:
         try:
-            print_json_line(document_of(ask(client)))
+            found = survey(client, _ask_leader(client))
+            print_json_line(document_of(found.status, found.silent))
         except TaskqError as error:
             report(error, as_json=True)
         time.sleep(WATCH_SECS)
@@ -354,7 +399,7 @@ def _watch(client: Client) -> None:
     while True:
         try:
             found = survey(client, _ask_leader(client))
-            parts = [*drawn(found.status, found.unasked), *found.remarks]
+            parts = [*drawn(found.status, found.unasked, found.silent), *found.remarks]
         except TaskqError as error:
             parts = [sentence(error)]
         sys.stdout.write(clear)

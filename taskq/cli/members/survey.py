@@ -20,7 +20,7 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import GetCluster
 from taskq.condition import Condition
 from taskq.errors import TaskqError
-from taskq.quorum import COUNTED, OUTSIDE, relied_on
+from taskq.quorum import COUNTED, OUTSIDE, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Time-out for all nodes, which are asked at the same time. A running node answers in milliseconds.
@@ -37,12 +37,13 @@ ROUNDS_MAX = 3
 class Survey(NamedTuple):
     """`status`: the merged answer. `unasked`: members that could not be asked, because no node
     knows their addresses. `remarks`: sentences about nodes of another cluster, and nodes that run
-    twice.
+    twice. `silent`: members that did not answer, or were not asked.
     """
 
     status: ClusterStatus
     unasked: list[str]
     remarks: list[str]
+    silent: list[str]
 
 
 Answers = dict[Address, ClusterStatus | None]
@@ -61,7 +62,13 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
     silent = {address for address, one in asked.items() if one is None}
     strangers = silent - {*_addresses(one.address for one in members)}
     unasked = [] if len(strangers) >= len(nowhere) else nowhere
-    return Survey(status, unasked, _remarks(status, asked))
+    mute = [
+        one.node_id
+        for one in voters(members)
+        if one.node_id not in heard
+        and (one.role not in COUNTED or not one.address or silent & {*_addresses([one.address])})
+    ]
+    return Survey(status, unasked, _remarks(status, asked), mute)
 
 
 def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:

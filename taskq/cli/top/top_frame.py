@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from rich.text import Text
 
-from taskq.cli.members.cluster import verdict
+from taskq.cli.members.cluster import leader_text, verdict
 from taskq.cli.terminal.graph import BAR_SIZE, Cell, Column, bar, curve, rows_of, short
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.cli.top.top_look import RATES, Look, Rates
@@ -97,7 +97,7 @@ def _head(picture: Picture, width: int) -> list[Text]:
     if status is not None:
         title.append("  cluster ", style="dim").append(status.cluster_id[:8] or "being founded")
         title.append("  leader ", style="dim")
-        title.append(status.leader or "none", style="bold green" if status.leader else "bold red")
+        title.append(leader_text(status), style="bold green" if status.leader else "bold red")
         title.append("  term ", style="dim").append(str(status.term))
     right = f"every {picture.interval}  {picture.time}"
     title.append(" " * max(2, width - title.cell_len - len(right))).append(right, style="dim")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from taskq.cli.members import survey
-from taskq.cli.members.cluster import verdict
+from taskq.cli.members.cluster import document_of, leader_text, verdict
 from taskq.client.network.address import Address, parse_address
 from taskq.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
@@ -45,7 +45,7 @@ def asked(monkeypatch: pytest.MonkeyPatch, first: ClusterStatus, **answers: Any)
 
 def said(found: survey.Survey) -> str:
     members = [MemberView(*one) for one in found.status.members]
-    return verdict(found.status, members, found.unasked)
+    return verdict(found.status, members, found.unasked, found.silent)
 
 
 def test_who_serves_counts_more_than_who_hears_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,6 +84,22 @@ def test_nodes_that_are_there_count_though_nobody_leads(monkeypatch: pytest.Monk
     found = asked(monkeypatch, told_by_blind(), n1=told_by_blind(), n2=second, n3=None)
     assert said(found).startswith("NO LEADER: requests are waiting. 2 of 3 nodes available")
     assert "recover" not in said(found)
+
+
+def test_members_that_could_not_be_asked_may_have_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The second node reaches another member, but not that member's leader.
+    half = told("n1", "", member("n1", FOLLOWER), member("n2", FOLLOWER), member("n3", GONE))
+    for own in (told_by_blind(), told_by_blind(Condition.OTHER_SECRET.value), half):
+        found = asked(monkeypatch, own, n1=own, n2=None, n3=None)
+        assert said(found).startswith("LEADER UNKNOWN: n1 knows no leader")
+        assert "n2 and n3 could not be asked" in said(found)
+        assert leader_text(found.status, found.silent) == "unknown"
+        assert document_of(found.status, found.silent)["leader_unknown"]
+    # As `taskq top` and the web page show it.
+    blind = told_by_blind()
+    assert verdict(blind, list(blind.members)).startswith("LEADER UNKNOWN")
+    empty = blind._replace(cluster_id="")
+    assert "may have a cluster already" in said(asked(monkeypatch, empty, n1=empty))
 
 
 def test_a_copy_and_a_node_of_another_cluster_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
