@@ -30,6 +30,6 @@ def warning(machine: Machine) -> str:
         return f"{text}. At the maximum, submits to new queues are refused"
     return (
         f"{text}, including empty ones. At the maximum, submits to new queues are refused. Delete"
-        " empty queues with `taskq queues delete`. After `taskq cluster upgrade` they are replaced"
-        " automatically"
+        " empty queues with `taskq queues delete NAME`. After `taskq cluster upgrade` they are"
+        " replaced automatically"
     )

@@ -71,6 +71,6 @@ def warning(machine: Machine) -> str:
     if machine.next_dead_drop_ms() - now_ms <= WARN_MS:
         return (
             "the oldest dead letters will reach dead_letter_retention_days within a day and be"
-            " deleted. Redrive them if they are still needed (`taskq dead redrive`)"
+            " deleted. Redrive them if they are still needed (`taskq dead redrive --all`)"
         )
     return ""

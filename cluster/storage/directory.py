@@ -366,7 +366,10 @@ def _claim(path: Path, node_id: str) -> Identity:
         identity = new_identity(node_id)
         write_identity(place, identity)
     if identity.node_id != node_id:
-        raise OtherNode(f"{path} belongs to node {identity.node_id}, and this node is {node_id}")
+        raise OtherNode(
+            f"{path} belongs to node {identity.node_id}, and this node is {node_id}: correct"
+            f" raft.node_id, or use another folder. A backup is restored with --node-id {node_id}"
+        )
     return identity
 
 

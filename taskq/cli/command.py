@@ -43,6 +43,7 @@ OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 _TASK_ID = "taskq.task_id"
 # Celery's ids are UUIDs of version 4, and those that taskq makes of version 7.
 _RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
+_NAME_FIRST = re.compile(r"[\w-]*(\d|\.\w)")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 Item = TypeVar("Item")
@@ -177,7 +178,9 @@ def sentence(error: BaseException) -> str:
         hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
         return f"{text[:1].upper()}{text[1:]}. {hint}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
-        return f"{text[:1].upper()}{text[1:]}" + ("" if text.endswith((".", "]", "\n")) else ".")
+        # A name at the beginning, such as taskq-1 or raft.peers, keeps its spelling.
+        first = text[:1] if _NAME_FIRST.match(text) else text[:1].upper()
+        return f"{first}{text[1:]}" + ("" if text.endswith((".", "]", "\n")) else ".")
     if isinstance(error, OSError) and error.strerror:
         return f"{f'{error.filename}: ' if error.filename else ''}{error.strerror}."
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."

@@ -102,7 +102,8 @@ def claim_folder(folder: Folder, *, member: bool) -> None:
         raise OtherFolder(
             f"the data folder belongs to a single broker (cluster {identity.cluster_id}), and "
             "raft.enabled is true. A single broker cannot become a member of a cluster by "
-            "configuration: use an empty folder, or set raft.enabled to false"
+            "configuration: use an empty folder, or set raft.enabled to false. To keep the tasks,"
+            " restore a backup with --form cluster"
         )
     # The folder has no data yet: its log is created before the first answer to a client.
     folder.update_identity(with_record(identity, FoundingRecord()))

@@ -7,6 +7,7 @@ there. Entries that only the lost nodes had are gone, and nothing shows which on
 
 from __future__ import annotations
 
+import shlex
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -31,7 +32,6 @@ from cluster.storage.folder.unsynced import UnsyncedMark
 from cluster.storage.offline.log_end import end_log
 
 ACT = "the recovery"
-_REMEDY = "run `taskq cluster recover` on it again"
 _SMALL_FILES = (IDENTITY_NAME, "witness")
 
 
@@ -49,12 +49,12 @@ def obstacles(found: Findings) -> Iterator[str]:
     if not found.member:
         yield (
             f"{found.node_id} is a single broker: it needs no other nodes and can be started as it"
-            " is (use `taskq repair` for damaged data)"
+            f" is (use `taskq repair {_word(found.path)}` for damaged data)"
         )
     elif not found.cluster_id:
         yield f"{found.node_id} does not belong to a cluster yet: it has no data"
     for problem in found.trouble:
-        yield f"{problem}; run `taskq repair` first, or choose another node"
+        yield f"{problem}; run `taskq repair {_word(found.path)}` first, or choose another node"
     if marked(found.path) not in ("", ACT):
         yield f"{marked(found.path)} of {found.path} was interrupted"
 
@@ -82,7 +82,7 @@ def recover(path: Path) -> Recovered:
 def _recover(before: Findings) -> Recovered:
     path = before.path
     kept = _keep_small_files(path)
-    put_mark(path, ACT, _REMEDY)
+    put_mark(path, ACT, f"run `taskq cluster recover --accept-loss --data-dir {_word(path)}` again")
     finish_swap(path / "log")
     finish_swap(path / "state")
     put_received(path / "state")
@@ -109,6 +109,10 @@ def _recover(before: Findings) -> Recovered:
     )
     remove_mark(path)
     return Recovered(before, identity.cluster_id, kept)
+
+
+def _word(path: Path) -> str:
+    return shlex.quote(str(path))
 
 
 def _keep_small_files(path: Path) -> Path:

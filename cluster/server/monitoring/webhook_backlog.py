@@ -46,7 +46,8 @@ class WebhookBacklog:
             return
         log.warning(
             "webhooks became dead letters without an attempt: too many are waiting for their"
-            " receiver. When it is back, send them with `taskq dead redrive`",
+            " receiver. When it is back, send them with"
+            f" `taskq dead redrive --queue {WEBHOOK_QUEUE}`",
             count=self._count - self._logged,
             receiver=self._receiver,
             queue=WEBHOOK_QUEUE,

@@ -154,5 +154,5 @@ def _require_empty(path: Path) -> None:
         more = f" and {len(there) - 3} more" if len(there) > 3 else ""
         raise NotEmpty(
             f"{path} is not empty: it contains {', '.join(there[:3])}{more}. Nothing was"
-            " overwritten. Specify a new folder"
+            " overwritten. Move it away, or specify a new folder"
         )

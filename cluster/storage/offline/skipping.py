@@ -40,7 +40,7 @@ def find_entry(path: Path, index: int) -> Skippable:
     entry cannot be skipped, and the errors of `examine` and of an opening."""
     identity = require_identity(path)
     if not examine(path).healthy:
-        raise FolderRefused(f"{path} is damaged: repair it first")
+        raise FolderRefused(f"{path} is damaged: repair it first, without --skip-entry")
     with DataDirectory.open(path, identity.node_id) as directory:
         if identity.founding:
             stores = directory.open_member_stores(listed=True)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from taskq.cli.backup.files import cluster_option, opened, size_progress
-from taskq.cli.command import Command, Failure, json_option
+from taskq.cli.command import Command, Failure, json_option, on_command_line
 from taskq.cli.local.process import require_broker
 from taskq.cli.terminal.output import note, print_answer, print_text
 from taskq.cli.terminal.quantity import count_text, counted
@@ -55,11 +55,30 @@ def restore_backup(
     require_broker("backup restore")
     document = _restore(file, cluster, data_dir, node_id, form == "cluster" if form else None)
     print_answer(document, _summary(document), as_json)
-    if not as_json:
-        print_text(
-            f"Start it with persistence.data_dir: {data_dir}, raft.node_id: {node_id}, "
-            f"raft.enabled: {str(document['raft_enabled']).lower()}."
-        )
+    if as_json:
+        return
+    print_text(
+        f"Start it with persistence.data_dir: {data_dir}, raft.node_id: {node_id}, "
+        f"raft.enabled: {str(document['raft_enabled']).lower()}."
+    )
+    if document["raft_enabled"]:
+        if not on_command_line("node_id"):
+            print_text(
+                "If the node has another id, such as its pod's name, delete the folder and restore"
+                " again with --node-id."
+            )
+        print_text(steps_to_grow(node_id))
+
+
+def steps_to_grow(node_id: str) -> str:
+    """What follows when a node was made the only member of a new cluster. The order matters: an
+    empty node would join the old cluster if one of its nodes still ran."""
+    return (
+        "To bring the other nodes back:\n"
+        "1. Stop all of them, and empty their data folders.\n"
+        f"2. Start {node_id}, and the others with {node_id} in raft.peers.\n"
+        f"3. Run `taskq cluster status` at {node_id}. It shows the command that adds each node."
+    )
 
 
 @click.command("bootstrap", cls=Command)

@@ -97,6 +97,7 @@ def recover_command(
     require_broker("cluster recover")
     from cluster.replication.offline.recovering import obstacles, recover
     from cluster.storage.errors import StorageError
+    from taskq.cli.backup.restore import steps_to_grow
 
     found = _examine(folder)
     lines = _explain(found)
@@ -109,7 +110,10 @@ def recover_command(
     if not accept_loss:
         raise Failure("Nothing was changed. Pass --accept-loss to recover the node.")
     if not _agreed(found, node_id, yes):
-        raise Failure(f"Nothing was changed: the folder belongs to {found.node_id}.")
+        raise Failure(
+            f"Nothing was changed: the folder belongs to {found.node_id}. Pass --node-id"
+            f" {found.node_id} to confirm."
+        )
     try:
         done = recover(folder.absolute())
     except StorageError as error:
@@ -119,8 +123,7 @@ def recover_command(
         print_json(document | {"cluster_id": done.cluster_id, "kept": str(done.kept)})
         return
     print_text(f"{found.node_id} is the only member of the new cluster {done.cluster_id}.")
-    print_text("Start it as usual. For each other node: empty its data folder, start it with this")
-    print_text("node in raft.peers, and add it with `taskq cluster add`.")
+    print_text(steps_to_grow(found.node_id))
 
 
 def _examine(folder: Path) -> Findings:

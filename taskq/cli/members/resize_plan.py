@@ -44,7 +44,8 @@ def name_of(status: ClusterStatus, given: str | None) -> str:
         example = name or "NAME"
         raise Failure(
             f"The members are {list_text(members)}, and not {example}-0, {example}-1 and so on:"
-            " nothing was changed. Use `taskq cluster add` and `taskq cluster remove`."
+            " nothing was changed. Use `taskq cluster add NODE HOST:PORT` and"
+            " `taskq cluster remove NODE`."
         )
     return name
 

@@ -151,7 +151,7 @@ def _read_key() -> str:
         raise Failure(f"A key must be at most {LENGTH_MAX} characters long.")
     if len(key) < LENGTH_SAFE:
         note(
-            "Warning: a short key can be guessed from its hash. Use `taskq keys create` to"
-            " generate one."
+            "Warning: a short key can be guessed from its hash. To generate one, use"
+            " `taskq keys create --role ROLE`."
         )
     return key

@@ -254,6 +254,7 @@ def _of_certificate(error: ssl.SSLCertVerificationError, host: str) -> str:
     if error.verify_code in _NOT_STRICT:
         return (
             "Python 3.13 and newer refuse the node's certificate or that of its authority"
-            f" ({error.verify_message}): create new ones, for example with `taskq certs init`"
+            f" ({error.verify_message}): create a new authority and new certificates, for example"
+            " with `taskq certs init` in a new folder"
         )
     return f"the node's certificate was refused: {error.verify_message}"
