@@ -40,10 +40,14 @@ mkdir -p "$STATE"
 # 1. The engine; docker-compose, where `docker compose` is not part of it.
 if ! docker info >/dev/null 2>&1; then
     if ! command -v dockerd >/dev/null; then
-        # Debian's package would start an engine in the machine's own network.
-        service=/etc/systemd/system/docker.service
-        [ ! -d /run/systemd/system ] || { ln -s /dev/null $service && trap 'rm $service' EXIT; }
+        # Debian's package would start an engine in the machine's own network, now and at boot.
+        policy=/usr/sbin/policy-rc.d
+        if [ ! -e $policy ]; then
+            trap 'rm -f $policy' EXIT
+            printf '#!/bin/sh\nexit 101\n' >$policy && chmod +x $policy
+        fi
         install_packages docker.io containerd runc iptables iproute2 docker-compose slirp4netns
+        [ ! -d /run/systemd/system ] || systemctl disable docker.service docker.socket
     fi
     command -v slirp4netns >/dev/null || install_packages slirp4netns
     # 10.0.2.3 is slirp4netns's name server, which asks those of the machine.

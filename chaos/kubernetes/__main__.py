@@ -16,7 +16,7 @@ import click
 from chaos.kubernetes import images, lab
 from chaos.kubernetes.exercises import record
 from chaos.kubernetes.exercises.catalog import EXERCISES, UPGRADE, Exercise
-from chaos.kubernetes.exercises.series import FORMS, Series
+from chaos.kubernetes.exercises.series import FORMS, run_series
 from chaos.kubernetes.pages import PAGES
 
 # The exit code if this machine cannot run Kubernetes, as for a skipped test of Automake.
@@ -99,7 +99,7 @@ def main(
             line = f"page {name}: " + (f"FAILED: {error_text}" if error_text else "passed")
             print(json.dumps({"page": name, "error": error_text or None}) if as_json else line)
         for one in [form] if form else FORMS:
-            for rows in _run(exercises, partial(Series, one, image, previous, seed, say)):
+            for rows in series_of(exercises, partial(run_series, one, image, previous, seed, say)):
                 failed += sum(not record.passed(row) for row in rows)
                 for row in rows:
                     print(json.dumps(row, sort_keys=True) if as_json else record.told(row))
@@ -141,11 +141,13 @@ def _play_page(name: str, image: str) -> str:
     return ""
 
 
-def _run(exercises: Sequence[Exercise], series: Callable[[], Series]) -> Iterator[list[record.Row]]:
+def series_of(
+    exercises: Sequence[Exercise], run: Callable[[list[Exercise]], list[record.Row]]
+) -> Iterator[list[record.Row]]:
     """The rows of each series. After a failure the other exercises get a new installation."""
     for waiting in ([one for one in exercises if (one is UPGRADE) == old] for old in (False, True)):
         while waiting:
-            rows = series().run(waiting)
+            rows = run(waiting)
             del waiting[: len(rows)]
             yield rows
 

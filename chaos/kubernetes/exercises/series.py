@@ -32,9 +32,20 @@ from chaos.live.verdict import Verdict
 FORMS: dict[str, type[Installation]] = {one.form: one for one in (Kustomize, Helm)}
 
 
-class Series:
-    """`previous`: the image that UPGRADE begins with. `say` is told of the progress."""
+def run_series(
+    form: str,
+    image: str,
+    previous: str,
+    seed: int,
+    say: Callable[[str], None],
+    exercises: Sequence[Exercise],
+) -> list[Row]:
+    """A row for each exercise, up to the first that fails or cannot begin. `previous`: the image
+    that UPGRADE begins with. `say` is told of the progress."""
+    return _Series(form, image, previous, seed, say).run(exercises)
 
+
+class _Series:
     def __init__(
         self, form: str, image: str, previous: str, seed: int, say: Callable[[str], None]
     ) -> None:
@@ -46,7 +57,6 @@ class Series:
         self._kills: list[Kill] = []
 
     def run(self, exercises: Sequence[Exercise]) -> list[Row]:
-        """A row for each exercise, up to the first that fails or cannot begin."""
         installation, rows, verdict = self._installation, [], Verdict()
         namespace, history = installation.namespace, self._home / "history.jsonl.gz"
         lab.recycle_volumes()

@@ -107,6 +107,8 @@ def alarms_in(lines: Iterable[str]) -> Counter[str]:
         try:
             entry = json.loads(line.split(" ", 3)[3])  # after time, stream and tag
         except (IndexError, ValueError):
+            if "Traceback (most recent call last)" in line:
+                found["a traceback"] += 1
             continue
         if isinstance(entry, dict) and entry.get("level") in ALARMS:
             found[entry["message"]] += 1
