@@ -44,13 +44,20 @@ class Reading:
         """Plays the pages with this image, and deletes their namespaces. Raises Failed."""
         with ExitStack() as stack:
             server = stack.enter_context(s3.server()) if self.needs_s3 else None
-            stack.callback(lab.kubectl, "delete", "ns", "--ignore-not-found", *self.namespaces)
+            stack.callback(self._clean_up)
             replaced = substitutions(image, server.endpoint if server else "")
             somebody = stack.enter_context(
                 new_reader(replaced, server.environment if server else {})
             )
             for page in self.pages:
                 somebody.follow(page)
+
+    def _clean_up(self) -> None:
+        # A namespace that still has pods is deleted only after half of their grace period.
+        kinds = "statefulset,deployment,job,pod"
+        for namespace in self.namespaces:
+            lab.kubectl("-n", namespace, "delete", kinds, "--all", "--cascade=foreground")
+        lab.kubectl("delete", "namespace", "--ignore-not-found", *self.namespaces)
 
 
 READINGS = {

@@ -61,20 +61,25 @@ class Reader:
             raise lab.Failed(f"`{command.text}` printed:\n{printed}\nand not:\n{command.output}")
 
     def type(self, text: str) -> str:
-        """Runs `text` in the shell, and returns what a terminal would show. Raises Failed."""
+        """Runs `text` in the shell, and returns its standard output. Raises Failed, also if
+        Kubernetes warns."""
         assert self._shell.stdin is not None
         assert self._shell.stdout is not None
-        output = self._home / "output"
-        redirected = f"</dev/null >{shlex.quote(str(output))} 2>&1"
+        # Kept apart, because `kubectl exec` does not preserve the order between them.
+        output, errors = self._home / "output", self._home / "errors"
+        redirected = f"</dev/null >{shlex.quote(str(output))} 2>{shlex.quote(str(errors))}"
         self._shell.stdin.write(f"eval {shlex.quote(text)} {redirected}; echo $?\n")
         self._shell.stdin.flush()
         if not select.select([self._shell.stdout], [], [], lab.TIMEOUT_SECS)[0]:
             problem = f"did not finish within {lab.TIMEOUT_SECS:g} s"
         elif (code := self._shell.stdout.readline().strip()) != "0":
             problem = f"exited with {code}" if code else "ended the shell"
+        elif re.search(r"(?m)^Warning: ", errors.read_text("utf-8")):
+            problem = "warned"
         else:
             return output.read_text("utf-8")
-        raise lab.Failed(f"`{text}` {problem}:\n{output.read_text('utf-8')}")
+        printed = output.read_text("utf-8") + errors.read_text("utf-8")
+        raise lab.Failed(f"`{text}` {problem}:\n{printed}")
 
 
 def substituted(text: str, substitutions: Mapping[str, str]) -> str:

@@ -1,7 +1,7 @@
 """The steps that a page asks of its reader. Pure.
 
 - In a `console` block, `$ ` begins a command, which continues after a backslash or a pipe. It must
-  exit with 0, and the lines after it are its whole output.
+  exit with 0, and the lines after it are its whole standard output.
 - A `yaml` block is merged into the file that the paragraph before it names last.
 - Other blocks are not played.
 
