@@ -65,6 +65,6 @@ READINGS = {
     "production": Reading(
         ("production.md", "operations.md", "recovery.md"), ("taskq", "shop"), needs_s3=True
     ),
-    "kustomize": Reading(("kustomize.md",), ("taskq-dev", "taskq")),
+    "kustomize": Reading(("kustomize.md",), ("taskq-dev", "taskq"), needs_s3=True),
 }
 PAGES: dict[str, Callable[[str], None]] = dict(READINGS)
