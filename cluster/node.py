@@ -250,6 +250,7 @@ async def _serve(
             await _open_gateway(gateway, server)
             metrics.registry.register(GatewayMetrics(gateway))
             monitoring.health.gateway_trouble = gateway.trouble
+            replica.on_closing(gateway.renew)
         apis = ("", "") if gateway is None else (gateway.rest, gateway.grpc)
         addresses = Addresses(address, monitoring.address, *apis)
         runner.start()

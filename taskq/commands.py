@@ -517,13 +517,18 @@ class AddMember(NamedTuple):
 
 
 @route("DELETE /v1/cluster/members/{node_id}", "Remove a member")
-@message(0x53, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, scope=By.DENY)
+@message(0x53, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, field_count=1, scope=By.DENY)
 class RemoveMember(NamedTuple):
     """Removes a member, or cancels its addition. It is refused if the remaining members would have
     no majority. A leader transfers leadership first. The answer reports the progress at once:
     repeat the request until it is done."""
 
     node_id: Annotated[str, Text(64, 1), "id of the member"]
+    grace_ms: Annotated[
+        int,
+        Duration(0, 60_000),
+        "how long the removed node still forwards requests; version 0.2.0 refuses it",
+    ] = 0
 
 
 @message(0x58, Sort.CLUSTER, role=Role.ADMIN, reply=BackupBegun, scope=By.DENY)

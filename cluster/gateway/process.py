@@ -64,6 +64,7 @@ class Gateway:
         self._watchdog: Watchdog | None = None  # while there is a process
         self._began = 0.0
         self._short_lives = 0
+        self._renews = False
         self._refused_before = 0  # by earlier processes
         self.restarts = {"exited": 0, "frozen": 0}
         self.waiting_count = self.refused_count = 0
@@ -130,6 +131,13 @@ class Gateway:
                 self._process.kill()
         await asyncio.gather(watching, return_exceptions=True)
 
+    def renew(self) -> None:
+        """Lets it answer what it has begun and close its connections, and starts it again. So its
+        clients connect anew, and a load balancer can send them elsewhere."""
+        if self._channel is not None:
+            self._renews = True
+            self._channel.shutdown(socket.SHUT_WR)
+
     async def _keep_running(self, admit: Admit) -> None:
         loop = asyncio.get_running_loop()
         while True:
@@ -141,11 +149,14 @@ class Gateway:
                 status = str(error)
             if self._watching is None:
                 return
+            self.waiting_count, self._refused_before = 0, self.refused_count
+            if self._renews:
+                self._renews = False
+                continue
             lived = loop.time() - self._began - watchdog.silent_secs
             self._short_lives = 1 if lived > LIVED_SECS else self._short_lives + 1
             pause = PAUSES_SECS[min(self._short_lives, len(PAUSES_SECS)) - 1]
             self.restarts["frozen" if watchdog.is_frozen else "exited"] += 1
-            self.waiting_count, self._refused_before = 0, self.refused_count
             if watchdog.is_frozen:
                 log.error(
                     "the gateway was frozen and is being restarted",

@@ -19,6 +19,7 @@ from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.links.links import Links
 from cluster.replication.links.note import Note, Outside, holds_data
 from cluster.replication.members import member_messages
+from cluster.replication.members.departure import Departure
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.members.voters import Voters, founders
 from cluster.replication.peer_trust import PeerTrust
@@ -79,6 +80,7 @@ class Membership:
         self._at_first: dict[str, str] | None = None
         self._trusted: set[str] = set()  # connected nodes that were trusted at the last check
         self._trust = PeerTrust(group.node_id, group.members, self._founding_set)
+        self.departure = Departure()
         identity = directory.identity
         self.links = Links(
             group,
@@ -235,8 +237,11 @@ class Membership:
             self._told = known
             for peer_id in sorted(self.links.connected()):
                 self._send_members(peer_id)
+        for peer_id in sorted(core.consensus.changes.graces):
+            self._send_members(peer_id)
         self._end_passing()
         outside, words = self.outside
+        self.departure.look(outside == Outside.REMOVED, core.driver.leader, self._loop.time())
         if outside != self._outside:
             self._outside = outside
             if outside:
@@ -270,7 +275,9 @@ class Membership:
     def _send_members(self, peer_id: str) -> None:
         known = self._trust.known
         address = self._group.members[self._group.node_id]
-        message = MemberMessage(address, known.entry, list(known.members))
+        graces = {} if self._core is None else self._core.consensus.changes.graces
+        grace_ms = max(int((graces.get(peer_id, 0.0) - self._loop.time()) * 1000), 0)
+        message = MemberMessage(address, known.entry, list(known.members), grace_ms)
         self.links.send(MEMBERS, peer_id, member_messages.encode(message))
 
     def _receive_members(self, peer_id: str, payload: memoryview) -> None:
@@ -284,6 +291,8 @@ class Membership:
             )
             return
         self.links.welcome(peer_id, message.address)
+        if self._trust.trusts(peer_id):
+            self.departure.grant(peer_id, message.grace_ms / 1000, self._loop.time())
         self._trust.hear(peer_id, message.entry, message.members)
         if self._trust.known.entry != self._told:
             self._changed()

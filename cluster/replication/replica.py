@@ -39,6 +39,8 @@ from taskq.results import ClusterStatus, MemberChange
 log = structlog.get_logger(__name__)
 
 RETRY_MS = 1_000
+# The client of a removed node tries another one, which needs no pause.
+ELSEWHERE_MS = 100
 # A stop that was announced and has not come after this time is forgotten. Seconds.
 STOP_NOTICE_SECS = 60.0
 
@@ -83,6 +85,8 @@ class Replica:
         self._leaders: Listeners[[str]] = Listeners()
         self._forwards: Listeners[[str, bytes]] = Listeners()
         self._losses: Listeners[[str]] = Listeners()
+        self._closings: Listeners[[]] = Listeners()
+        self._removals: Listeners[[]] = Listeners()
         self._membership: Membership | None = None
         self._machine = Machine(MemoryView())
         self.build = self._environment.build
@@ -123,6 +127,8 @@ class Replica:
             on_peer_lost=self._losses.tell,
             on_wake=lambda now: self._look(watch, now),
         )
+        self._membership.departure.on_closing = self._closings.tell
+        self._membership.departure.on_refusing = self._removals.tell
         try:
             if self._membership.formed:
                 await keeper.open()
@@ -257,8 +263,20 @@ class Replica:
 
     def removed(self) -> Refusal | None:
         """Why this node serves no clients any more, or None (A10)."""
-        why = "" if self._membership is None else self._membership.removed
-        return refuse(ErrorCode.UNAVAILABLE, why, RETRY_MS) if why else None
+        membership = self._membership
+        if membership is None or not (why := membership.removed):
+            return None
+        if membership.departure.serves(self._leader, asyncio.get_running_loop().time()):
+            return None
+        return refuse(ErrorCode.UNAVAILABLE, why, ELSEWHERE_MS)
+
+    def on_closing(self, listener: Callable[[], None]) -> None:
+        """Calls `listener` when this node was removed, and will stop serving in a few seconds."""
+        self._closings.append(listener)
+
+    def on_removed(self, listener: Callable[[], None]) -> None:
+        """Calls `listener` when `removed` has begun to refuse."""
+        self._removals.append(listener)
 
     @property
     def node_id(self) -> str:
@@ -421,7 +439,9 @@ class Replica:
 
     def vitals(self) -> Vitals:
         """The node's progress, for the probes."""
-        return vitals(self, self._core, self._directory.recovery)
+        found = vitals(self, self._core, self._directory.recovery)
+        removed = "" if self._membership is None else self._membership.removed
+        return found._replace(obstacle=found.obstacle or removed)  # also during a grace
 
     def cluster_status(self) -> ClusterStatus:
         """The cluster as this node knows it now."""

@@ -26,6 +26,7 @@ class MemberMessage(NamedTuple):
     address: str  # of the sender's Raft port
     entry: int  # index of the log entry that made the set `members`
     members: list[str]  # the newest committed set that the sender knows, sorted
+    grace_ms: int = 0  # how long the sender still serves the receiver, which it has removed
 
 
 def encode(message: MemberMessage) -> bytes:
@@ -45,15 +46,17 @@ def decode(data: bytes | memoryview) -> MemberMessage:
         raise ValueError(f"the message cannot be unpacked ({error})") from error
     if type(body) is not list or len(body) < 4 or body[0] != FORMAT:
         raise ValueError("a message of an unknown format")
-    _, address, entry, members, *_ = body
+    _, address, entry, members, grace_ms, *_ = *body, 0
     if type(address) is not str or len(address) > ADDRESS_SIZE_MAX:
         raise ValueError("an invalid address")
     parse_address(address)
     if type(entry) is not int or not 0 <= entry <= _NUMBER_MAX:
         raise ValueError("an invalid index")
+    if type(grace_ms) is not int or not 0 <= grace_ms <= _NUMBER_MAX:
+        raise ValueError("an invalid grace")
     if type(members) is not list or len(members) > MEMBER_COUNT_MAX:
         raise ValueError("an invalid list of members")
-    return MemberMessage(address, entry, [_id(one) for one in members])
+    return MemberMessage(address, entry, [_id(one) for one in members], grace_ms)
 
 
 def _id(value: Any) -> str:

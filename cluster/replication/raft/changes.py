@@ -53,7 +53,7 @@ class Learner:
 class Changes:
     """See the module.
 
-    `on_learner()`: `learner` has changed.
+    `on_learner()`: `learner` or `graces` has changed.
     `unfit(node_id)`: why the version that a node runs cannot be a member's. Empty if it can, None
     if the node was not heard from.
     `announced(node_id)`: the address of the Raft port that the node tells; empty if it told none.
@@ -73,12 +73,14 @@ class Changes:
         self._unfit = unfit
         self._announced = announced
         self.learner: Learner | None = None
+        # Removed nodes that are still served -> the end of their grace (`members/departure.py`).
+        self.graces: dict[str, float] = {}
         # The term in which this leader was to be removed, and no other member could take over.
         self._remove_itself = 0
 
     def learners(self) -> Iterable[str]:
         """Nodes that the leader sends its log to beside the members."""
-        return () if self.learner is None else (self.learner.node_id,)
+        return self.graces if self.learner is None else (*self.graces, self.learner.node_id)
 
     def addresses(self) -> dict[str, str]:
         """Their addresses."""
@@ -90,6 +92,7 @@ class Changes:
 
     def end(self) -> None:
         """This node does not lead any more. The client repeats its request at the next leader."""
+        self.graces.clear()
         if self.learner is not None:
             self._learn(None)
 
@@ -102,7 +105,7 @@ class Changes:
             return refuse(ErrorCode.WRONG_STATE, text)
         if isinstance(change, AddMember):
             return self._add(change.node_id, change.address, leading, now)
-        return self._remove(change.node_id, leading, now)
+        return self._remove(change, leading, now)
 
     # --- adding -----------------------------------------------------------------------------------
 
@@ -131,6 +134,7 @@ class Changes:
                 member=node_id,
                 address=address,
             )
+            self.graces.pop(node_id, None)
             self._learn(Learner(node_id, address, now))
             leading.follow_members(now)
             return self._told(node_id, ChangeStage.CONNECTING)
@@ -208,6 +212,8 @@ class Changes:
     def turn(self, leading: Leading, now: float) -> None:
         """Once per round of the driver."""
         raft, learner = self._raft, self.learner
+        if self.graces:
+            self.graces = {one: end for one, end in self.graces.items() if end > now}
         may_propose = raft.members_settled and not self._transfer.holding
         if self._remove_itself == raft.term and may_propose:
             self._remove_itself = 0
@@ -253,9 +259,11 @@ class Changes:
 
     # --- removing ---------------------------------------------------------------------------------
 
-    def _remove(self, node_id: str, leading: Leading, now: float) -> MemberChange | Refusal:
+    def _remove(self, change: RemoveMember, leading: Leading, now: float) -> MemberChange | Refusal:
         """Removes a node, or tells how far that is. If the node is still being added, that ends."""
-        raft, members = self._raft, self._raft.roster.newest.members
+        raft, members, node_id = self._raft, self._raft.roster.newest.members, change.node_id
+        if not change.grace_ms:
+            self.graces.pop(node_id, None)
         if self.learner is not None and self.learner.node_id == node_id:
             log.info("adding a node was cancelled", member=node_id)
             self._learn(None)
@@ -276,6 +284,9 @@ class Changes:
             done = partial(self._handed_over, raft.term)
             self._transfer.begin("", leading, now, done)
         else:
+            if change.grace_ms:
+                self.graces[node_id] = now + change.grace_ms / 1000
+                self._on_learner()
             self._take_out(node_id, leading, now)
         return self._told(node_id, ChangeStage.CHANGING)
 

@@ -15,7 +15,7 @@ class Followers:
     """See the module. It exists only while this node leads.
 
     `peers`: node id -> its progress.
-    `learners()`: nodes that are to be added.
+    `learners()`: nodes that are to be added, or were removed with a grace.
     """
 
     def __init__(

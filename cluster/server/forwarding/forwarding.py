@@ -39,6 +39,8 @@ CONFIRM_SECS = 0.05
 CANDIDATE_SECS = 0.1
 # A former leader has this time to answer what it has carried out. Seconds.
 FORMER_LEADER_SECS = 0.05
+# A removed node waits so long for answers that are on their way. Seconds.
+LAST_ANSWERS_SECS = 0.2
 # How often to look for requests that the leader has not answered in time. Seconds.
 REVIEW_SECS = 1.0
 RETRY_AFTER_MS = 100
@@ -75,6 +77,7 @@ class Forwarding:
         self._stopped = False
         replica.on_leader(self._leader_changed)
         replica.on_peer_lost(self.lost)
+        replica.on_removed(self._removed)
 
     @property
     def held_count(self) -> int:
@@ -246,8 +249,8 @@ class Forwarding:
         self._hold(Forwarded(one.session, one.tag, one.deadline, self._expire, doubtful=doubtful))
 
     def _hold(self, one: Forwarded) -> None:
-        if self._stopped:
-            one.refuse(_stopping())
+        if refusal := _stopping() if self._stopped else self._replica.removed():
+            one.refuse(refusal)
         else:
             self._enter(one)
 
@@ -326,16 +329,26 @@ class Forwarding:
         one.session.answer(one.tag, None)
 
     def refuse_all(self) -> None:
-        """The node stops: held requests are refused. Requests under way that wait for a task or a
-        result are refused, too, and their outcome is unknown. The others get their answers."""
+        """The node stops, and takes no more requests."""
         self._stopped = True
+        self._refuse_waiting(_stopping())
+
+    def _removed(self) -> None:
+        """The node was removed. The leader answers it no more, or only for a moment."""
+        if refusal := self._replica.removed():
+            self._refuse_waiting(refusal)
+            for peer_id in self._streams:
+                self._loop.call_later(LAST_ANSWERS_SECS, self.lost, peer_id)
+
+    def _refuse_waiting(self, refusal: Refusal) -> None:
+        """Held requests are refused. Requests under way that wait for a task or a result are
+        refused, too, and their outcome is unknown. The others get their answers."""
         while (held := self._held.take_next()) is not None:
-            held.refuse(_stopping())
+            held.refuse(refusal)
         for stream in self._streams.values():
             for one in [one for one in stream.under_way.values() if one.waits]:
                 stream.drop(one)
                 one.session.forwarded.discard(one)
-                refusal = _stopping()
                 one.session.answer(one.tag, refusal._replace(unknown=not _is_question(one)))
         self._soon()
 

@@ -93,6 +93,9 @@ class ReplicaPort(Protocol):
     def removed(self) -> Refusal | None:
         """Why this node was removed from the cluster and serves no clients, or None."""
 
+    def on_removed(self, listener: Callable[[], None]) -> None:
+        """Calls when `removed` has begun to refuse."""
+
     def is_leader(self) -> bool:
         """Leader, and its own no-op is applied."""
 

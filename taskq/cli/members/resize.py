@@ -36,6 +36,8 @@ COUNT_MAX = 99
 RECOVERY_SECS = 5.0
 # How many names beyond the wanted ones are looked up if the cluster cannot be asked.
 BEYOND_COUNT = 8
+# A removed node serves for so long, while the Service for clients drops it.
+GRACE_MS = 15_000
 NODE = "{node}"
 
 _NO_ANSWER = (Unavailable, OutcomeUnknown, ConnectionFailed)
@@ -171,7 +173,8 @@ class _Resizing:
             except _NO_ANSWER as error:
                 self._wait(str(error))
         else:
-            self._change(RemoveMember(todo.remove[0]))
+            knows_grace = all(one.level_max not in (1, 2) for one in nodes_of(status))
+            self._change(RemoveMember(todo.remove[0], GRACE_MS if knows_grace else 0))
             self.removed.append(todo.remove[0])
 
     def _change(self, change: AddMember | RemoveMember) -> None:

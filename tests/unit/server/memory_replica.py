@@ -35,6 +35,7 @@ class MemoryReplica:
         self.term = 1
         self.applied_index = 0
         self.commit_index = 0
+        self.removal: Refusal | None = None
         self.full: Refusal | None = None
         self.jumped = False
         self.closed: Refusal | None = None
@@ -173,7 +174,10 @@ class MemoryReplica:
         sink.deliver(tag, refuse(ErrorCode.WRONG_STATE, "there is nobody else"))
 
     def removed(self) -> Refusal | None:
-        return None
+        return self.removal
+
+    def on_removed(self, listener: Callable[[], None]) -> None:
+        self.tell_removed = listener
 
     def change_members(self, change: Any) -> MemberChange | Refusal:
         return refuse(ErrorCode.WRONG_STATE, "a group of one")

@@ -665,6 +665,21 @@ def test_a_node_that_is_no_member_passes_nothing_on() -> None:
     assert peer.answer(waiting).unknown
 
 
+def test_no_request_waits_at_a_node_that_was_removed() -> None:
+    group = led_by()
+    peer = group["n2"].peer()
+    (waiting,) = peer.send(claim(1, wait_ms=60_000))
+    group.settle()
+    group.replica("n1").on_message = lambda *_: None
+    (unanswered,) = peer.send(submit(1))
+    group.settle()
+    group.replica("n2").removal = Refusal(ErrorCode.UNAVAILABLE.value, "removed", 100)
+    group.replica("n2").tell_removed()
+    group.loop.advance(0.3)
+    assert peer.answer(waiting).message == "removed"
+    assert peer.answer(unanswered).unknown
+
+
 def test_a_leader_that_gives_up_every_stream_is_not_asked_in_circles() -> None:
     group = led_by(delay=0.0)
     peer = group["n2"].peer()
