@@ -5,4 +5,4 @@ from __future__ import annotations
 from chaos.live import node
 from tests.integration import warm
 
-node.start = warm.start
+node.start = warm.Popen

@@ -1,9 +1,9 @@
 """Nodes and commands that are forked from a process which has imported all of them already.
 
 A node that imports takes 1.1 s of a processor until it serves, one that is forked 0.1 s, and the
-tests start many. `start` stands in for `subprocess.Popen` in `chaos.live.node`, `run` for
-`subprocess.run`: what they start is a child of this process, to be waited for, killed and stopped
-as any other.
+tests start many. `Popen` and `run` stand in for those of `subprocess`: what they start is a child
+of this process, to be waited for, killed and stopped as any other. Tests of the start itself, such
+as early signals or imports, use `subprocess`.
 
     this process  ->  python -m tests.integration.warm  ->  (ends at once)  ->  node
           ^-------------- the node's parent: we adopt it ---------------------------'
@@ -14,6 +14,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import gc
+import inspect
 import json
 import os
 import runpy
@@ -31,46 +32,61 @@ ROOT = Path(__file__).parents[2]
 REQUEST_SIZE_MAX = 1 << 20
 # Of prctl: whether orphans below this process become its children.
 SET_CHILD_SUBREAPER = 36
-# Another library in front of libc, or another version of the sources, needs a new interpreter.
-_READ_AT_START = {name: os.environ.get(name) for name in ("LD_PRELOAD", "PYTHONPATH")}
+FORKED_MODULES = ("cluster.node", "taskq.cli")
+# An interpreter reads these at its start, so another value needs a new one.
+READ_AT_START = ("LD_PRELOAD", "PYTHONPATH", "TASKQ_BUILD")
+_OURS = {name: os.environ.get(name) for name in READ_AT_START}
 
 
-def start(
-    command: Sequence[str],
-    *,
-    stdout: Any,
-    stderr: Any,
-    env: Mapping[str, str],
-    start_new_session: bool,
-) -> subprocess.Popen[bytes]:
-    """As `subprocess.Popen` for `python -m MODULE`, in a session of its own."""
-    assert start_new_session
-    python, option, *arguments = command
-    anew = any(env.get(name) != value for name, value in _READ_AT_START.items())
-    if anew or (python, option) != (sys.executable, "-m"):
-        return subprocess.Popen(
-            command, stdout=stdout, stderr=stderr, env=env, start_new_session=True
-        )
-    files = [one if isinstance(one, int) else one.fileno() for one in (stdout, stderr)]
-    with open(os.devnull, "rb") as nothing:
-        return _forked(command, arguments, env, os.getcwd(), [nothing.fileno(), *files])
+class Popen(subprocess.Popen):
+    """As `subprocess.Popen`. `python -m MODULE` is forked, in a session of its own, for the modules
+    that are imported already. The working folder is not on its `sys.path`, as with `-P`."""
+
+    def _execute_child(self, *given: Any) -> None:
+        execute = super()._execute_child
+        told = inspect.signature(execute).bind(*given).arguments
+        environment = dict(os.environ if told["env"] is None else told["env"])
+        words = [str(word) for word in told["args"] if word != "-P"]
+        if not _is_imported(words, environment):
+            execute(*given)
+            return
+        folder = os.path.abspath(told["cwd"] or ".")
+        request = {"arguments": words[2:], "environment": environment, "folder": folder}
+        ends = [told[name] for name in ("p2cread", "c2pwrite", "errwrite")]
+        files = [number if end == -1 else end for number, end in enumerate(ends)]
+        with _lock:
+            _adopt(True)
+            try:
+                socket.send_fds(_parent(), [json.dumps(request).encode()], files)
+                self.pid = int(_parent().recv(20))
+            finally:
+                _adopt(False)
+        self._child_created = True
+        pipes = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
+        self._close_pipe_fds(*(told[name] for name in pipes))
+
+
+def _is_imported(words: Sequence[str], environment: Mapping[str, str]) -> bool:
+    read = {name: environment.get(name) for name in READ_AT_START}
+    if read["PYTHONPATH"] == str(ROOT) and _OURS["PYTHONPATH"] is None:
+        read["PYTHONPATH"] = None
+    return read == _OURS and words[:3] in ([sys.executable, "-m", one] for one in FORKED_MODULES)
 
 
 def run(
     module: str,
     *arguments: str,
-    folder: Path,
+    folder: Path | None,
     environment: Mapping[str, str],
     stdin: str = "",
     timeout: float,
 ) -> subprocess.CompletedProcess[str]:
     """Runs `python -P -m MODULE ARGUMENTS` to its end, as `subprocess.run` does."""
+    command = [sys.executable, "-P", "-m", module, *arguments]
     with TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as told:
         given.write(stdin.encode())
         given.seek(0)
-        command = [module, *arguments]
-        files = [one.fileno() for one in (given, out, told)]
-        process = _forked(command, command, environment, str(folder), files)
+        process = Popen(command, cwd=folder, env=environment, stdin=given, stdout=out, stderr=told)
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -80,24 +96,6 @@ def run(
         for one in (out, told):
             one.seek(0)
         return subprocess.CompletedProcess(command, code, out.read().decode(), told.read().decode())
-
-
-def _forked(
-    command: Sequence[str],
-    arguments: Sequence[str],
-    environment: Mapping[str, str],
-    folder: str,
-    files: Sequence[int],
-) -> subprocess.Popen[bytes]:
-    request = {"arguments": arguments, "environment": dict(environment), "folder": folder}
-    with _lock:
-        _adopt(True)
-        try:
-            socket.send_fds(_parent(), [json.dumps(request).encode()], files)
-            pid = int(_parent().recv(20))
-        finally:
-            _adopt(False)
-    return _child(command, pid)
 
 
 _lock = threading.Lock()
@@ -115,16 +113,6 @@ def _parent() -> socket.socket:
     subprocess.Popen(command, cwd=ROOT, pass_fds=[its.fileno()], start_new_session=True)
     its.close()
     return ours
-
-
-def _child(command: Sequence[str], pid: int) -> subprocess.Popen[bytes]:
-    """What `Popen` would be after it had started the process."""
-    made: Any = subprocess.Popen.__new__(subprocess.Popen)
-    made.args, made.pid, made.returncode = command, pid, None
-    made.stdin = made.stdout = made.stderr = None
-    made._child_created, made._waitpid_lock = True, threading.Lock()
-    made._sigint_wait_secs = 0.25
-    return made  # type: ignore[no-any-return]
 
 
 # --- the process that forks -----------------------------------------------------------------------
@@ -164,7 +152,8 @@ def _become(request: dict[str, Any], files: list[int]) -> list[str]:
 
 
 if __name__ == "__main__":
-    import taskq.cli.main  # noqa: F401  # for what is forked
+    import taskq.cli.main
+    import taskq.cli.workers.worker  # noqa: F401  # for what is forked
     from cluster.node import main
 
     assert threading.active_count() == 1, "a thread would be missing in what is forked"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration import warm
 from tests.integration.serving import serving_node
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ class Shop:
             "TASKQ_URL": self.url,
         }
         with log.open("wb") as file:
-            worker = subprocess.Popen(
+            worker = warm.Popen(
                 [sys.executable, "-P", "-m", "taskq.cli", "worker", target, *arguments],
                 cwd=self.folder,
                 env=environment,

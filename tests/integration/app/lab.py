@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import taskq
+from tests.integration import warm
 from tests.integration.app.conftest import ROOT, until
 
 
@@ -42,7 +43,7 @@ class Lab:
         """Starts Python with these arguments; what it says goes to `log()`."""
         number = len(self._programs)
         with (self.folder / f"log{number}").open("wb") as file:
-            program = subprocess.Popen(
+            program = warm.Popen(
                 [sys.executable, *command],
                 cwd=self.folder,
                 env={

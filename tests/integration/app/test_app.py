@@ -18,6 +18,7 @@ import pytest
 import taskq
 from taskq import TaskCancelled, TaskFailed, TaskState
 from taskq.cli import exits
+from tests.integration import warm
 from tests.integration.app.conftest import ROOT, Shop, until
 
 # About every sixth used to leave a lease, to end by itself: a claim that waited came after the
@@ -262,13 +263,8 @@ async def test_a_worker_that_was_stopped_while_tasks_arrive_holds_nothing(node: 
 def test_what_is_no_app_is_a_mistake_on_the_command_line(
     shop: Shop, target: str, text: str
 ) -> None:
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", "taskq.cli", "worker", target],
-        cwd=shop.folder,
-        env={"PYTHONPATH": str(ROOT), "PATH": ""},
-        capture_output=True,
-        text=True,
-        timeout=30,
+    done = warm.run(
+        "taskq.cli", "worker", target, folder=shop.folder, environment={"PATH": ""}, timeout=30
     )
     assert done.returncode == exits.USAGE
     assert text in done.stderr

@@ -164,7 +164,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     }
     overrides = [f"--set={path}={value}" for path, value in settings.items()]
     log = (folder / "log").open("wb")
-    node = subprocess.Popen(
+    node = warm.Popen(
         [sys.executable, "-m", "cluster.node", *overrides, "--ready-file", str(ready)],
         cwd=ROOT,
         stdout=log,

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.integration import warm
 from tests.integration.config.live_node import LOCAL, PATIENCE_SECS, POLL_SECS
 
 ROOT = Path(__file__).parents[3]
@@ -38,13 +39,11 @@ def outcome(
     *arguments: str, env: Mapping[str, str] | None = None, folder: Path | None = None
 ) -> tuple[int, str]:
     """Runs `tq-broker` to its end: the exit code, and what it said. Never a traceback."""
-    done = subprocess.run(
-        [*TQ_BROKER, *arguments],
-        env=environment(env),
-        cwd=folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
+    done = warm.run(
+        "cluster.node",
+        *arguments,
+        environment=environment(env),
+        folder=folder,
         timeout=PATIENCE_SECS,
     )
     said = done.stdout + done.stderr
@@ -84,7 +83,7 @@ def serving(
     settings = {**LOCAL, "persistence.data_dir": folder / "data", **(given or {})}
     arguments = [*command, *options(settings), "--ready-file", str(ready)]
     with log.open("w") as stream:
-        process = subprocess.Popen(
+        process = warm.Popen(
             arguments,
             env=environment(env),
             cwd=folder,

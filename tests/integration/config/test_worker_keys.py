@@ -14,6 +14,7 @@ import pytest
 
 from taskq.cli import exits
 from taskq.results import TaskState
+from tests.integration import warm
 from tests.integration.config.live_node import PATIENCE_SECS, Node, running, until
 from tests.integration.config.node_process import environment
 from tests.integration.config.tested_keys import acts
@@ -27,7 +28,7 @@ def started(folder: Path, address: str, settings: Sequence[str]) -> subprocess.P
     given = dict(setting.split("=") for setting in settings)
     variables = {f"TASKQ_WORKER__{name}": value for name, value in given.items()}
     with (folder / "worker.log").open("w") as log:
-        return subprocess.Popen(
+        return warm.Popen(
             [sys.executable, "-P", "-m", "taskq.cli", "worker", "work:nap", "--queue", "q"],
             env=environment({"TASKQ_URL": f"taskq://{address}", **variables}),
             cwd=folder,

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import taskq
+from tests.integration import warm
 from tests.integration.serving import serving_node
 
 ROOT = Path(__file__).parents[3]
@@ -65,7 +66,7 @@ def work(folder: Path, url: str, executor: str) -> subprocess.Popen[bytes]:
     (folder / "shop.py").write_text(SHOP)
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "TASKQ_URL": url}
     command = [sys.executable, "-P", "-m", "taskq.cli", "worker", "shop:app"]
-    return subprocess.Popen([*command, f"--executor={executor}"], cwd=folder, env=environment)
+    return warm.Popen([*command, f"--executor={executor}"], cwd=folder, env=environment)
 
 
 def spans_after(worker: subprocess.Popen[bytes], folder: Path) -> dict[str, dict[str, Any]]:

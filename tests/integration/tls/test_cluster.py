@@ -28,6 +28,7 @@ from taskq.client.network.address import Address
 from taskq.client.network.channel import Channel
 from taskq.client.network.tls import TlsFiles
 from taskq.commands import GetCluster, SubmitTask
+from tests.integration import warm
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS, Taps, TlsCluster, running
 from tests.integration.tls.files import LOCAL, Files
 
@@ -63,12 +64,8 @@ def environment(cluster: TlsCluster) -> dict[str, str]:
 
 
 def taskq(cluster: TlsCluster, *arguments: str) -> Any:
-    done = subprocess.run(
-        [*TASKQ, *arguments, "--json"],
-        env=environment(cluster),
-        capture_output=True,
-        text=True,
-        timeout=30,
+    done = warm.run(
+        "taskq.cli", *arguments, "--json", environment=environment(cluster), folder=None, timeout=30
     )
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
@@ -76,7 +73,7 @@ def taskq(cluster: TlsCluster, *arguments: str) -> Any:
 
 def test_client_worker_and_command_line(cluster: TlsCluster) -> None:
     command = [*TASKQ, "worker", "builtins:len", "--queue", "words", "--executor", "thread"]
-    worker = subprocess.Popen(command, env=environment(cluster), stderr=subprocess.PIPE)
+    worker = warm.Popen(command, env=environment(cluster), stderr=subprocess.PIPE)
     try:
         status = taskq(cluster, "cluster", "status")
         assert {one["role"] for one in status["members"]} == {"leader", "follower"}
