@@ -77,7 +77,7 @@ test-sim: $(READY) ## Explore the models, and show that the simulator catches ea
 	@$(BIN)/python -m pytest $(SIMULATED) -q -n $(or $(JOBS),auto) -m slow $(ARGS)
 
 # schemathesis gives all its tests one id: beside other files, pytest-xdist would run only one of them.
-FUZZ := tests/integration/gateway/test_fuzz.py
+FUZZ := -p schemathesis tests/integration/gateway/test_fuzz.py
 .PHONY: test-fuzz
 test-fuzz: $(READY) ## Send thousands of generated requests to the REST port
 	@$(BIN)/python -m pytest $(FUZZ) -q $(ARGS)
@@ -91,7 +91,7 @@ test-fuzz-short: $(READY) ## Send a few generated requests to each REST route
 ROOT := or root
 .PHONY: test-long
 test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root (ROOT= without)
-	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) --ignore $(FUZZ) -q -n $(WORKERS) --dist loadfile \
+	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 .PHONY: test-thorough
