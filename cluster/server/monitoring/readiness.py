@@ -1,6 +1,6 @@
 """Whether requests should be sent to a node. Pure.
 
-    not ready --whole and caught up for 3 s; a leader at once--> ready
+    not ready --whole and caught up for 1 s; a leader at once--> ready
     ready --cannot serve (stopping, removed, disk, log lost)--> not ready, at once
           --no leader known, or behind, for 5 s--> not ready
 
@@ -13,14 +13,14 @@ from __future__ import annotations
 from cluster.vitals import Vitals
 
 # A node that was behind is ready when it has kept up for this time. Seconds.
-HELD_SECS = 3.0
+HELD_SECS = 1.0
 # A node stays ready if it is behind, or knows no leader, for less than this: an election, or a
 # burst of entries, is soon over. Seconds.
 GRACE_SECS = 5.0
 # A node under load may always be so far behind the leader's commit index. Entries.
 LAG_MAX = 1_000
-# See `stall_detector.py`.
-LOOK_SECS_MAX = 1.0
+# A longer time between two looks counts as this: the process may have been stopped. Seconds.
+LOOK_SECS_MAX = 0.75
 
 LOST_LOG = "has no vote until it has caught up: it lost its log, or is not a member yet"
 NO_LEADER = "no leader is known"

@@ -50,7 +50,7 @@ def test_a_leader_is_ready_at_once() -> None:
 
 def test_a_follower_has_to_keep_up_for_a_while() -> None:
     course = Course()
-    assert "ready after 3 s" in course.go_on(HELD_SECS, **FOLLOWS)
+    assert "ready after 1 s" in course.go_on(HELD_SECS, **FOLLOWS)
     assert course.go_on(0, **FOLLOWS) == ""
 
 
