@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from cluster.config.mistakes import Mistake
 from cluster.config.model import DEFAULT
+from cluster.config.places import join_address
 from cluster.listening import EVERY_IPV4, has_ipv6_alone
 
 if TYPE_CHECKING:
@@ -178,8 +179,8 @@ def warnings_of(config: Config) -> list[str]:
     host = config.broker.host
     if is_open(host) and not config.auth.enabled:
         found.append(
-            f"Anyone who can reach {host}:{config.broker.port} can submit and claim tasks: set"
-            " auth.enabled and auth.api_keys, or listen on 127.0.0.1 (broker.host)."
+            f"Anyone who can reach {join_address(host, config.broker.port)} can submit and claim"
+            " tasks: set auth.enabled and auth.api_keys, or listen on 127.0.0.1 (broker.host)."
         )
     if host == EVERY_IPV4 and has_ipv6_alone():
         found.append(

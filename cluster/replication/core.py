@@ -259,7 +259,7 @@ class Core:
 def _tell_how_found(log: LogStore, state: StateStore) -> None:
     if 1 < state.index > log.last_index:
         # After a repair, a restored backup or a received state. The state includes the entries.
-        notes.warning(
+        notes.info(
             "the log ends before the state. Nothing is lost: the state has those entries, and the"
             " log continues from there",
             log_ends_at=log.last_index,

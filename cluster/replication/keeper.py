@@ -22,6 +22,7 @@ import structlog
 from cluster.replication.core import Core, DiskPolicy, Hooks
 from cluster.replication.links.build import OtherVersionNeeded
 from cluster.replication.links.environment import Environment
+from cluster.replication.links.note import Outside
 from cluster.replication.membership import Membership
 from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.upkeep import Upkeep
@@ -32,6 +33,7 @@ from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state.state_store import StateStore
+from taskq.condition import Condition
 
 log = structlog.get_logger(__name__)
 
@@ -92,6 +94,8 @@ class Keeper:
         self.core: Core | None = None
         self.fatal: BaseException | None = None
         self.folder_gone = False  # whether the last opening found no folder
+        # Why the folder is closed, if nothing has failed: a code of `Note`, and words.
+        self.routine: tuple[str, str] | None = None
         self.stopped = asyncio.Event()
         self.reopened = 0
 
@@ -214,20 +218,22 @@ class Keeper:
     def open_when_formed(self) -> None:
         """The cluster is founded. The network calls this."""
         if not self._stopping:  # else the next start finds the record
+            self.routine = Outside.FOUNDING, "is opening its data folder"
             self._reopening = asyncio.create_task(self._open_formed())
 
     async def _open_formed(self) -> None:
         try:
             await self.open()
         except Exception as error:  # noqa: BLE001  # no caller could handle it
-            self._reopening = None
+            self._reopening = self.routine = None
             self.failed(error)
         else:
-            self._reopening = None
+            self._reopening = self.routine = None
 
     async def stop(self) -> None:
         """Flushes, writes the state, closes the folder's databases."""
         self._stopping = True
+        self.routine = Condition.STOPPING, "is stopping"
         for task in (self._reopening, self._upkeep):
             if task is not None:
                 task.cancel()
@@ -372,11 +378,14 @@ class Keeper:
             await how()
             self.reopened += 1
             self._tell()
-            log.warning("the data folder was reopened", index=self._applied_index())
+            say = log.warning if self.routine is None else log.info
+            say("the data folder was reopened", index=self._applied_index())
         except Exception as error:  # noqa: BLE001  # any error is logged and ends the node
             self._end(error)
         finally:
             self._reopening = None
+            if not self._stopping:
+                self.routine = None
 
     def _tell(self) -> None:
         """Tells the other nodes at once whether this node takes part."""
@@ -412,6 +421,7 @@ class Keeper:
                 self.folder_gone = False
                 return
             except StorageFailed as error:
+                self.routine = None
                 self.folder_gone = isinstance(error, FolderGone)
                 if self.folder_gone and self.membership is None:
                     raise
@@ -458,6 +468,7 @@ class Keeper:
         if self.core is not None and index <= self.core.raft.applied_index:
             self.membership.receiver.dismiss()
         else:
+            self.routine = Condition.RECEIVING, "is installing the state that it was given"
             self._open_again(self._swap)
 
     def _forget_damage(self) -> None:

@@ -8,20 +8,22 @@ import structlog
 
 from taskq.condition import Condition
 from taskq.quorum import COUNTED, OUTSIDE, majority, missing, voters
-from taskq.results import ClusterStatus, MemberView
+from taskq.results import ClusterStatus, MemberRole, MemberView
 
 log = structlog.get_logger(__name__)
 
 # Elections and the founding of a cluster take less. Seconds.
 WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0
-# A node that has just started may wait this long for members of version 0.2.0: they dial it only by
-# its name, and a name server may still give its former address.
-FOUND_AFTER_SECS = 60.0
+# A node that has just started may wait this long for the other founders, or for members of version
+# 0.2.0: they dial it only by its name, and a name server may still give its former address.
+START_SECS = 60.0
 # A longer time between two looks was spent otherwise, as on reading the log at the start.
 LOOK_SECS_MAX = 1.0
 # This node may be the one that is cut off, while the others serve.
 REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
+_FOUNDING = "waiting for the other nodes, to found or join the cluster"
+_NOT_FOUND = "waiting for members to connect to this node: its name may still have an old address"
 
 
 class LeaderWatch:
@@ -34,7 +36,8 @@ class LeaderWatch:
         self._said_at: float | None = None
         self._looked_at = now
         self._is_new = True  # it has not known a leader yet
-        self._waits = False  # it has logged that it waits to be found
+        self._waits: set[str] = set()  # what it has logged that it waits for
+        self._waited_at = now - WARN_AFTER_SECS
 
     def look(self, leader: str, now: float) -> None:
         """Twice a second. `leader`: empty if none is known. `now`: loop time."""
@@ -54,8 +57,10 @@ class LeaderWatch:
         status = self._status()
         members = [MemberView(*one) for one in status.members]
         if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
-            return  # not a member: it hears no leader, and has logged that it is none
-        if self._waits_to_be_found(members, now):
+            # Not a member: it hears no leader, and has logged that it is none.
+            self._since, self._said_at = now, None
+            return
+        if self._is_starting(members, now):
             return
         gone = missing(members) or "none: an election is in progress"
         if self._said_at is not None and gone == self._missing and now - self._said_at < AGAIN_SECS:
@@ -71,16 +76,19 @@ class LeaderWatch:
             **({"remedy": REMEDY} if counted < majority(members) else {}),
         )
 
-    def _waits_to_be_found(self, members: list[MemberView], now: float) -> bool:
-        """Whether the others run and may well serve, but have not yet connected to this node."""
-        one_way = [one.node_id for one in members if one.condition == Condition.ONE_WAY]
-        if not (one_way and self._is_new and now - self._since < FOUND_AFTER_SECS):
+    def _is_starting(self, members: list[MemberView], now: float) -> bool:
+        """Whether the node waits for something that is usual at a start. That is logged once."""
+        if not self._is_new or now - self._since >= START_SECS:
             return False
-        if not self._waits:
-            self._waits = True
-            log.info(
-                "waiting for members to connect to this node: its name may still have an old"
-                " address",
-                members=", ".join(one_way),
-            )
-        return True
+        one_way = [one.node_id for one in members if one.condition == Condition.ONE_WAY]
+        if any(one.role == MemberRole.FOUNDING for one in members):
+            self._wait(_FOUNDING, missing(members), now)
+        elif one_way:
+            self._wait(_NOT_FOUND, ", ".join(one_way), now)
+        return now - self._waited_at < WARN_AFTER_SECS  # an election may follow
+
+    def _wait(self, text: str, members: str, now: float) -> None:
+        self._waited_at = now
+        if text not in self._waits:
+            self._waits.add(text)
+            log.info(text, members=members)

@@ -34,6 +34,15 @@ RESTART_MS = 60_000
 # to follow a corrected clock within a minute.
 HOLD_MS = 30_000
 
+_JUMP = (
+    "the members' clocks are far ahead of the cluster's wall time. Tasks scheduled for a date wait"
+    " until the clocks have been stable for a while. Check the clocks"
+)
+_GAP = (
+    "by the members' clocks, the last entry of the log is old. Tasks scheduled for a date wait"
+    " until the clocks have been stable for a while"
+)
+
 log = structlog.get_logger(__name__)
 
 
@@ -44,6 +53,8 @@ class Jump:
 
     by_ms: float
     held_ms: float = 0.0
+    # It was there at the election: perhaps no node has counted the time since the last entry.
+    is_gap: bool = False
 
 
 class ClusterClock:
@@ -65,6 +76,7 @@ class ClusterClock:
         self._passed_ms = 0.0
         # Whether a new leader has yet to compare it.
         self._new = False
+        self._compared = False  # whether it has compared it since its election
         # The newest applied entry: its cluster time, and when it was applied here, in seconds.
         self._applied = (-1, 0.0)
         # Clocks that are not believed yet.
@@ -116,6 +128,7 @@ class ClusterClock:
         self._elapsed = max(self._elapsed, float(elapsed_ms))
         self._wall_ms = self._latest_ms = float(wall_ms)
         self._leads = self._new = True
+        self._compared = False
         self.jump = None
         self._follow(0.0)
 
@@ -150,6 +163,7 @@ class ClusterClock:
         at_once_ms = self._at_once_ms(counted)
         now = self._wall_ms + self._passed_ms
         self._passed_ms, self._new = 0.0, False
+        is_first, self._compared = not self._compared, True
         ahead = reached - now
         if ahead < -NEAR_MS:
             self._go_back(reached, -ahead)
@@ -159,7 +173,7 @@ class ClusterClock:
             self._wall_ms = max(self._wall_ms, min(now, reached))
         else:
             self._wall_ms = now
-            self._hold(ahead, counted)
+            self._hold(ahead, counted, is_first)
         self._latest_ms = max(self._latest_ms, self._wall_ms)
 
     def _go_back(self, reached: float, by_ms: float) -> None:
@@ -181,24 +195,20 @@ class ClusterClock:
                 by_secs=by_secs,
             )
 
-    def _hold(self, ahead: float, counted: float) -> None:
+    def _hold(self, ahead: float, counted: float, is_first: bool) -> None:
         """The clocks show much more than the log's wall time: follows them when they have run
         evenly for long enough."""
         if self.jump is None or abs(ahead - self.jump.by_ms) > NEAR_MS:
-            self.jump = Jump(ahead)
-            log.warning(
-                "the members' clocks are far ahead of the cluster's wall time: either the clocks"
-                " jumped, or all nodes were down. Tasks scheduled for a date wait until the clocks"
-                " have been stable for a while. Check the clocks",
-                ahead_secs=round(ahead / 1000),
-                wait_secs=HOLD_MS // 1000,
-            )
+            self.jump = Jump(ahead, is_gap=is_first)
+            say, text = (log.info, _GAP) if is_first else (log.warning, _JUMP)
+            say(text, ahead_secs=round(ahead / 1000), wait_secs=HOLD_MS // 1000)
             return
         self.jump.held_ms += counted
         if self.jump.held_ms >= HOLD_MS:
+            say = log.info if self.jump.is_gap else log.warning
             self.jump = None
             self._wall_ms += ahead
-            log.warning(
+            say(
                 "the clocks are stable: the cluster's wall time follows them again",
                 ahead_secs=round(ahead / 1000),
             )

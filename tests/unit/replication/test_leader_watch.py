@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
 from structlog.testing import capture_logs
 
 from cluster.replication.leader_watch import (
     AGAIN_SECS,
-    FOUND_AFTER_SECS,
+    START_SECS,
     WARN_AFTER_SECS,
     LeaderWatch,
 )
@@ -89,13 +92,22 @@ def test_the_time_before_the_first_look_does_not_count() -> None:
     assert cluster.look(WARN_AFTER_SECS - 1.5) == []
 
 
-def test_a_new_process_waits_quietly_for_members_that_have_its_old_address() -> None:
+@pytest.mark.parametrize("seen", [{"condition": Condition.ONE_WAY}, {"role": MemberRole.FOUNDING}])
+def test_a_new_process_waits_quietly_for_founders_and_to_be_found(seen: dict[str, Any]) -> None:
     cluster = Cluster()
-    cluster.members[1] = cluster.members[1]._replace(condition=Condition.ONE_WAY.value)
+    cluster.members[1] = cluster.members[1]._replace(**seen)
     with capture_logs() as said:
-        cluster.look_on(FOUND_AFTER_SECS - 0.5)
+        cluster.look_on(START_SECS - 0.5)
         assert [line["log_level"] for line in said] == ["info"]
         cluster.look_on(0.5)
         assert [line["log_level"] for line in said] == ["info", "error"]
     cluster.look(1.0, leader="n3")
-    assert cluster.look(WARN_AFTER_SECS) == ["n2 cannot be reached"]
+    assert len(cluster.look(WARN_AFTER_SECS)) == 1
+
+
+def test_the_time_before_a_node_is_added_does_not_count() -> None:
+    cluster = Cluster()
+    cluster.members[0] = view("n1", MemberRole.LEARNER)
+    assert cluster.look(10 * WARN_AFTER_SECS) == []
+    cluster.members[0] = view("n1", MemberRole.FOLLOWER)
+    assert cluster.look(1.0) == cluster.look(1.0, leader="n3") == []

@@ -7,6 +7,7 @@ from math import inf
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from cluster.replication.raft.clock import HOLD_MS, NEAR_MS, ROUND_MAX_MS, ClusterClock
 
@@ -304,3 +305,15 @@ def test_even_a_broken_monotonic_clock_cannot_move_time_back(steps: list[float])
         clock.advance()
         assert elapsed <= clock.elapsed_ms <= elapsed + ROUND_MAX_MS
         assert clock.wall_ms >= wall
+
+
+def test_an_old_log_is_no_warning_but_a_jump_under_a_leader_is() -> None:
+    machine = Machine()
+    with capture_logs() as said:
+        clock = led(machine, wall_ms=int(START - 3600) * 1000)
+        for _ in range(HOLD_MS // ROUND_MAX_MS + 1):
+            machine.passes(ROUND_MAX_MS / 1000)
+            clock.advance()
+        machine.wall += 3600
+        clock.advance()
+    assert [line["log_level"] for line in said] == ["info", "info", "warning"]
