@@ -191,6 +191,11 @@ class Replica:
         return self._keeper.fatal
 
     @property
+    def routine(self) -> tuple[str, str] | None:
+        """Why the folder is closed, if nothing has failed: a code and words."""
+        return self._keeper.routine
+
+    @property
     def reopened(self) -> int:
         """How often the folder was opened again."""
         return self._keeper.reopened
@@ -255,7 +260,9 @@ class Replica:
         if core is not None and not core.driver.stopped and core.raft.applies:
             return self.removed()
         text = "the node's disk failed and its data folder is being reopened"
-        if self._keeper.folder_gone:
+        if self.routine is not None:
+            text = f"the node {self.routine[1]}"
+        elif self._keeper.folder_gone:
             text = "the node's data folder is missing: it was deleted, moved or unmounted"
         if core is None and self._membership is not None and not self._membership.formed:
             text = self._membership.obstacle

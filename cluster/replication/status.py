@@ -107,7 +107,9 @@ def _own_condition(
     """What is wrong with this node: a code, and words if the code alone does not tell it."""
     if core is None or core.driver.stopped or not core.raft.applies:
         obstacle = "" if membership is None else membership.obstacle
-        return (Outside.FOUNDING, obstacle) if obstacle else (Condition.DISK_FAILED, "")
+        if obstacle:
+            return Outside.FOUNDING, obstacle
+        return replica.routine or (Condition.DISK_FAILED, "")
     condition, words = ("", "") if membership is None else membership.outside
     if condition:
         return condition, words
@@ -248,6 +250,8 @@ def _other(
             condition, words = told.condition, told.words
         if condition == Condition.DISK_FAILED:
             role = MemberRole.UNREACHABLE
+        elif condition == Outside.FOUNDING and not replica.leader:
+            role = MemberRole.FOUNDING
         elif node_id != replica.leader and condition in _VOTELESS:
             role = MemberRole.NON_VOTING
     if role == MemberRole.FOLLOWER and node_id == replica.leader:

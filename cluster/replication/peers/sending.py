@@ -87,7 +87,7 @@ class SendingLink(asyncio.Protocol):
         """Sends the Hello."""
         # uvloop's transports are no subclasses of asyncio's.
         self._transport = cast("asyncio.Transport", transport)
-        self.near_end = transport.get_extra_info("sockname")[:2]
+        self.near_end = (transport.get_extra_info("sockname") or self.near_end)[:2]
         self.far_end = (transport.get_extra_info("peername") or self.far_end)[:2]
         self._transport.write(self._dialling.hello())
 
