@@ -6,7 +6,6 @@ interrupted run can be repeated, and two runs with the same count may overlap.
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import time
 from collections.abc import Sequence
@@ -19,14 +18,12 @@ from taskq.cli.command import Command, Failure, pass_client, warn
 from taskq.cli.members.changing import AGAIN_SECS, LEADERLESS_SECS, Teller, insist
 from taskq.cli.members.members import advice, timeout_option
 from taskq.cli.members.resize_plan import Plan, name_of, nodes_of, plan
-from taskq.cli.members.survey import ANSWER_SECS, survey
+from taskq.cli.members.survey import ask_each, survey
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import list_text
 from taskq.client import Client
-from taskq.client.network.address import parse_address
-from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
-from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, TaskqError, Unavailable
+from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, Unavailable
 from taskq.quorum import missing, relied_on, voters
 from taskq.results import ClusterStatus, MemberChange
 from taskq.text.duration import duration_text
@@ -201,7 +198,7 @@ class _Resizing:
                     status: ClusterStatus = self.client.call(GetCluster())
                     return status
                 known = survey(self.client, self.client.call(GetCluster(stale=True))).status
-                reason = f"there is no leader ({missing(nodes_of(known)) or 'election under way'})"
+                reason = _why_leaderless(known)
             except (*_NO_ANSWER, PermissionDenied) as failed:
                 error, reason = failed, f"the cluster does not answer ({failed})"
             if self.only_remove and self._nothing_to_lose(known):
@@ -228,20 +225,21 @@ def _resolves(address: str) -> bool:
 
 def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
     """Which of the new nodes do not run yet, in words. They are asked at addresses like that of the
-    leader. If that does not work for the leader, as from outside Kubernetes, none counts as absent.
-    Raises Failure if one has the data of another cluster."""
-    leader = status.leader
-    like = next(one.address for one in nodes_of(status) if one.node_id == leader)
-    if not like.startswith(f"{leader}."):
+    leader. If no node can be asked, as from outside Kubernetes, none counts as absent. Raises
+    Failure if one has the data of another cluster."""
+    addresses = {one.node_id: one.address for one in voters(nodes_of(status)) if one.address}
+    like = addresses.get(status.leader, "")
+    if not like.startswith(f"{status.leader}."):
         return ""
-    addresses = [one + like.removeprefix(leader) for one in new]
-    own, *answers = ask_each(client, [like, *addresses])
-    if own is None and not any(answers):
+    addresses |= {one: one + like.removeprefix(status.leader) for one in new}
+    answers = dict(zip(addresses, ask_each(client, [*addresses.values()]), strict=True))
+    if not any(answers.values()):
         return ""
     absent = []
-    for node_id, answer in zip(new, answers, strict=True):
-        if answer is None or answer.node_id != node_id or not answer.cluster_id:
-            absent.append(node_id)
+    for node_id in new:
+        answer = answers[node_id]
+        if answer is None or not answer.cluster_id or _address_in(answer) != addresses[node_id]:
+            absent.append(node_id)  # a cached name may lead to some other pod
         elif answer.cluster_id != status.cluster_id:
             raise Failure(
                 f"{node_id} cannot be added: it has the data of another cluster,"
@@ -251,20 +249,16 @@ def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
     return f"no node of this cluster runs yet as {list_text(absent)}" if absent else ""
 
 
-def ask_each(client: Client, addresses: Sequence[str]) -> list[ClusterStatus | None]:
-    """What the node at each address says; None if it does not answer."""
+def _address_in(answer: ClusterStatus) -> str:
+    """The address for clients of the node that answered."""
+    return next((one.address for one in nodes_of(answer) if one.node_id == answer.node_id), "")
 
-    async def ask(address: str) -> ClusterStatus | None:
-        near = client.core.channel.to_node(parse_address(address), ANSWER_SECS)
-        try:
-            status: ClusterStatus = await near.send(GetCluster(stale=True))
-        except TaskqError:
-            return None
-        finally:
-            await near.close()
-        return status
 
-    async def ask_all() -> list[ClusterStatus | None]:
-        return await asyncio.gather(*map(ask, addresses))
-
-    return loop_thread().run(ask_all())
+def _why_leaderless(known: ClusterStatus) -> str:
+    gone = missing(nodes_of(known))
+    if known.cluster_id:
+        return f"there is no leader ({gone or 'an election is under way'})"
+    return (
+        "the cluster is not founded yet, which needs all nodes in raft.peers. If that list has"
+        " changed since the pods started, delete the pods"
+    )

@@ -96,6 +96,17 @@ def ask_all(client: Client, first: ClusterStatus) -> Answers:
     return loop_thread().run(_ask_all(client.core.channel, first))
 
 
+def ask_each(client: Client, addresses: Iterable[str]) -> list[ClusterStatus | None]:
+    """The answer of the node at each address; None if it did not answer."""
+
+    async def ask() -> list[ClusterStatus | None]:
+        channel = client.core.channel
+        asked = (_ask(channel, parse_address(one), ANSWER_SECS) for one in addresses)
+        return await asyncio.gather(*asked)
+
+    return loop_thread().run(ask())
+
+
 async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
     asked: Answers = {}
     wanted = {*channel.addresses, *_addresses(MemberView(*one).address for one in first.members)}

@@ -4,10 +4,14 @@ that leave; what is refused; and what becomes of a node that was removed."""
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
+import signal
+from contextlib import suppress
 from pathlib import Path
 
+import httpx
 import pytest
 
 from chaos.history import History
@@ -18,8 +22,8 @@ from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
 from chaos.live.verdict import judged
 from taskq import AsyncClient
-from taskq.commands import AddMember, GetStats
-from taskq.errors import NotFound, RequestRefused, Unavailable
+from taskq.commands import AddMember, GetStats, RemoveMember, TransferLeadership
+from taskq.errors import NotFound, OutcomeUnknown, RequestRefused, Unavailable
 from taskq.results import MemberRole, MemberView
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
@@ -220,3 +224,49 @@ async def _superseded(cluster: LiveCluster, name: str, member: str) -> None:
             return
         await asyncio.sleep(0.02)
     raise AssertionError(f"{name} says {view}")
+
+
+async def test_no_request_fails_at_a_node_that_is_removed_with_a_grace(tmp_path: Path) -> None:
+    """Before that: a member whose stop is announced cannot be spared."""
+    with LiveCluster(tmp_path) as cluster:
+        cluster.nodes["n3"] = node = cluster.make(
+            "n3", {"api.enable_rest": True, "api.rest_port": 0}
+        )
+        cluster.start()
+        await cluster.whole()
+        await cluster.ask("n1", TransferLeadership("n1"))
+        monitoring = f"http://{cluster.nodes['n1'].addresses()['monitoring']}"
+        async with httpx.AsyncClient(trust_env=False, timeout=20) as web:
+
+            async def until(page: str, words: str) -> None:
+                while words not in (await web.get(page)).text:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+
+            async def submit() -> int:
+                """The local port of the connection."""
+                url = f"http://{node.addresses()['rest']}/v1/queues/q/tasks"
+                async with web.stream("POST", url, json={"name": "greet"}) as answer:
+                    port = answer.extensions["network_stream"].get_extra_info("client_addr")[1]
+                    assert answer.status_code == 201, await answer.aread()
+                    await answer.aread()
+                    return port
+
+            await until(f"{monitoring}/sparez", "ok")
+            os.kill(node.addresses()["pid"], signal.SIGURG)
+            await until(f"{monitoring}/sparez", "n3: is about to stop")
+            first = await submit()
+            await change(cluster, RemoveMember("n3", 8_000))
+            await until(f"http://{node.addresses()['monitoring']}/readyz", "was removed")
+            assert await submit() == first
+            await cluster.ask("n3", GetStats())
+            await until(f"http://{node.addresses()['monitoring']}/metrics", "tq_gateway_up 0")
+            await change(cluster, RemoveMember("n3"))
+            with pytest.raises(Unavailable, match="removed from the cluster"):
+                await _asked_for_ever(cluster, "n3")
+
+
+async def _asked_for_ever(cluster: LiveCluster, name: str) -> None:
+    while True:
+        with suppress(OutcomeUnknown):
+            await cluster.ask(name, GetStats())
+        await asyncio.sleep(0.05)

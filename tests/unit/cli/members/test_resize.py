@@ -53,9 +53,10 @@ class Cluster:
         return MemberChange(node_id, "done", None, [[one, f"{one}:1"] for one in self.roles])
 
     def status(self, node_id: str, cluster_id: str) -> ClusterStatus:
+        space = "other" if cluster_id == "of another namespace" else "ns"
         members = [
-            MemberView(one, f"{one}.q-peers.ns.svc:6379", role, 5, 5, 0, 0, None, None, "")
-            for one, role in sorted(self.roles.items())
+            MemberView(one, f"{one}.q-peers.{space}.svc:6379", role, 5, 5, 0, 0, None, None, "")
+            for one, role in sorted({node_id: "learner", **self.roles}.items())
         ]
         return ClusterStatus(node_id, self.leader, 1, 5, 5, cluster_id, 0, members)
 
@@ -140,13 +141,20 @@ def test_a_member_that_fails_meanwhile_stops_the_removals(cluster: Cluster, task
 
 def test_no_node_is_added_until_all_new_ones_run(cluster: Cluster, taskq: Any) -> None:
     cluster.has(UP)
-    del cluster.pods["q-2"]
+    cluster.pods["q-2"] = "of another namespace"  # where a cached name leads
     failed = taskq("cluster", "resize", "3", "--timeout", "1m")
     assert (failed.exit_code, cluster.steps) == (1, [])
     assert failed.stderr.splitlines()[0] == "waiting: no node of this cluster runs yet as q-2"
     cluster.after = lambda: time.monotonic() > 200 and cluster.pods.update({"q-2": "ours"})
     shown = taskq("cluster", "resize", "3")
     assert shown.stdout.startswith("Added q-1 and q-2. The members are q-0, q-1 and q-2.")
+
+
+def test_a_pod_that_stays_pending_is_named(cluster: Cluster, taskq: Any) -> None:
+    cluster.has(f"{UP} {UP} {UP}")
+    del cluster.pods["q-4"]
+    failed = taskq("cluster", "resize", "5", "--timeout", "1m")
+    assert "runs yet as q-4. Nothing was changed." in failed.stderr.splitlines()[-1]
 
 
 def test_from_outside_the_leader_alone_looks_for_new_nodes(cluster: Cluster, taskq: Any) -> None:
