@@ -236,7 +236,7 @@ class Gateway:
             while received := take_record(channel):
                 if isinstance(received, Beat):
                     if not watchdog.has_started:
-                        log.info("the gateway is ready", rest=self.rest, grpc=self.grpc)
+                        log.info("the gateway serves", rest=self.rest, grpc=self.grpc)
                     watchdog.beat()
                     self.waiting_count = received.waiting_count
                     self.refused_count = self._refused_before + received.refused_count

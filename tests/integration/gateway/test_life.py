@@ -81,7 +81,7 @@ def test_who_waits_when_the_node_stops_is_told_so(tmp_path: Path) -> None:
 
 def test_an_idle_gateway_has_no_connection_to_the_node(tmp_path: Path) -> None:
     with serving(tmp_path, REST) as node:
-        until(lambda: any("the gateway is ready" in line for line in node.log()), "it serves")
+        until(lambda: any("the gateway serves" in line for line in node.log()), "it serves")
         with httpx.Client() as client:
             page = client.get(f"http://{node.served['monitoring']}/metrics").text
         assert "\ntq_connections 0" in page or "\ntq_connections 0.0" in page
