@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import shlex
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -208,7 +209,9 @@ async def _start(config: Config, replica: Replica) -> None:
     try:
         await replica.start()
     except DataDamaged as error:
-        raise CannotStart(f"{error}. No data was changed; `taskq repair` shows more") from error
+        folder = shlex.quote(str(config.persistence.data_dir))
+        text = f"No data was changed; `taskq repair {folder} --dry-run` shows more"
+        raise CannotStart(f"{error}. {text}") from error
     except StorageError as error:
         raise CannotStart(f"{error} (persistence.data_dir)") from error
     except OtherVersionNeeded as error:

@@ -130,6 +130,7 @@ class Core:
             timings["on_members"] = others.on_members
             timings["unfit"] = lambda peer_id: unfit(peer_id, machine.level, builds)
             timings["announced"] = lambda peer_id: announced.get(peer_id, "")
+            timings["failure"] = others.links.failure
             timings["election_timeout_secs"] = others.group.election_timeout_secs
             timings["heartbeat_secs"] = others.group.heartbeat_secs
         self.consensus = Consensus(

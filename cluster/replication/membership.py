@@ -19,6 +19,7 @@ from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.links.links import Links
 from cluster.replication.links.note import Note, Outside, holds_data
 from cluster.replication.members import member_messages
+from cluster.replication.members.advice import add_command, first_usable
 from cluster.replication.members.departure import Departure
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.members.voters import Voters, founders
@@ -26,6 +27,7 @@ from cluster.replication.peer_trust import PeerTrust
 from cluster.replication.snapshots.accounted import AccountedIncoming
 from cluster.replication.snapshots.receiver import SnapshotReceiver
 from taskq.condition import Condition
+from taskq.results import MemberChange
 
 log = structlog.get_logger(__name__)
 
@@ -187,8 +189,23 @@ class Membership:
         core, own = self._core, self._group.node_id
         if core is None or not core.raft.journal.flag or core.raft.roster.is_member:
             return ""
-        address = self._group.members[own]
-        return f"no member yet: `taskq cluster add {own} {address}` makes it one"
+        return f"no member yet: {add_command(own, self._group.members[own])} makes it one"
+
+    @property
+    def waiting(self) -> dict[str, str]:
+        """Connected nodes that wait to be added: node id -> the address that it reports."""
+        links, taken = self.links, {*self.voters.members, *self.learners}
+        joining = {one for one, note in links.notes.items() if note.condition == Outside.JOINING}
+        return {one: at for one, at in links.announced.items() if one in joining - taken}
+
+    def with_addresses(self, change: MemberChange) -> MemberChange:
+        """Fills in addresses that the log lacks, such as that of a restored node."""
+        announced, given = self.links.announced, self._group.members
+        rows = [
+            [one, first_usable(address, announced.get(one, ""), given.get(one, ""))]
+            for one, address in change.members
+        ]
+        return change._replace(members=rows)
 
     @property
     def outside(self) -> tuple[str, str]:

@@ -370,7 +370,10 @@ class Replica:
         why_not = self.unavailable()
         if why_not is None and isinstance(change, AddMember):
             why_not = self.level.under_way()
-        return why_not or self._driver.change_members(change)
+        answer = why_not or self._driver.change_members(change)
+        if self._membership is not None and isinstance(answer, MemberChange):
+            return self._membership.with_addresses(answer)
+        return answer
 
     def cluster_time_ms(self) -> int:
         """The leader's cluster time now."""

@@ -13,6 +13,7 @@ from cluster.replication.core import Core
 from cluster.replication.feature_level import highest_common
 from cluster.replication.links.links import Links
 from cluster.replication.links.note import Note, Outside
+from cluster.replication.members.advice import waiting_text
 from cluster.replication.membership import Membership
 from cluster.replication.raft.progress import Progress, Stage
 from cluster.replication.raft.raft import CANDIDATE
@@ -217,6 +218,7 @@ def _own(
 ) -> MemberView:
     """This node, as it sees itself."""
     told = note(replica, core, membership)
+    waiting = membership.waiting if membership is not None and replica.is_leader() else {}
     return MemberView(
         node_id=replica.node_id,
         address=address,
@@ -227,7 +229,7 @@ def _own(
         heard_ms_ago=0,
         free_bytes=told.free_bytes,
         log_bytes=told.log_bytes,
-        state=told.words or _words(told.condition, replica.node_id),
+        state=told.words or _words(told.condition, replica.node_id) or waiting_text(waiting),
         version=told.version,
         level_min=told.level_min,
         level_max=told.level_max,

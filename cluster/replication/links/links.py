@@ -178,6 +178,11 @@ class Links:
         """Why this node cannot reach a peer, or None."""
         return self._network.obstacle(peer_id)
 
+    def failure(self, peer_id: str) -> str:
+        """The same in words, or empty."""
+        obstacle = self.obstacle(peer_id)
+        return "" if obstacle is None else obstacle.text
+
     # --- called by the network --------------------------------------------------------------------
 
     def _received(self, peer_id: str, message: bytes) -> None:

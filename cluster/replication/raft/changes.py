@@ -18,6 +18,7 @@ from functools import partial
 
 import structlog
 
+from cluster.replication.members.advice import add_command, unreached_text
 from cluster.replication.members.founding_record import MEMBER_COUNT_MAX
 from cluster.replication.members.voters import Voter
 from cluster.replication.peers.names import parse_address
@@ -57,6 +58,7 @@ class Changes:
     `unfit(node_id)`: why the version that a node runs cannot be a member's. Empty if it can, None
     if the node was not heard from.
     `announced(node_id)`: the address of the Raft port that the node tells; empty if it told none.
+    `failure(node_id)`: why the last connection to the node failed; empty if that is not known.
     """
 
     def __init__(
@@ -66,12 +68,14 @@ class Changes:
         on_learner: Callable[[], None],
         unfit: Callable[[str], str | None],
         announced: Callable[[str], str],
+        failure: Callable[[str], str] = lambda node_id: "",
     ) -> None:
         self._raft = raft
         self._transfer = transfer
         self._on_learner = on_learner
         self._unfit = unfit
         self._announced = announced
+        self._failure = failure
         self.learner: Learner | None = None
         # Removed nodes that are still served -> the end of their grace (`members/departure.py`).
         self.graces: dict[str, float] = {}
@@ -190,15 +194,9 @@ class Changes:
 
     def _unreached(self, learner: Learner) -> Refusal:
         """The command line knows this refusal by its words (`taskq/cli/members/changing.py`)."""
-        node_id, announced = learner.node_id, self._announced(learner.node_id)
-        text = f"{node_id} cannot be reached at {learner.address}: nothing was changed. "
-        if announced and announced != learner.address:
-            text += f"It is running, and reports that its Raft port is at {announced}"
-        else:
-            text += (
-                "Check that it is running, with its own id, members of this cluster in raft.peers,"
-                " and the same raft.secret or certificates. See the leader's log for details"
-            )
+        node_id, address = learner.node_id, learner.address
+        hint = unreached_text(address, self._announced(node_id), self._failure(node_id))
+        text = f"{node_id} cannot be reached at {address}: nothing was changed. {hint}"
         return refuse(ErrorCode.WRONG_STATE, text)
 
     def _out_of_reach(self, learner: Learner, now: float) -> bool:
@@ -235,8 +233,9 @@ class Changes:
                 learner.unreached_since = now
             elif now - learner.unreached_since > 2 * REACH_SECS:  # no client asks any more
                 log.warning(
-                    "a node was not added. Start it and repeat `taskq cluster add`",
+                    "a node was not added. Start it and repeat the command",
                     member=node_id,
+                    command=add_command(node_id, learner.address),
                     reason=learner.unfit or "it cannot be reached",
                 )
                 self._learn(None)

@@ -62,7 +62,7 @@ class Consensus:
     `now()`: loop time.
     `on_lagging(peer_id)`: a follower needs a snapshot.
     `on_members()`: the members or the node to be added changed, or the newest set was committed.
-    `unfit(peer_id)`, `announced(peer_id)`: see `Changes`.
+    `unfit(peer_id)`, `announced(peer_id)`, `failure(peer_id)`: see `Changes`.
     """
 
     def __init__(
@@ -82,6 +82,7 @@ class Consensus:
         on_members: Callable[[], None] = lambda: None,
         unfit: Callable[[str], str | None] = lambda peer_id: "",
         announced: Callable[[str], str] = lambda peer_id: "",
+        failure: Callable[[str], str] = lambda peer_id: "",
     ) -> None:
         self.raft = raft
         self._clock = clock
@@ -101,7 +102,7 @@ class Consensus:
         self.on_leading_ended: Callable[[], None] = lambda: None
         self.on_term: Callable[[int], None] = lambda term: None
         self.transfer = Transfer(raft, self.outbox, election_timeout_secs)
-        self.changes = Changes(raft, self.transfer, on_members, unfit, announced)
+        self.changes = Changes(raft, self.transfer, on_members, unfit, announced, failure)
         self._on_members = on_members
         self._told = (0, False)  # the number of the newest set, and whether it was applied
 

@@ -23,7 +23,7 @@ from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
 from taskq.commands import GetCluster, TransferLeadership
 from taskq.compiled.choice import COMMAND, PURE
-from taskq.condition import Condition
+from taskq.condition import WAITING, Condition
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
 from taskq.quorum import (
     COUNTED,
@@ -266,6 +266,11 @@ def drawn(
             spare=("log", "log size", "address", "free", "applied", "version"),
         ),
         said,
+        *(
+            f"{one.state[:1].upper()}{one.state[1:]}."
+            for one in members
+            if one.state.startswith(WAITING)
+        ),
         *([_RECOVERING] if said.endswith(REMEDY) else []),
         *(
             _no_vote(one)
@@ -290,7 +295,7 @@ def _row(member: MemberView) -> tuple[Any, ...]:
         _known(member.heard_ms_ago, lambda ms: f"{duration_text(ms / 1000)} ago"),
         _known(member.free_bytes, size_text),
         _known(member.log_bytes, size_text),
-        member.state,
+        "" if member.state.startswith(WAITING) else member.state,
     )
 
 

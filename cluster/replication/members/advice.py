@@ -1,0 +1,48 @@
+"""What operators are told about adding nodes, with addresses that they can use. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from taskq.condition import WAITING
+
+# A node reports these if it listens on all addresses and was given none to advertise.
+_EVERYWHERE = ("", "0.0.0.0", "[::]")
+# As many commands as one line of `taskq cluster status` can show.
+_COMMAND_COUNT_MAX = 4
+
+
+def first_usable(*addresses: str) -> str:
+    """The first address that another machine can connect to; empty if there is none."""
+    return next((one for one in addresses if one.rpartition(":")[0] not in _EVERYWHERE), "")
+
+
+def add_command(node_id: str, address: str) -> str:
+    """The command that adds a node, in backticks. `address`: what the node reports."""
+    address = first_usable(address) or f"HOST:{address.rpartition(':')[2] or 'PORT'}"
+    return f"`taskq cluster add {node_id} {address}`"
+
+
+def waiting_text(waiting: Mapping[str, str]) -> str:
+    """For the leader's status. `waiting`: id -> address of nodes that run and are no members."""
+    commands = [add_command(*one) for one in sorted(waiting.items())]
+    more = ["..."] if len(commands) > _COMMAND_COUNT_MAX else []
+    listed = ", ".join([*commands[:_COMMAND_COUNT_MAX], *more])
+    return f"{WAITING}{listed}" if commands else ""
+
+
+def unreached_text(address: str, announced: str, failure: str) -> str:
+    """What to check if a node was not found at `address`. `announced`: the address that it reports,
+    if it has connected. `failure`: why the last connection to it failed, if that is known."""
+    if first_usable(announced) not in ("", address):
+        return f"It is running, and reports that its Raft port is at {announced}"
+    if " belongs to cluster " in failure:  # `peers/handshake.py`
+        return (
+            f"{failure}. If that is the cluster from before a restore or recovery, stop all of its"
+            " nodes, empty their data folders, and then start them again"
+        )
+    return (
+        "Check that it is running, with its own id, members of this cluster in raft.peers, and the"
+        " same raft.secret or certificates. "
+        + (f"The last attempt: {failure}" if failure else "See the leader's log for details")
+    )
