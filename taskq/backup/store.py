@@ -27,9 +27,9 @@ class StoreError(TaskqError):
         self.code = code
 
     @property
-    def is_refusal(self) -> bool:
-        """Whether the server answered."""
-        return self.code not in ("", BROKEN)
+    def is_fatal(self) -> bool:
+        """Whether the store is missing or cannot be reached, as opposed to one refused request."""
+        return self.code in ("", BROKEN, "NoSuchBucket")
 
 
 class Sink(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from typing import Any
 
-from taskq.backup.s3.service import Service
+from taskq.backup.s3.service import NOT_S3, Service
 from taskq.backup.store import BROKEN, StoreError
 
 # The download fails after so many connections in a row that brought no byte.
@@ -61,7 +61,7 @@ class Download(io.RawIOBase):
             answer = self._service.call("get_object", Key=self._key, Range=f"bytes={span}")
         self._body = answer["Body"]
         if "ContentLength" not in answer:
-            raise self._error("the answer is not that of an S3 server. Check AWS_ENDPOINT_URL")
+            raise self._error(NOT_S3)
         if self._position and "ContentRange" not in answer:
             raise self._error("the server cannot send a part of an object")
         return answer

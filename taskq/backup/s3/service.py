@@ -16,6 +16,8 @@ CONNECT_SECS = 10
 ATTEMPTS = 6
 # The time-out of a request that cleans up: the user may be waiting after Ctrl-C. Seconds.
 HASTY_SECS = 5
+DENIED = ("AccessDenied", "403")
+NOT_S3 = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
 
 _CREDENTIALS = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 _REGION = "Set AWS_REGION to the region of the bucket"
@@ -39,13 +41,12 @@ _REQUESTS = {
     "create_multipart_upload": ("write", "s3:PutObject"),
     "delete_object": ("delete", "s3:DeleteObject"),
     "get_object": ("read", "s3:GetObject"),
-    "head_object": ("read", "s3:GetObject"),
+    "head_object": ("access", "s3:GetObject"),
     "list_multipart_uploads": ("list the unfinished uploads in", "s3:ListBucketMultipartUploads"),
     "list_objects_v2": ("list", "s3:ListBucket"),
     "list_parts": ("list the parts of", "s3:ListMultipartUploadParts"),
     "upload_part": ("write", "s3:PutObject"),
 }
-DENIED = ("AccessDenied", "403")
 
 
 class Service:
@@ -100,8 +101,7 @@ class Service:
             text = f"{str(details.get('Message') or 'request refused').rstrip('.')} ({code})"
             raise StoreError(f"{failed}: {text}. {advice}".rstrip(". "), code) from error
         except ResponseParserError as error:
-            text = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
-            raise StoreError(f"{failed}: {text}") from error
+            raise StoreError(f"{failed}: {NOT_S3}") from error
         except (BotoCoreError, HTTPError, OSError, ValueError) as error:
             text, code = _without_answer(error)
             raise StoreError(f"{failed}: {text}", code) from error

@@ -9,7 +9,7 @@ import io
 from typing import Any
 
 from taskq.backup.file_format import END_SIZE
-from taskq.backup.s3.service import DENIED, Service
+from taskq.backup.s3.service import DENIED, NOT_S3, Service
 from taskq.backup.store import StoreError, name_taken
 from taskq.limits import MIB
 
@@ -45,7 +45,9 @@ class Upload:
         self._parts: list[dict[str, Any]] = []
         self._committed = False
         self._refuse_existing()
-        self._id = service.call("create_multipart_upload", Key=key)["UploadId"]
+        self._id = service.call("create_multipart_upload", Key=key).get("UploadId")
+        if not self._id:
+            raise StoreError(f"cannot write {service.url(key)}: {NOT_S3}")
 
     def expect(self, size: int) -> None:
         self._expected = size

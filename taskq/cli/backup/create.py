@@ -130,7 +130,7 @@ def _remove_abandoned(target: Location) -> str:
     try:
         target.store.remove_abandoned(wanted)
     except (StoreError, PermissionError) as error:
-        if isinstance(error, StoreError) and not error.is_refusal:
+        if isinstance(error, StoreError) and error.is_fatal:
             raise
         return f"unfinished backups were not removed. {sentence(error)}"
     return ""

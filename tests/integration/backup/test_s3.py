@@ -146,9 +146,8 @@ def test_a_killed_command_leaves_no_backup_and_its_parts_are_removed_later(
     assert uploads(s3, "killed/") == []
 
 
-@pytest.mark.parametrize(
-    "number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.thorough)]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_stopped_command_leaves_nothing(shell, server, s3, number):
     with half_way(shell, server, "create", f"s3://{BUCKET}/stopped/", "--stale") as (command, _):
         command.send_signal(number)
@@ -171,6 +170,11 @@ def test_errors_say_what_to_do(s3, monkeypatch, variables, url, advice):
     store, name = locate(url)
     with pytest.raises(Exception, match=advice):
         store.open(name)
+
+
+@pytest.mark.thorough
+def test_a_misspelt_bucket_is_not_created(shell):
+    assert "NoSuchBucket" in shell.run("backup", "create", "s3://missing/p/", code=1).stderr
 
 
 @pytest.mark.thorough

@@ -159,6 +159,12 @@ def test_a_name_that_was_taken_meanwhile_is_not_overwritten(store, server):
     assert server.requests[-1].method == "DELETE"
 
 
+def test_a_server_that_is_something_else(store, server):
+    server.answers = [answer(status=404), answer("<html/>")]
+    with pytest.raises(StoreError, match="not that of an S3 server"):
+        write(store, CONTENT)
+
+
 def piece(start, stop, etag="1"):
     headers = {"content_range": f"bytes {start}-99/100"} if start else {}
     headers |= {"etag": etag, "content_length": 100 - start}
