@@ -118,6 +118,7 @@ def test_from_a_cluster_to_a_prefix_and_to_a_new_folder(shell, s3):
     assert "already exists" in shell.run("backup", "create", second["file"], code=1).stderr
 
 
+@pytest.mark.thorough
 def test_a_broken_download_continues(shell, server):
     url = f"s3://{BUCKET}/broken/a"
     made = shell.json("backup", "create", url)
