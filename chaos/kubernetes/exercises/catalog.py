@@ -16,6 +16,9 @@ OUT_OF_SERVICE = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
 
 # Parts of warnings that are true in every exercise. The load lets leases end on purpose.
 ALWAYS_EXPECTED = ("a worker lost its lease", "runs pure Python")
+ABSENT = ("a member is still unreachable",)
+EMPTY = ("the data folder is empty", "a member lost its log")
+JOINING = ("the data folder is empty", "this node is not a member yet")
 
 
 @dataclass(frozen=True)
@@ -214,26 +217,39 @@ EXERCISES = {
             "drains",
             "each machine is drained in turn; a second drain at the same time is refused",
             _drains,
+            ABSENT,
             machines=3,
         ),
-        Exercise("lost-volume", "the leader's claim and pod are deleted", _lost_volume),
-        Exercise("wrong-setting", "an invalid setting is rolled out, and undone", _wrong_setting),
+        Exercise("lost-volume", "the leader's claim and pod are deleted", _lost_volume, EMPTY),
+        Exercise(
+            "wrong-setting",
+            "an invalid setting is rolled out, and undone",
+            _wrong_setting,
+            (*ABSENT, "cannot start"),
+        ),
         Exercise(
             "new-certificates",
             "the certificate is renewed without a restart; then the leader's pod is deleted",
             _new_certificates,
         ),
-        Exercise("resize", "from 3 nodes to 5, the fifth leads, and back to 3", _resize),
+        Exercise(
+            "resize",
+            "from 3 nodes to 5, the fifth leads, and back to 3",
+            _resize,
+            (*JOINING, "this node was removed"),
+        ),
         Exercise(
             "dead-machine",
             "the leader's machine loses power; its pod starts elsewhere with an empty volume",
             _dead_machine,
+            (*ABSENT, *EMPTY),
             machines=3,
         ),
         Exercise(
             "restore",
             "the load stops, a backup is taken, the namespace is deleted, and the backup restored",
             _restore,
+            JOINING,
         ),
         UPGRADE,
     )

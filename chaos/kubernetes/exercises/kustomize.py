@@ -78,6 +78,8 @@ class Kustomize(Installation):
         growing, self.replicas = replicas > self.replicas, replicas
         if growing:
             self.apply()
+            ready = ("wait", "--for=condition=Ready", f"pod/{NAME}-0", WAIT)
+            lab.until(lambda: self.kubectl(*ready), "the first pod is ready")
         self.kubectl("exec", f"{NAME}-0", "--", "taskq", "cluster", "resize", str(replicas))
         if not growing:
             self.apply()

@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from chaos.history import History, Kill
@@ -121,12 +122,15 @@ class _Series:
         starts = [(one.started, one.ready) for one in scene.watch.started(began) if one.ready]
         # Containers that started while there was no service.
         during = [at for at, _ in starts if 0 < seen["gap_end"] - at < seen["gap"]]
-        alarms = scene.watch.alarms()
+        alarms, to_wall = scene.watch.alarms(), time.time() - time.monotonic()
         return {
             "took": round(ended - began, 1),
             "gap": round(seen["gap"], 3),
+            "gap_ended": f"{datetime.fromtimestamp(seen['gap_end'] + to_wall, UTC):%H:%M:%S.%f}"[
+                :-3
+            ],
             "ready": sorted(round(ready - started, 1) for started, ready in starts),
-            "service": round(seen["gap_end"] - min(during), 1) if during else None,
+            "service": round(seen["gap_end"] - min(during), 1) if len(during) > 1 else None,
             "tasks": seen["tasks"],
             "false_alarms": {
                 text: n for text, n in alarms.items() if exercise.is_false_alarm(text)
