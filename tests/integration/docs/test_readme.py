@@ -14,7 +14,7 @@ from tests.integration.docs.conftest import DOCS, ROOT, beside
 from tests.integration.docs.page import Reader
 
 README = (ROOT / "README.md").read_text("utf-8")
-PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md")), *sorted(ROOT.glob("deploy/k8s/*.md"))]
 
 
 def test_the_tour_works(reader: Callable[..., Reader]) -> None:
