@@ -399,6 +399,9 @@ class SimNetwork:
     def obstacle(self, _: str) -> None:
         """Secrets and certificates are not simulated."""
 
+    def expect_stop(self, _: str, stops: bool) -> None:
+        """Absences are not logged."""
+
     def _tell(self, callback: Callable[..., None], *arguments: Any) -> None:
         if self.stopped:
             return

@@ -20,6 +20,7 @@ from cluster.replication.links.note import Note, decode_note, encode_note
 from cluster.replication.peers.dialler import Obstacle
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.network import NOWHERE
+from taskq.condition import Condition
 from taskq.levels import Build
 
 log = structlog.get_logger(__name__)
@@ -253,6 +254,7 @@ class Links:
             log.warning("an invalid status message was ignored", peer=peer_id, error=str(error))
             return
         self.notes[peer_id] = note
+        self._network.expect_stop(peer_id, note.condition == Condition.STOPPING)
         self.builds[peer_id] = build = note.build
         if not self._believes(peer_id):
             return

@@ -17,6 +17,8 @@ log = structlog.get_logger(__name__)
 
 # A restart takes less. An election does not wait for it. Seconds.
 STAYS_AWAY_SECS = 5.0
+# A pod whose stop was announced is made anew, perhaps on another machine. Seconds.
+ANNOUNCED_AWAY_SECS = 60.0
 # The warning is repeated after this time, then after twice the time, and so on. Seconds.
 AGAIN_SECS = 60.0
 AGAIN_SECS_MAX = 3600.0
@@ -45,6 +47,7 @@ class Absences:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._away: dict[str, _Absence] = {}
+        self._stopping: set[str] = set()
         self._ended = False
 
     def lost(self, peer: str, way: Way, reason: str) -> None:
@@ -54,10 +57,16 @@ class Absences:
         absence = self._away.get(peer)
         if absence is None:
             now = self._clock()
-            absence = self._away[peer] = _Absence(now, reason, say_at=now + STAYS_AWAY_SECS)
+            secs = ANNOUNCED_AWAY_SECS if peer in self._stopping else STAYS_AWAY_SECS
+            self._stopping.discard(peer)
+            absence = self._away[peer] = _Absence(now, reason, say_at=now + secs)
             log.info("a member is unreachable", member=peer, reason=reason)
         absence.reason = reason
         absence.missing.add(way)
+
+    def expect(self, peer: str, stops: bool) -> None:
+        """A peer tells whether it is about to be stopped."""
+        (self._stopping.add if stops else self._stopping.discard)(peer)
 
     def explain(self, peer: str, reason: str) -> None:
         """Why a peer that is away cannot come back."""
@@ -95,6 +104,7 @@ class Absences:
     def forget(self, peer: str) -> None:
         """The node is not a peer any more."""
         self._away.pop(peer, None)
+        self._stopping.discard(peer)
 
     def end(self) -> None:
         """This node stops: it loses all connections, and does not log that."""

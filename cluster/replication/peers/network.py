@@ -286,6 +286,10 @@ class PeerNetwork:
         copy = self._listener.copy_of(peer_id)
         return Obstacle("twice", copy) if copy else None
 
+    def expect_stop(self, peer_id: str, stops: bool) -> None:
+        """Whether a peer is about to be stopped, so that its absence is no surprise."""
+        self._tally.absences.expect(peer_id, stops and peer_id in self._diallers)
+
     def _found(self, peer_id: str) -> tuple[bytes, str] | None:
         """The process that this node reached by dialling, and its address."""
         link, dialler = self._ready.get(peer_id), self._diallers.get(peer_id)

@@ -175,6 +175,10 @@ class TlsPort:
             self._note(CROWDED, handshake.address, "the oldest was closed to accept a new one")
         except TimeoutError:
             self._note(SLOW, handshake.address, f"not within {self._rules.secs:g} s")
+        except ConnectionError:
+            # No alarm: a client that dials several nodes at once keeps only the first to answer.
+            self._dropped(TLS_FAILED)
+            log.debug("a client hung up during its TLS handshake", address=handshake.address)
         except OSError as error:  # ssl.SSLError is one
             self._note(TLS_FAILED, handshake.address, reason_of(error))
         finally:

@@ -158,6 +158,24 @@ async def test_a_received_state_is_opened_when_the_disk_lets_it(tmp_path: Path) 
         assert group.replicas["n3"].fatal is None
 
 
+@pytest.mark.slow
+async def test_a_received_state_is_not_taken_for_a_disk_failure(tmp_path: Path) -> None:
+    async with members(tmp_path, **SHORT_LOG) as group:
+        await left_behind(group, "n3")
+        await group.start("n3")
+        node, said = group.replicas["n3"], []
+        opening = DataDirectory.open_member_stores
+
+        def ask(*arguments: Any, **named: Any) -> Any:
+            said.append((node.cluster_status().members[2].condition, str(node.unavailable())))
+            return opening(*arguments, **named)
+
+        with mock.patch.object(DataDirectory, "open_member_stores", ask):
+            await group.all_hold(1, 39)
+        assert said[0][0] == Condition.RECEIVING
+        assert "is installing the state" in said[0][1]
+
+
 async def test_a_stop_while_the_core_is_closed_to_be_opened_again(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)

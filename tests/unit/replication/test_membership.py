@@ -36,6 +36,9 @@ class Network:
     def set_peers(self, addresses: Any, *_: Any) -> None:
         self.dialled = addresses
 
+    def expect_stop(self, *_: Any) -> None:
+        pass
+
     def connected(self) -> set[str]:
         return set()
 

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from structlog.testing import capture_logs
 
-from cluster.replication.peers.absences import AGAIN_SECS, STAYS_AWAY_SECS, Absences, Way
+from cluster.replication.peers.absences import (
+    AGAIN_SECS,
+    ANNOUNCED_AWAY_SECS,
+    STAYS_AWAY_SECS,
+    Absences,
+    Way,
+)
 from cluster.replication.peers.tally import Tally
 
 
@@ -91,3 +97,11 @@ def test_absences_are_counted_and_everything_else_is_said_for_people() -> None:
         ("warning", secret),
         ("warning", "a connection between nodes was refused"),
     ]
+
+
+def test_an_announced_stop_may_take_longer_once() -> None:
+    diary = Diary()
+    diary.absences.expect("n2", True)
+    assert diary.run(LOST_TO, LOST_FROM, ANNOUNCED_AWAY_SECS - 0.5) == [AWAY]
+    assert diary.run(0.5, BACK_TO, BACK_FROM) == [STAYS, BACK]
+    assert diary.run(LOST_TO, STAYS_AWAY_SECS) == [AWAY, STAYS]
