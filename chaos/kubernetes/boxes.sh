@@ -105,6 +105,8 @@ off() {
     ! alive "$1" || kill -KILL "$(cat "$RUN/$1/pid")"
     [ -e "$RUN/$1/groups" ] || return 0
     while read -r group; do
+        # A box whose start was interrupted has no pid file yet.
+        [ -s "$RUN/$1/pid" ] || xargs -r -a "$group/cgroup.procs" kill -KILL 2>/dev/null || true
         [ ! -d "$group" ] || await 60 "the end of $1" find "$group" -depth -type d -delete
     done <"$RUN/$1/groups"
     rm -f "$RUN/$1/pid" "$RUN/$1/groups"

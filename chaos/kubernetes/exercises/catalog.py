@@ -203,7 +203,10 @@ def _upgrade(scene: Scene) -> None:
 
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
-    "upgrade", "from 0.2.0 and its overlay; then the feature level is raised", _upgrade
+    "upgrade",
+    "from 0.2.0 and its overlay; then the feature level is raised",
+    _upgrade,
+    ("feature level is being raised",),
 )
 # In the order in which they run. After `dead-machine` two nodes share a machine, and after
 # `restore` there is no load.

@@ -24,12 +24,13 @@ from chaos.kubernetes.exercises.clients import clients
 from chaos.kubernetes.exercises.helm import Helm
 from chaos.kubernetes.exercises.installation import Installation
 from chaos.kubernetes.exercises.kustomize import Kustomize
-from chaos.kubernetes.exercises.record import Row, told
+from chaos.kubernetes.exercises.record import Row, passed, told
 from chaos.kubernetes.exercises.scene import Scene
-from chaos.kubernetes.exercises.watch import watching
+from chaos.kubernetes.exercises.watch import Watch, watching
 from chaos.live.stamp import stamp
 from chaos.live.verdict import Verdict
 
+HISTORY = "history.jsonl.gz"
 FORMS: dict[str, type[Installation]] = {one.form: one for one in (Kustomize, Helm)}
 
 
@@ -58,44 +59,29 @@ class _Series:
         self._kills: list[Kill] = []
 
     def run(self, exercises: Sequence[Exercise]) -> list[Row]:
-        installation, rows, verdict = self._installation, [], Verdict()
-        namespace, history = installation.namespace, self._home / "history.jsonl.gz"
-        lab.recycle_volumes()
-        with watching(namespace) as watch, ExitStack() as stack:
+        installation, rows = self._installation, [self._row(exercises[0])]
+        with ExitStack() as stack:
+            stack.callback(shutil.rmtree, self._home)
+            watch = stack.enter_context(watching(installation.namespace))
             stack.callback(installation.remove, wait=False)
             try:
-                self._install(previous=exercises[0] is UPGRADE)
-                pod = clients(
-                    f"{namespace}-clients", installation.image, self._home, installation.environment
-                )
-                scene = Scene(installation, watch, stack.enter_context(pod))
-                scene.whole()
-                scene.clients.ask("start_load", self._seed)
-                scene.clients.ask("start_probe")
-                scene.clients.ask("served")
-                for exercise in exercises:
-                    rows.append(self._row(exercise))
-                    rows[-1].update(self._play(scene, exercise))
-                    self._say(told(rows[-1]))
-                self._say("Reading all tasks and checking the history ...")
-                scene.clients.ask("stop")
-                scene.clients.ask("save", str(history))
-                self._judge(history, verdict)
+                scene = self._begin(stack, watch, previous=exercises[0] is UPGRADE)
+                for place, exercise in enumerate(exercises):
+                    rows[place:] = [self._row(exercise)]
+                    rows[place].update(self._play(scene, exercise))
+                    self._say(told(rows[place]))
+                columns = self._judge(scene).columns()
+                rows = [{**row, **columns} for row in rows]
             except lab.Failed as error:
-                rows = rows or [self._row(exercises[0])]
                 rows[-1]["error"] = str(error)
-            if verdict.violations or "error" in rows[-1] or os.environ.get("LAB_KEEP"):
-                (self._home / "nodes.log").write_text(watch.logs())
-                with suppress(lab.Failed):
-                    (self._home / "objects.txt").write_text(installation.kubectl("describe", "all"))
-                self._say(f"Logs and other evidence are kept in {self._home}.")
-            else:
-                shutil.rmtree(self._home)
-        return rows if "error" in rows[-1] else [{**row, **verdict.columns()} for row in rows]
+            if not all(passed(row) and not row["false_alarms"] for row in rows):
+                self._keep_evidence(watch)
+        return rows
 
-    def _install(self, *, previous: bool) -> None:
+    def _begin(self, stack: ExitStack, watch: Watch, *, previous: bool) -> Scene:
         installation = self._installation
         self._say(f"Installing in the namespace {installation.namespace} ...")
+        lab.recycle_volumes()
         installation.create_namespace()
         if previous:
             old = Kustomize(installation.namespace, self._home, installation.image)
@@ -103,6 +89,14 @@ class _Series:
         else:
             installation.issue_certificate()
             installation.apply()
+        namespace = f"{installation.namespace}-clients"
+        pod = clients(namespace, installation.image, self._home, installation.environment)
+        scene = Scene(installation, watch, stack.enter_context(pod))
+        scene.whole()
+        scene.clients.ask("start_load", self._seed)
+        scene.clients.ask("start_probe")
+        scene.clients.ask("served")
+        return scene
 
     def _row(self, exercise: Exercise) -> Row:
         form = self._installation.form
@@ -122,7 +116,9 @@ class _Series:
         starts = [(one.started, one.ready) for one in scene.watch.started(began) if one.ready]
         # Containers that started while there was no service.
         during = [at for at, _ in starts if 0 < seen["gap_end"] - at < seen["gap"]]
-        alarms, to_wall = scene.watch.alarms(), time.time() - time.monotonic()
+        # The alarms of the previous version are not this one's.
+        alarms = scene.watch.alarms(started_since=began if exercise is UPGRADE else 0.0)
+        to_wall = time.time() - time.monotonic()
         return {
             "took": round(ended - began, 1),
             "gap": round(seen["gap"], 3),
@@ -138,9 +134,26 @@ class _Series:
             "load_average": round(os.getloadavg()[0], 1),
         }
 
-    def _judge(self, path: Path, verdict: Verdict) -> None:
+    def _judge(self, scene: Scene) -> Verdict:
+        self._say("Reading all tasks and checking the history ...")
+        path, verdict = self._home / HISTORY, Verdict()
+        scene.clients.ask("stop")
+        scene.clients.ask("save", str(path))
         history = History.load(path)
         history.kills = self._kills
         verdict.judge(history)
         if verdict.violations:
             history.save(path)
+        else:
+            path.unlink()
+        return verdict
+
+    def _keep_evidence(self, watch: Watch) -> None:
+        folder = Path(tempfile.mkdtemp(prefix=f"taskq-{self._installation.namespace}-"))
+        (folder / "nodes.log").write_text(watch.logs(), "utf-8")
+        with suppress(FileNotFoundError):
+            shutil.move(self._home / HISTORY, folder)
+        with suppress(lab.Failed):
+            described = self._installation.kubectl("describe", "all,pvc")
+            (folder / "objects.txt").write_text(described, "utf-8")
+        self._say(f"The nodes' logs are kept in {folder}.")

@@ -55,9 +55,9 @@ class Watch:
         """The containers that have started since then."""
         return [one for one in list(self._containers.values()) if one.started >= since]
 
-    def alarms(self) -> Counter[str]:
+    def alarms(self, started_since: float = 0.0) -> Counter[str]:
         """The warnings and errors that were logged since the last call, by message."""
-        return alarms_in(line for one in list(self._containers.values()) for line in one.log)
+        return alarms_in(line for one in self.started(started_since) for line in one.log)
 
     def logs(self) -> str:
         """The logs of all containers, merged by time."""
