@@ -14,6 +14,7 @@ import pytest
 
 from cluster.replication import keeper as keeper_module
 from cluster.replication import leader_watch as leader_watch_module
+from cluster.replication import status
 from cluster.replication.log import journal as journal_module
 from cluster.replication.state.state_writer import StateWriter
 from cluster.storage import directory as directory_module
@@ -167,7 +168,7 @@ async def test_a_received_state_is_not_taken_for_a_disk_failure(tmp_path: Path) 
         opening = DataDirectory.open_member_stores
 
         def ask(*arguments: Any, **named: Any) -> Any:
-            said.append((node.cluster_status().members[2].condition, str(node.unavailable())))
+            said.append((status.note(node, None, None).condition, str(node.unavailable())))
             return opening(*arguments, **named)
 
         with mock.patch.object(DataDirectory, "open_member_stores", ask):
