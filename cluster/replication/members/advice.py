@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 from taskq.condition import WAITING
 
 # A node reports these if it listens on all addresses and was given none to advertise.
 _EVERYWHERE = ("", "0.0.0.0", "[::]")
-# As many commands as one line of `taskq cluster status` can show.
-_COMMAND_COUNT_MAX = 4
+# People paste the command into a shell, and the address comes from a node that is not a member.
+_ADDRESS = re.compile(r"[\w.:\[\]-]{1,255}:\d{1,5}", re.ASCII)
+# Keeps the text short: it is part of every status.
+_COMMAND_COUNT_MAX = 8
 
 
 def first_usable(*addresses: str) -> str:
@@ -19,16 +22,17 @@ def first_usable(*addresses: str) -> str:
 
 def add_command(node_id: str, address: str) -> str:
     """The command that adds a node, in backticks. `address`: what the node reports."""
-    address = first_usable(address) or f"HOST:{address.rpartition(':')[2] or 'PORT'}"
+    if not _ADDRESS.fullmatch(address):
+        address = "HOST:PORT"
+    elif not first_usable(address):
+        address = f"HOST:{address.rpartition(':')[2]}"
     return f"`taskq cluster add {node_id} {address}`"
 
 
 def waiting_text(waiting: Mapping[str, str]) -> str:
     """For the leader's status. `waiting`: id -> address of nodes that run and are no members."""
     commands = [add_command(*one) for one in sorted(waiting.items())]
-    more = ["..."] if len(commands) > _COMMAND_COUNT_MAX else []
-    listed = ", ".join([*commands[:_COMMAND_COUNT_MAX], *more])
-    return f"{WAITING}{listed}" if commands else ""
+    return WAITING + ", ".join(commands[:_COMMAND_COUNT_MAX]) if commands else ""
 
 
 def unreached_text(address: str, announced: str, failure: str) -> str:

@@ -266,11 +266,7 @@ def drawn(
             spare=("log", "log size", "address", "free", "applied", "version"),
         ),
         said,
-        *(
-            f"{one.state[:1].upper()}{one.state[1:]}."
-            for one in members
-            if one.state.startswith(WAITING)
-        ),
+        *_waiting(members),
         *([_RECOVERING] if said.endswith(REMEDY) else []),
         *(
             _no_vote(one)
@@ -278,6 +274,13 @@ def drawn(
             if one.role == MemberRole.REMOVED and one.node_id != status.node_id
         ),
     ]
+
+
+def _waiting(members: list[MemberView]) -> list[str]:
+    """The leader's commands for nodes that wait to be added, one a line so that none is wrapped."""
+    state = next((one.state for one in members if one.state.startswith(WAITING)), "")
+    commands = [f"  {one}" for one in state.split("`")[1::2]]
+    return ["Nodes are waiting to be added:", *commands] if commands else []
 
 
 def _row(member: MemberView) -> tuple[Any, ...]:

@@ -13,7 +13,7 @@ import pytest
 from chaos.live.cluster import LiveCluster
 from cluster.replication.offline.looking import examine
 from taskq import AsyncClient
-from taskq.commands import AddMember
+from taskq.commands import AddMember, GetCluster
 from taskq.errors import NotFound, TaskqError
 from taskq.results import ChangeStage
 from tests.integration.cli.conftest import TASKQ
@@ -67,16 +67,20 @@ async def missing(client: AsyncClient, ids: list[UUID]) -> list[UUID]:
 
 
 async def grow(cluster: LiveCluster, survivor: str, client: AsyncClient) -> None:
-    """The others come back with empty disks, and are added one by one."""
+    """The others come back with empty disks, and are added as the leader's status says."""
     for name in cluster.nodes:
         if name == survivor:
             continue
         cluster.wipe(name)
         cluster.start([name])
         address = f"127.0.0.1:{cluster.raft_ports[name]}"
+        command = f"`taskq cluster add {name} {address}`"
         async with asyncio.timeout(30):
-            while (await client.call(AddMember(name, address))).stage != ChangeStage.DONE:  # noqa: ASYNC110
+            while command not in str(await client.call(GetCluster())):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
+            while (told := await client.call(AddMember(name, address))).stage != ChangeStage.DONE:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        assert dict(told.members)[survivor] == f"127.0.0.1:{cluster.raft_ports[survivor]}"
 
 
 async def keeps_up(cluster: LiveCluster, leader: str, survivor: str) -> None:

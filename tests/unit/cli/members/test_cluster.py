@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from cluster.replication.members.advice import waiting_text
 from taskq.commands import GetCluster, TransferLeadership
 from taskq.errors import ConnectionFailed, ErrorCode, Unavailable
 from taskq.results import ClusterStatus, MemberRole, MemberView, Transferred
@@ -161,6 +162,21 @@ def test_a_member_is_not_said_to_be_none_yet(fake: Any, taskq: Any) -> None:
     serve(fake, status(members=[two[0], two[1]._replace(role=MemberRole.LEARNER.value)]))
     shown = taskq("cluster", "status").stdout
     assert "no member yet" in shown
+
+
+def test_waiting_nodes_are_shown_with_their_commands(fake: Any, taskq: Any) -> None:
+    state = waiting_text({"node2": "h:6380"})
+    serve(fake, status(members=[member(1, MemberRole.LEADER, state=state)]))
+    assert taskq("cluster", "status").stdout.splitlines()[-3:] == [
+        "The only node is healthy; the cluster stops if it fails.",
+        "Nodes are waiting to be added:",
+        "  taskq cluster add node2 h:6380",
+    ]
+
+
+def test_a_name_keeps_its_spelling_in_an_error(fake: Any, taskq: Any) -> None:
+    serve(fake, ValueError("taskq-1 cannot be reached"))
+    assert taskq("cluster", "status").stderr == "taskq-1 cannot be reached.\n"
 
 
 def test_a_learner_is_not_counted(fake: Any, taskq: Any) -> None:

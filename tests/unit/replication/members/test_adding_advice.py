@@ -21,10 +21,14 @@ def test_an_address_that_nobody_can_connect_to_is_not_advised(everywhere: str) -
     assert everywhere not in unreached_text("n2.peers:6380", everywhere, "")
 
 
+def test_a_command_has_nothing_that_a_shell_would_run() -> None:
+    assert add_command("n2", "h;reboot:6380") == "`taskq cluster add n2 HOST:PORT`"
+
+
 def test_many_waiting_nodes_fit_into_a_status() -> None:
     assert waiting_text({}) == ""
     text = waiting_text({f"n{number}": f"h{number}:6380" for number in range(9)})
-    assert text.endswith("`taskq cluster add n3 h3:6380`, ...")
+    assert text.endswith("`taskq cluster add n7 h7:6380`")
 
 
 def test_a_node_with_the_old_folder_is_told_apart_from_one_that_is_down() -> None:
