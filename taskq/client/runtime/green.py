@@ -97,9 +97,10 @@ def _system_poll_selector() -> selectors.BaseSelector:
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None:
         return selectors.PollSelector()
+    poll = monkey.get_original("select", "poll")
 
     class Selector(selectors.PollSelector):
-        _selector_cls = monkey.get_original("select", "poll")
+        _selector_cls = poll
 
     return Selector()
 
