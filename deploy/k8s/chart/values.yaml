@@ -2,7 +2,8 @@
 # `make docs` generates values.schema.json from this file.
 
 # The number of nodes. Use an odd number: three nodes survive the loss of one, five the loss of two.
-# `helm upgrade` and `helm rollback` add and remove the members of the cluster, one at a time.
+# `helm upgrade` and `helm rollback` add and remove the members of the cluster, one at a time. If you
+# apply the output of `helm template --no-hooks` yourself, run `taskq cluster resize` before you lower it.
 replicas: 3
 
 # The image of the nodes and of the chart's jobs. Build it with `make image`.
@@ -167,7 +168,7 @@ jobs:
   podAnnotations: {}
   resources:
     requests:
-      cpu: 50m
+      cpu: 100m
       memory: 128Mi
     limits:
       memory: 512Mi

@@ -106,7 +106,7 @@ def test_members_go_before_their_pods_and_come_without_a_hook(action: str) -> No
 def test_a_single_node_is_never_evicted() -> None:
     objects = chart({"replicas": 1})
     assert objects.one("PodDisruptionBudget", "taskq")["spec"]["maxUnavailable"] == 0
-    assert not objects.of("Deployment")
+    assert objects.one("Deployment", "taskq-guard")["spec"]["replicas"] == 0
 
 
 def test_nodes_connect_elsewhere_only_if_they_have_to() -> None:

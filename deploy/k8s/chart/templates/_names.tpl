@@ -70,3 +70,8 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{- define "taskq.series" -}}
 namespace="{{ .Release.Namespace }}",job="{{ include "taskq.name" . }}-peers"
 {{- end }}
+
+{{/* Not empty if Helm itself manages the release. Empty under `helm template`, which Argo CD uses. */}}
+{{- define "taskq.isLive" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end }}

@@ -110,8 +110,8 @@ env:
 {{- end }}
 
 {{/*
-The pod of a job that administers the cluster. A dict of: root, component, args, and early if it runs
-before the release's Secrets are created or updated. The first node answers even if no pod is ready.
+The pod of a job that administers the cluster. A dict of: root, component, args, a claim to bind, and early if
+it runs before the release's Secrets are created or updated. The first node answers even if no pod is ready.
 */}}
 {{- define "taskq.jobPod" -}}
 {{- $values := .root.Values -}}
@@ -133,6 +133,9 @@ containers:
       {{- include "taskq.clientMounts" .root | indent 6 }}
 volumes:
   - {name: scratch, emptyDir: {}}
+  {{- with .claim }}
+  - {name: unbound, persistentVolumeClaim: {claimName: {{ . }}}}
+  {{- end }}
   {{- include "taskq.clientVolumes" (list .root "admin" (not (empty .early))) | indent 2 }}
 {{- end }}
 

@@ -68,19 +68,5 @@ spec:
   resources:
     requests:
       storage: {{ $backup.persistence.size }}
----
-{{- /*
-Most storage classes bind a claim only when a pod uses it, and `--wait` waits until it is bound.
-*/}}
-{{- $pod := include "taskq.jobPod" (dict "root" . "component" "claim" "args" (list "test" "-w" "/backups")) | fromYaml }}
-{{- $_ := set $pod "volumes" (list (dict "name" "backups" "persistentVolumeClaim" (dict "claimName" (print $name "-backups")))) }}
-{{- $_ := set (first $pod.containers) "volumeMounts" (list (dict "name" "backups" "mountPath" "/backups")) }}
-{{- $template := dict "metadata" (dict "labels" (include "taskq.labels" (list . "claim" dict) | fromYaml) "annotations" .Values.jobs.podAnnotations) "spec" $pod }}
-apiVersion: batch/v1
-kind: Job
-metadata:
-  {{- include "taskq.metadata" (list . (print "-bind-backups-" (toJson $template | sha256sum | trunc 8)) "claim") | nindent 2 }}
-spec:
-  template: {{- toYaml $template | nindent 4 }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{/* The spec of a Job that runs `taskq cluster resize`. A dict of: root, options, early. */}}
+{{/* The spec of a Job that runs `taskq cluster resize`. A dict of: root, options, early, claim. */}}
 {{- define "taskq.resize" -}}
 {{- $values := .root.Values -}}
 {{- $args := concat (list "taskq" "cluster" "resize" (toString $values.replicas) "--name" (include "taskq.name" .root)) .options -}}
@@ -19,5 +19,5 @@ template:
     labels: {{- include "taskq.labels" (list .root "resize" dict) | nindent 6 }}
     {{- include "taskq.optional" (dict "annotations" $values.jobs.podAnnotations) | indent 4 }}
   spec:
-    {{- include "taskq.jobPod" (dict "root" .root "component" "resize" "args" $args "early" .early) | nindent 4 }}
+    {{- include "taskq.jobPod" (dict "root" .root "component" "resize" "args" $args "early" .early "claim" .claim) | nindent 4 }}
 {{- end }}

@@ -1,4 +1,7 @@
-{{- /* base/guard.yaml explains the guard. Fewer than three members can never spare one. */ -}}
+{{- /*
+base/guard.yaml explains the guard. Fewer than three members can never spare one, so it has no pod then. Its
+objects stay: Helm cannot roll a refused upgrade back if that would have deleted any.
+*/ -}}
 {{- $name := include "taskq.name" . }}
 {{- $guarded := ge (int .Values.replicas) 3 }}
 {{- $guard := include "taskq.selector" (list . "guard") | fromYaml }}
@@ -14,7 +17,6 @@ spec:
     matchLabels: {{- omit $nodes "app.kubernetes.io/component" | toYaml | nindent 6 }}
     matchExpressions:
       - {key: app.kubernetes.io/component, operator: In, values: [node, guard]}
-{{- if $guarded }}
 {{- $program := .Files.Get "files/guard.py" }}
 ---
 apiVersion: v1
@@ -29,7 +31,7 @@ kind: Deployment
 metadata:
   {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
 spec:
-  replicas: 1
+  replicas: {{ ternary 1 0 $guarded }}
   selector:
     matchLabels: {{- toYaml $guard | nindent 6 }}
   strategy:
@@ -85,5 +87,4 @@ spec:
         - podSelector:
             matchLabels: {{- toYaml $guard | nindent 14 }}
       ports: [{port: monitoring}]
-{{- end }}
 {{- end }}

@@ -14,6 +14,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
 data:
   from: {{ quote . }}
+{{- if include "taskq.isLive" $ }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -22,4 +23,5 @@ metadata:
   annotations:
     helm.sh/hook: pre-install,post-delete
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+{{- end }}
 {{- end }}
