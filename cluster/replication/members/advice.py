@@ -9,6 +9,8 @@ from taskq.condition import WAITING
 
 # A node reports these if it listens on all addresses and was given none to advertise.
 _EVERYWHERE = ("", "0.0.0.0", "[::]")
+# How either end of a handshake says so (`peers/handshake.py`).
+_OTHER_CLUSTER = (" belongs to cluster ", "other_cluster")
 # People paste the command into a shell, and the address comes from a node that is not a member.
 _ADDRESS = re.compile(r"[\w.:\[\]-]{1,255}:\d{1,5}", re.ASCII)
 # Keeps the text short: it is part of every status.
@@ -40,10 +42,10 @@ def unreached_text(address: str, announced: str, failure: str) -> str:
     if it has connected. `failure`: why the last connection to it failed, if that is known."""
     if first_usable(announced) not in ("", address):
         return f"It is running, and reports that its Raft port is at {announced}"
-    if " belongs to cluster " in failure:  # `peers/handshake.py`
+    if any(words in failure for words in _OTHER_CLUSTER):
         return (
-            f"{failure}. If that is the cluster from before a restore or recovery, stop all of its"
-            " nodes, empty their data folders, and then start them again"
+            "The node there belongs to another cluster. If that is the cluster from before a restore"
+            " or recovery, stop all of its nodes, empty their data folders, and start them again"
         )
     return (
         "Check that it is running, with its own id, members of this cluster in raft.peers, and the"

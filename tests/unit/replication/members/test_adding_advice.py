@@ -36,5 +36,6 @@ def test_a_node_with_the_old_folder_is_told_apart_from_one_that_is_down() -> Non
     own, old = (blank._replace(node_id=one, cluster_id=one) for one in ("n1", "n2"))
     with pytest.raises(Refused) as refused:
         judge(own, old, wanted="n2", reached="n2")
-    assert "empty their data folders" in unreached_text("h:6380", "", str(refused.value))
+    for failure in (str(refused.value), refused.value.verdict.name.lower()):
+        assert "empty their data folders" in unreached_text("h:6380", "", failure)
     assert unreached_text("h:6380", "", "no answer").endswith("The last attempt: no answer")
