@@ -1,6 +1,6 @@
 # For real tasks: nodes on machines of their own, TLS on every port that nodes and clients use, API
-# keys, alerts, workers by queue depth, a backup every night. README.md says what to make first: the
-# Secrets taskq-tls and taskq-clients, and the keys in taskq.yaml.
+# keys, alerts, workers by queue depth, a backup every night. kustomize.md says what to make first:
+# the Secrets taskq-tls and taskq-clients, and the keys in taskq.yaml.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: taskq
