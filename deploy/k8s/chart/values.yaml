@@ -164,7 +164,7 @@ jobs:
   # How long Helm waits for a change of the members. Keep it below Helm's --timeout (5 minutes), so that
   # Helm can show why a change has failed. Nodes that start later are still added for 30 minutes.
   timeoutSeconds: 240
-  # For example, to keep the sidecar of a service mesh out of them.
+  # Also for the guard. For example, to keep the sidecar of a service mesh out of these pods.
   podAnnotations: {}
   resources:
     requests:
