@@ -44,8 +44,9 @@ def unreached_text(address: str, announced: str, failure: str) -> str:
         return f"It is running, and reports that its Raft port is at {announced}"
     if any(words in failure for words in _OTHER_CLUSTER):
         return (
-            "The node there belongs to another cluster. If that is the cluster from before a restore"
-            " or recovery, stop all of its nodes, empty their data folders, and start them again"
+            "The node there belongs to another cluster. If that is the cluster from before a"
+            " restore or recovery, stop all of its nodes, empty their data folders, and start them"
+            " again"
         )
     return (
         "Check that it is running, with its own id, members of this cluster in raft.peers, and the"
