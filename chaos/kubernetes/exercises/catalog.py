@@ -204,7 +204,7 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from 0.2.0 and its overlay; then the feature level is raised",
+    "from 0.2.0; then the feature level is raised",
     _upgrade,
     ("feature level is being raised",),
 )

@@ -17,14 +17,24 @@ from chaos.kubernetes.exercises.installation import (
 )
 
 
+def _image(name: str) -> dict[str, str]:
+    repository, tag = name.rsplit(":", 1)
+    return {"repository": repository, "tag": tag}
+
+
 class Helm(Installation):
     """Installed by `helm upgrade --install`."""
 
     form = "helm"
 
     def apply(self) -> None:
-        # The options matter only for a cluster that kustomize has installed.
-        self._upgrade({}, "--wait", "--take-ownership", "--force-conflicts")
+        self._upgrade({}, "--wait")
+
+    def install_previous(self, image: str) -> None:
+        # It had no chart. After the first step the shared certificate also names each node.
+        self.create_node_certificates()
+        self.issue_certificate()
+        self._upgrade({"image": _image(image), "jobs": {"image": _image(self.image)}}, "--wait")
 
     def apply_wrong_setting(self) -> None:
         self._upgrade({"config": {"broker": {WRONG: 0}}})
@@ -47,11 +57,10 @@ class Helm(Installation):
             self._upgrade({"restore": {"from": place}, "s3": {"existingSecret": "s3"}}, "--wait")
 
     def _upgrade(self, more: dict[str, Any], *options: str) -> None:
-        repository, tag = self.image.rsplit(":", 1)
         admin = {"role": "admin", "existingSecret": f"{NAME}-clients"}
         values = {
             "replicas": self.replicas,
-            "image": {"repository": repository, "tag": tag},
+            "image": _image(self.image),
             "tls": {"enabled": True, "existingSecret": f"{NAME}-tls"},
             "keys": {"enabled": True, "clients": {"admin": admin, "worker": None}},
             "resources": {"requests": {"cpu": "300m"}},

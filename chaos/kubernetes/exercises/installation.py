@@ -71,6 +71,17 @@ class Installation(ABC):
         self.kubectl("apply", "-f", "-", stdin=secret)
         return base64.b64decode(yaml.safe_load(secret)["data"]["tls.crt"]).decode()
 
+    def create_node_certificates(self) -> list[str]:
+        """Creates a certificate for each node, as version 0.2.0 needs. Returns the nodes' names."""
+        hosts = f"{NAME},{NAME}.{self.namespace}.svc,localhost"
+        names = [f"{NAME}-{ordinal}" for ordinal in range(self.replicas)]
+        nodes = [
+            f"--node={one}={one}.{NAME}-peers,{one}.{NAME}-peers.{self.namespace}.svc,{hosts}"
+            for one in names
+        ]
+        taskq("certs", "init", self.certificates, *nodes)
+        return names
+
     def remove(self, *, wait: bool = True) -> None:
         """Deletes the namespace with all volumes."""
         lab.kubectl("delete", "namespace", self.namespace, "--ignore-not-found", f"--wait={wait}")
@@ -78,6 +89,10 @@ class Installation(ABC):
     @abstractmethod
     def apply(self) -> None:
         """Installs this version, or upgrades to it."""
+
+    @abstractmethod
+    def install_previous(self, image: str) -> None:
+        """Installs the previous version, which is in this image."""
 
     @abstractmethod
     def apply_wrong_setting(self) -> None:

@@ -19,7 +19,6 @@ from chaos.kubernetes.exercises.installation import (
     WAIT,
     WRONG,
     Installation,
-    taskq,
 )
 from taskq.cli.node.keys import hash_of
 
@@ -54,14 +53,7 @@ class Kustomize(Installation):
         self._apply(MANIFESTS, self.image)
 
     def install_previous(self, image: str) -> None:
-        """Installs the previous version with its manifests, and a certificate for each node."""
-        hosts = f"{NAME},{NAME}.{self.namespace}.svc,localhost"
-        names = [f"{NAME}-{ordinal}" for ordinal in range(self.replicas)]
-        nodes = [
-            f"--node={one}={one}.{NAME}-peers,{one}.{NAME}-peers.{self.namespace}.svc,{hosts}"
-            for one in names
-        ]
-        taskq("certs", "init", self.certificates, *nodes)
+        names = self.create_node_certificates()
         files = ["ca.pem", *(f"{one}.{end}" for one in names for end in ("pem", "key"))]
         sources = [f"--from-file={self.certificates / file}" for file in files]
         self.kubectl("create", "secret", "generic", f"{NAME}-tls", "--save-config", *sources)

@@ -84,8 +84,7 @@ class _Series:
         lab.recycle_volumes()
         installation.create_namespace()
         if previous:
-            old = Kustomize(installation.namespace, self._home, installation.image)
-            old.install_previous(self._previous)
+            installation.install_previous(self._previous)
         else:
             installation.issue_certificate()
             installation.apply()

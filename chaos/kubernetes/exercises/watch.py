@@ -43,13 +43,21 @@ class Container:
 
 
 class Watch:
-    """What is known of the nodes in a namespace. `pods`: by name."""
+    """What is known of the nodes in a namespace."""
 
     def __init__(self, namespace: str, files: ExitStack) -> None:
         self._namespace = namespace
         self._files = files
         self._containers: dict[tuple[str, int], Container] = {}
-        self.pods: dict[str, Pod] = {}
+        self._pods: dict[str, Pod] = {}
+        self._error = ""
+
+    @property
+    def pods(self) -> dict[str, Pod]:
+        """The present pods by name. Raises Failed if the API server has ended the watch."""
+        if self._error:
+            raise lab.Failed(f"the pods cannot be watched: {self._error}")
+        return self._pods
 
     def started(self, since: float) -> list[Container]:
         """The containers that have started since then."""
@@ -74,6 +82,9 @@ class Watch:
                 self._note(json.loads(line))
 
     def _note(self, event: dict[str, Any]) -> None:
+        if event["type"] == "ERROR":
+            self._error = event["object"]["message"]
+            return
         meta, spec, status = (event["object"][part] for part in ("metadata", "spec", "status"))
         container = (status.get("containerStatuses") or [{}])[0]
         conditions = {one["type"]: one["status"] for one in status.get("conditions", [])}
@@ -96,8 +107,8 @@ class Watch:
         if pod.ready and key in self._containers and self._containers[key].ready is None:
             self._containers[key].ready = time.monotonic()
         # Replaced, not changed, because another thread reads it.
-        others = {name: one for name, one in self.pods.items() if name != meta["name"]}
-        self.pods = others if event["type"] == "DELETED" else {**others, meta["name"]: pod}
+        others = {name: one for name, one in self._pods.items() if name != meta["name"]}
+        self._pods = others if event["type"] == "DELETED" else {**others, meta["name"]: pod}
 
 
 def alarms_in(lines: Iterable[str]) -> Counter[str]:
@@ -118,7 +129,10 @@ def alarms_in(lines: Iterable[str]) -> Counter[str]:
 @contextmanager
 def watching(namespace: str) -> Iterator[Watch]:
     """Follows the nodes of a namespace, which need not exist yet."""
-    query = urlencode({"watch": 1, "labelSelector": NODE_PODS, "timeoutSeconds": 86_400})
+    # Without a resourceVersion the API server would need progress reports, which old etcd lacks.
+    query = urlencode(
+        {"watch": 1, "resourceVersion": 0, "labelSelector": NODE_PODS, "timeoutSeconds": 86_400}
+    )
     command = lab.inside("kubectl", "get", "--raw", f"/api/v1/namespaces/{namespace}/pods?{query}")
     with ExitStack() as files, lab.process(command, stdout=subprocess.PIPE) as events:
         watch = Watch(namespace, files)
