@@ -17,6 +17,7 @@ OUT_OF_SERVICE = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
 # Parts of warnings that are true in every exercise. The load lets leases end on purpose.
 ALWAYS_EXPECTED = ("a worker lost its lease", "runs pure Python")
 ABSENT = ("a member is still unreachable",)
+NO_SUCCESSOR = ("no other member took over",)
 EMPTY = ("the data folder is empty", "a member lost its log")
 JOINING = ("the data folder is empty", "this node is not a member yet")
 
@@ -215,7 +216,7 @@ EXERCISES = {
     for one in (
         Exercise("rolling-restart", "`kubectl rollout restart`", _rolling_restart),
         Exercise("leader-deleted", "the leader's pod is deleted", _leader_deleted),
-        Exercise("all-deleted", "all pods are deleted at once", _all_deleted),
+        Exercise("all-deleted", "all pods are deleted at once", _all_deleted, NO_SUCCESSOR),
         Exercise(
             "drains",
             "each machine is drained in turn; a second drain at the same time is refused",
@@ -252,7 +253,7 @@ EXERCISES = {
             "restore",
             "the load stops, a backup is taken, the namespace is deleted, and the backup restored",
             _restore,
-            JOINING,
+            (*JOINING, *NO_SUCCESSOR),
         ),
         UPGRADE,
     )

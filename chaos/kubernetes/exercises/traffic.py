@@ -46,9 +46,13 @@ class Traffic:
         self._probes: list[Probe] = []
 
     async def start_load(self, seed: int) -> None:
-        """Starts producers, workers, cancellations and readers."""
+        """Starts producers, workers, cancellations and readers. Waits until a task is completed."""
         self._load = Load([self._url], self._recorder, seed, PACE_SECS)
         self._load.start()
+        async with asyncio.timeout(SERVED_SECS):
+            while not any(call.ok for call in self._history.of("complete")):
+                self._recorder.answered.clear()
+                await self._recorder.answered.wait()
 
     async def start_probe(self) -> None:
         """Starts submitting a task every PROBE_SECS."""
