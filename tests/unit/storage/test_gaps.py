@@ -6,7 +6,7 @@ from itertools import islice
 import pytest
 
 from cluster.storage.leveldb.batches import batch_key
-from cluster.storage.state.gaps import keeper, revision
+from cluster.storage.state.gaps import keeper, known, revision
 from cluster.storage.state.gaps import records as records_of_gaps
 from cluster.storage.state.state_records import DATA, encode_state_head
 from cluster.storage.state.state_store import read_state_head
@@ -215,3 +215,15 @@ def test_gaps_are_not_trusted_after_an_older_version_has_written():
         store = disk.open()
         assert store.scan(b"m", None, 5) == [(keys[500], b"back")]
         write(store, {})
+
+
+@pytest.mark.parametrize("key_count", [1, 2, 7])
+def test_splitting_and_joining_a_gap_does_not_inflate_its_estimate(key_count):
+    # The estimate once grew with each round, until it no longer fitted its record.
+    chance = random.Random(key_count)
+    gap = known.Gap(b"a", b"z", ((b"b", 5_000), (b"y", 5_000)))
+    for _ in range(300):
+        parts = revision.split(gap, [b"m" + chance.randbytes(4) for _ in range(key_count)])
+        marks = revision._few([mark for part in parts for mark in part.marks])
+        gap = gap._replace(marks=marks)
+        assert 0 < gap.deleted_count <= 10_000

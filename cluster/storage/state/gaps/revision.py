@@ -160,7 +160,11 @@ def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
     for mark in gap.marks:
         parts.setdefault(bisect_left(ends, mark[0], 1, len(ends) - 1), []).append(mark)
     share = gap.deleted_count // (len(ends) - 1)
-    if share >= DELETED_COUNT_MIN:
+    if share >= DELETED_COUNT_MIN and len(parts) < len(ends) - 1:
+        # The parts with marks give up what the others get. Otherwise the estimate would grow
+        # exponentially in a gap that is split and joined again and again.
+        for marks in parts.values():
+            marks[:] = [(key, count * len(parts) // (len(ends) - 1)) for key, count in marks]
         for at in range(1, len(ends)):
             if at not in parts:
                 parts[at] = [(ends[at - 1] + b"\0", share // 2), (ends[at], share // 2)]
