@@ -87,22 +87,18 @@ def new_loop(other: OtherLoop) -> asyncio.AbstractEventLoop:
         return _green_loop(library, other)
     if hasattr(selectors, "PollSelector"):
         # A forked child would share an epoll object with its parent, and empty it when it exits.
-        return asyncio.SelectorEventLoop(_system_poll_selector())
+        return asyncio.SelectorEventLoop(_unpatched(selectors.PollSelector)())
     return asyncio.new_event_loop()
 
 
-def _system_poll_selector() -> selectors.BaseSelector:
+def _unpatched(poll_selector: type[selectors.BaseSelector]) -> type[selectors.BaseSelector]:
     """gevent may have replaced `poll` although it left threads alone. A daemon thread that waits
     in gevent's `poll` corrupts memory now and then when Python shuts down."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None:
-        return selectors.PollSelector()
+        return poll_selector
     poll = monkey.get_original("select", "poll")
-
-    class Selector(selectors.PollSelector):
-        _selector_cls = poll
-
-    return Selector()
+    return type("PollSelector", (poll_selector,), {"_selector_cls": poll})
 
 
 def _green_loop(library: str, other: OtherLoop) -> asyncio.AbstractEventLoop:
