@@ -82,7 +82,6 @@ up() {
     control
     names
     volumes | kubectl create -f - >/dev/null
-    pause_image
     for n in $(seq "$MACHINES"); do on "m$n"; done
     for n in $(seq "$MACHINES"); do
         await 180 "the machine m$n" kubectl wait --for condition=Ready "node/m$n" --timeout 5s

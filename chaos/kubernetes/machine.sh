@@ -70,6 +70,7 @@ evictionHard: {nodefs.available: 100Mi}
 END
     start "$name" containerd containerd --config "$home/containerd.toml"
     await 60 "containerd of $name" inside "$name" ctr version
+    [ -e "$RUN/pause.tar" ] || pause_image
     inside "$name" ctr --namespace k8s.io images import "$RUN/pause.tar" >/dev/null
     start "$name" kubelet kubelet --config "$home/kubelet.yaml" --kubeconfig "$RUN/kubeconfig" \
         --hostname-override "$name" --node-ip "$address" \
