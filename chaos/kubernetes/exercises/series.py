@@ -30,6 +30,8 @@ from chaos.kubernetes.exercises.watch import Watch, watching
 from chaos.live.stamp import stamp
 from chaos.live.verdict import Verdict
 
+# After a longer gap the logs are kept.
+GAP_SECS = 0.5
 HISTORY = "history.jsonl.gz"
 FORMS: dict[str, type[Installation]] = {one.form: one for one in (Kustomize, Helm)}
 
@@ -74,7 +76,7 @@ class _Series:
                 rows = [{**row, **columns} for row in rows]
             except lab.Failed as error:
                 rows[-1]["error"] = str(error)
-            if not all(passed(row) and not row["false_alarms"] for row in rows):
+            if any(not passed(row) or row["false_alarms"] or row["gap"] > GAP_SECS for row in rows):
                 self._keep_evidence(watch)
         return rows
 
