@@ -100,9 +100,14 @@ class Dialer:
         return {address for address in known if address} - self._shared
 
     def others(self, connection: Connection) -> list[Address]:
-        """All candidates except the node at the other end."""
-        own = self.addresses_of(connection)
-        return [one for one in self.candidates() if one not in own]
+        """All candidates except the node at the other end. A name that led to it, and is not the
+        node's own, stays: it may be a load balancer, and the only way to the other nodes."""
+        own, name = self.addresses_of(connection), connection.address
+        others = [one for one in self.candidates() if one not in own]
+        is_alias = name in own and name not in self._members.values()
+        if others and name is not None and is_alias and may_move(name.host):
+            others.append(name)
+        return others
 
     async def round(self, number: int, avoided: Collection[Address] = ()) -> Connection:
         """Tries each node once, until a connection opens. `number` counts rounds from 0.

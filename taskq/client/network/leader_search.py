@@ -195,11 +195,9 @@ class LeaderSearch:
         before, now = left.hello, other.hello
         assert before is not None
         assert now is not None
-        stays = now.leader == before.node_id or now.term < before.term
+        stays = before.node_id in (now.node_id, now.leader) or now.term < before.term
         if leaderless and (not now.leader or self._leaderless is None):
-            stays = (
-                True  # the other node knows no leader either, or this one has found it meanwhile
-            )
+            stays = True  # the other node knows no leader either, or this one has found it
         if self._current() is not left or not left.usable or stays:
             other.drain()
             return

@@ -19,7 +19,7 @@ import uvloop
 from taskq import AsyncClient, ConnectionFailed
 from taskq.errors import ErrorCode, Refusal
 from tests.integration.black_hole import black_hole
-from tests.integration.client.scripted_node import ScriptedNode, settled
+from tests.integration.client.scripted_node import ScriptedNode, Silent, settled
 from tests.integration.serving import serving_node
 from tests.integration.tls.files import Files
 
@@ -238,6 +238,24 @@ async def test_a_balancer_is_tried_again_while_old_addresses_are_silent(
                 asyncio.get_running_loop().call_later(0.2, names.update, {"any.test": [node.host]})
                 await client.submit("q")
         assert len(node.tasks) == 2
+
+
+async def test_a_silent_node_is_left_through_the_balancer_that_led_to_it(
+    names: dict[str, list[str]],
+) -> None:
+    """The other member's name has an old address, and the connection would outlast the call."""
+    async with ScriptedNode("n1", idle_timeout_ms=3_600_000) as first:
+        second = ScriptedNode("n2", first.port)
+        second.host = "127.0.0.4"
+        members = [(name, f"{name}.test:{first.port}") for name in ("n1", "n2")]
+        first.hello["members"] = second.hello["members"] = members
+        names.update({"any.test": [first.host], "n1.test": [first.host], "n2.test": ["127.0.0.3"]})
+        async with second, AsyncClient(f"taskq://any.test:{first.port}", timeout=5) as client:
+            await client.submit("q")
+            first.script = lambda command: Silent()
+            names["any.test"] = [second.host]
+            await client.submit("q")
+        assert len(second.tasks) == 1
 
 
 @pytest.mark.parametrize("refuses", [False, True])
