@@ -52,7 +52,7 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             ran = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
             return f"It has been running for {ran} on worker {cause.worker_name or cause.worker}."
         case WaitCode.NO_LEADER:
-            return "The cluster has no leader, so no task can be claimed."
+            return "This node knows no leader, so it hands out no task."
     return _held_text(cause, until)
 
 

@@ -103,7 +103,7 @@ SENTENCES = [
         " the reservation ends in 3 s at the latest.",
         "reserved: limit api",
     ),
-    (Cause("no_leader", "q"), "The cluster has no leader, so no task can be claimed.", "no leader"),
+    (Cause("no_leader", "q"), "This node knows no leader, so it hands out no task.", "no leader"),
     (Cause("of_a_later_version"), "It is waiting: of_a_later_version.", "of a later version"),
 ]
 

@@ -363,7 +363,7 @@ class Forwarding:
         replica = self._replica
         leader = replica.leader
         if not leader or leader == replica.node_id:
-            why = "there is no leader"
+            why = "this node knows no leader"
         else:
             why = f"the leader {leader} is unreachable from this node"
         text = f"{replica.node_id} is not the leader: {why}"

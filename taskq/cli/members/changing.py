@@ -24,8 +24,8 @@ TELL_SECS = 1.0
 # How long to wait for a leader. An election takes a few seconds, a restart of all nodes a few more.
 LEADERLESS_SECS = 30.0
 NO_LEADER = (
-    "There is no leader, so members cannot be changed. `taskq cluster status` shows which members"
-    " are missing."
+    "The node that was asked knows no leader, so it cannot change the members. `taskq cluster"
+    " status` shows whether it is cut off, or which members are missing."
 )
 # How a leader refuses a node that it has not reached for some seconds, since version 0.2.0.
 _UNREACHED = re.compile(r"cannot be reached at \S+: nothing was changed\. (?P<hint>.*)")
@@ -34,7 +34,7 @@ _ELSEWHERE = re.compile(r"reports that its Raft port is at \S+:(?P<port>\d+)")
 
 def insist(client: Client, change: AddMember | RemoveMember, timeout: float) -> MemberChange:
     """Repeats the request until the change is done. Raises TaskqError if the leader refuses it, if
-    there is no leader, or after a time-out."""
+    no leader is known, or after a time-out."""
     try:
         return _asked_until_done(client, change, timeout)
     except KeyboardInterrupt:

@@ -53,7 +53,7 @@ def stats_command(client: Client, as_json: bool) -> None:
     limited = not stats.totals
     ran = sum(stats.durations)
     cluster = [
-        ("leader", stats.leader or "none"),
+        ("leader", stats.leader or "unknown"),
         ("asked", f"{stats.node_id}, term {stats.term}, entry {count_text(stats.applied_index)}"),
         ("cluster time", duration_text(stats.elapsed_ms / 1000)),
     ]

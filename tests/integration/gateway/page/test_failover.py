@@ -31,7 +31,7 @@ def test_the_page_goes_on_without_the_leader(browser: Browser, tmp_path: Path) -
             page.get_by_role("rowheader", name="orders").wait_for()
             # Without a majority nobody leads: what this node knows by itself stays to be seen.
             stage.cluster.kill(second)
-            page.get_by_role("heading", name="No leader: tasks are waiting").wait_for()
+            page.get_by_role("heading", name="Leader unknown: this node cannot reach").wait_for()
             page.get_by_role("link", name="Queues", exact=True).click()
             page.get_by_role("rowheader", name="orders").wait_for()
             stage.cluster.start([leader, second])

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
 
 from cluster.gateway.page.sentences import CLOSE, OPEN, why_text
+from cluster.gateway.page.survey import survey
 from cluster.gateway.page.views import failures, flow, workers
 from taskq import AsyncClient
 from taskq.limits import EXPLAIN_COUNT_MAX, FAILURE_SCAN_MAX
-from taskq.results import Cause, WaitCode
+from taskq.results import Cause, MemberView, WaitCode
 from taskq.testing import Broker
-from tests.unit.gateway.page.rig import fail, view
+from tests.unit.gateway.page.rig import asker_of, fail, view
 
 
 @pytest.fixture
@@ -110,3 +112,14 @@ async def test_names_with_failures_come_first(client: AsyncClient) -> None:
 def test_the_parts_that_users_wrote_are_marked() -> None:
     cause = Cause(WaitCode.BLOCKED, held_by="send", note=f"שלום{CLOSE}")
     assert why_text(cause, 0) == f"Tasks of send are blocked ({OPEN}שלום\\ufdd1{CLOSE})."
+
+
+@pytest.mark.parametrize("second", ["follower", "unreachable"])
+async def test_a_node_that_is_cut_off_does_not_deny_a_leader(
+    client: AsyncClient, second: str
+) -> None:
+    found = await survey(asker_of(client))
+    roles = {"n1": "follower", "n2": second, "n3": "unreachable"}
+    rows = [MemberView(one, "", role, 5, 5, 0, 0, None, None, "") for one, role in roles.items()]
+    status = found.status._replace(node_id="n1", leader="", members=rows)
+    assert replace(found, status=status).head()["leader_unknown"] is (second == "unreachable")

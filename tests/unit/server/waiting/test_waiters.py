@@ -336,7 +336,7 @@ def test_what_waits_is_refused_at_its_deadline_while_nobody_leads() -> None:
     rig.loop.advance(0.2)
     refusal = producer.answer(short)
     assert (refusal.code, refusal.unknown) == ("NO_LEADER", False)
-    assert "there is no leader" in refusal.message
+    assert "this node knows no leader" in refusal.message
     rig.loop.advance(30)
     assert producer.answer(plain).code == "NO_LEADER"
     assert parked.answer(parked_id) is None, "its wait counts, too"

@@ -49,6 +49,7 @@ function attention({ need_count: needy, needs_complete: complete, level }) {
 
 export function headline(page) {
   const { head } = page;
+  if (head.leader_unknown) return "Leader unknown: this node cannot reach a majority";
   if (!head.leader) return "No leader: tasks are waiting";
   const problems = [...failing(page), attention(head)].filter(Boolean);
   if (!problems.length) problems.push(head.needs_complete ? "no problems" : "no problems in the fullest queues");
