@@ -552,6 +552,9 @@ class MemberChange(NamedTuple):
     stage: Annotated[Word, "`connecting`, `catching up`, `changing` or `done`"]
     lag: Annotated[MaybeCount, "log entries that a new node has yet to receive"]
     members: Annotated[Members, '`[node id, "host:port"]` of each current member\'s Raft port']
+    configured: Annotated[
+        list[str], ListOf(Text(200), 100), "members whose `raft.peers` lists all members"
+    ] = []
 
 
 class Transferred(NamedTuple):

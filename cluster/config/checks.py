@@ -112,7 +112,7 @@ def _members(config: Config) -> Iterator[Mistake]:
         if peer.node_id in names:
             yield Mistake("raft.peers", f"{peer.node_id} is listed twice", paths=("raft.peers",))
         elif (peer.host, peer.port) in addresses:
-            reason = f"{peer.host}:{peer.port} is listed for two nodes"
+            reason = f"{join_address(peer.host, peer.port)} is listed for two nodes"
             yield Mistake("raft.peers", reason, paths=("raft.peers",))
         names.add(peer.node_id)
         addresses.add((peer.host, peer.port))
@@ -189,8 +189,8 @@ def warnings_of(config: Config) -> list[str]:
         )
     if is_open(host) and config.auth.enabled and not config.api.enable_tls:
         found.append(
-            f"API keys are sent to {host}:{config.broker.port} unencrypted: set api.enable_tls,"
-            " api.cert_file and api.key_file."
+            f"API keys are sent to {join_address(host, config.broker.port)} unencrypted: set"
+            " api.enable_tls, api.cert_file and api.key_file."
         )
     if config.raft.enabled and len(config.raft.others) == 1:
         found.append(

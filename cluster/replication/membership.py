@@ -95,6 +95,7 @@ class Membership:
             on_failure=on_failure,
             trusts=self._trust.trusts,
             believes=self._trust.believes,
+            is_member=lambda peer_id: self.formed and peer_id in self.voters.members,
         )
         self._founder = Founder(directory, group, self.links, on_formed)
         self._executor = environment.executor("received state")
@@ -198,14 +199,24 @@ class Membership:
         joining = {one for one, note in links.notes.items() if note.condition == Outside.JOINING}
         return {one: at for one, at in links.announced.items() if one in joining - taken}
 
-    def with_addresses(self, change: MemberChange) -> MemberChange:
-        """Fills in addresses that the log lacks, such as that of a restored node."""
+    @property
+    def configured(self) -> list[str]:
+        """The ids in this node's raft.peers."""
+        return list(self._group.members)
+
+    def completed(self, change: MemberChange) -> MemberChange:
+        """Fills in addresses that the log lacks, such as that of a restored node, and the members
+        that were started with all members in raft.peers."""
         announced, given = self.links.announced, self._group.members
         rows = [
             [one, first_usable(address, announced.get(one, ""), given.get(one, ""))]
             for one, address in change.members
         ]
-        return change._replace(members=rows)
+        lists = {one: (note.peers or "").split(",") for one, note in self.links.notes.items()}
+        lists[self._group.node_id] = self.configured
+        ids = [one for one, _ in rows]
+        configured = [one for one in ids if {*ids} <= {*lists.get(one, ())}]
+        return change._replace(members=rows, configured=configured)
 
     @property
     def outside(self) -> tuple[str, str]:

@@ -372,7 +372,7 @@ class Replica:
             why_not = self.level.under_way()
         answer = why_not or self._driver.change_members(change)
         if self._membership is not None and isinstance(answer, MemberChange):
-            return self._membership.with_addresses(answer)
+            return self._membership.completed(answer)
         return answer
 
     def cluster_time_ms(self) -> int:

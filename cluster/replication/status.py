@@ -99,6 +99,7 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
         level=0 if core is None else core.applier.machine.level,
         condition=str(condition),
         is_compiled=BUILD.is_compiled,
+        peers=None if membership is None else ",".join(membership.configured),
     )
 
 

@@ -400,6 +400,12 @@ def test_warnings() -> None:
     assert "100 ms" in "".join(load(overrides=interval).warnings())
 
 
+def test_warnings_put_an_ipv6_address_in_brackets() -> None:
+    for more in ({}, auth_on()):
+        (warning,) = load(overrides={"broker.host": "::", **more}).warnings()
+        assert " [::]:6379 " in warning
+
+
 def test_secrets_are_never_shown() -> None:
     secret = "do-not-show-this-secret"
     overrides = {"raft.secret": secret, "auth.enabled": True, "auth.api_keys": [

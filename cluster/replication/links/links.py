@@ -46,6 +46,7 @@ class Links:
     `on_down(peer_id, speaks)`: a connection was closed: the one on which this node sends
     (`speaks`), or the peer's.
     `trusts(peer_id)`, `believes(peer_id)`: see `PeerTrust`.
+    `is_member(peer_id)`: for the log.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Links:
         on_failure: Callable[[BaseException], None],
         trusts: Callable[[str], bool],
         believes: Callable[[str], bool],
+        is_member: Callable[[str], bool],
     ) -> None:
         self._group = group
         self._note = note
@@ -90,6 +92,7 @@ class Links:
             on_hello=self._greeted,
             on_silence=self._silent,
             on_failure=on_failure,
+            is_member=is_member,
             non_member_count_max=NON_MEMBER_COUNT_MAX,
             discovery=group.discovery,
             file=group.peers_file,

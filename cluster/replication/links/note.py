@@ -42,6 +42,7 @@ class Note(NamedTuple):
     level: int  # the cluster's feature level; 0 if the node does not know it
     condition: str = ""  # one of `Condition` or `Outside`; empty: nothing is wrong
     is_compiled: bool | None = None  # None: a version that does not say
+    peers: str | None = None  # the ids in its raft.peers, with commas between them
 
     @property
     def build(self) -> Build:

@@ -2,7 +2,8 @@
 when it is back.
 
 Connections come and go when a cluster is founded and when a node restarts. A peer is away while a
-connection that was open, or was dialled, is missing in one direction or both.
+connection that was open, or was dialled, is missing in one direction or both. A peer that is not
+a member may be about to start, or gone for good: it is not called one, and may stay away longer.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ class Absences:
     members, and nodes that have proved their id."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
+        self.is_member: Callable[[str], bool] = lambda _: True
         self._clock = clock
         self._away: dict[str, _Absence] = {}
         self._stopping: set[str] = set()
@@ -57,10 +59,11 @@ class Absences:
         absence = self._away.get(peer)
         if absence is None:
             now = self._clock()
-            secs = ANNOUNCED_AWAY_SECS if peer in self._stopping else STAYS_AWAY_SECS
+            is_missed = self.is_member(peer) and peer not in self._stopping
+            secs = STAYS_AWAY_SECS if is_missed else ANNOUNCED_AWAY_SECS
             self._stopping.discard(peer)
             absence = self._away[peer] = _Absence(now, reason, say_at=now + secs)
-            log.info("a member is unreachable", member=peer, reason=reason)
+            log.info(f"{self._who(peer)} is unreachable", member=peer, reason=reason)
         absence.reason = reason
         absence.missing.add(way)
 
@@ -83,7 +86,7 @@ class Absences:
         if not absence.missing:
             del self._away[peer]
             secs = round(self._clock() - absence.since, 1)
-            log.info("a member is reachable again", member=peer, after_secs=secs)
+            log.info(f"{self._who(peer)} is reachable again", member=peer, after_secs=secs)
 
     def review(self) -> None:
         """Called regularly: warns of members that stay away."""
@@ -94,12 +97,15 @@ class Absences:
                 absence.pause_secs = min(absence.pause_secs * 2, AGAIN_SECS_MAX)
                 ways = sorted(way.value for way in absence.missing)
                 log.warning(
-                    "a member is still unreachable",
+                    f"{self._who(peer)} is still unreachable",
                     member=peer,
                     for_secs=round(now - absence.since, 1),
                     no_connection=" and ".join(ways),
                     reason=absence.reason,
                 )
+
+    def _who(self, peer: str) -> str:
+        return "a member" if self.is_member(peer) else "a node"
 
     def forget(self, peer: str) -> None:
         """The node is not a peer any more."""

@@ -61,6 +61,7 @@ class PeerNetwork:
     its disk id and cluster id.
     `on_silence(peer_id)`: that connection is closed.
     `on_failure(error)`: a callback raised, which is a bug. The message counts as delivered.
+    `is_member(peer_id)`: for the log.
     `non_member_count_max`: at most this many nodes that are not peers are admitted. They must have
     the secret, and belong to this cluster or to none.
     `discovery`: `HOST:PORT` that leads to any node, or empty.
@@ -80,6 +81,7 @@ class PeerNetwork:
         on_hello: Callable[[Introduction], None] = _ignore,
         on_silence: Callable[[str], None] = _ignore,
         on_failure: Callable[[BaseException], None] = _ignore,
+        is_member: Callable[[str], bool] = lambda _: True,
         non_member_count_max: int = 0,
         discovery: str = "",
         file: Path | None = None,
@@ -100,6 +102,7 @@ class PeerNetwork:
         self._loop = asyncio.get_running_loop()
         self._names = Names(resolver)
         self._tally = Tally(self._loop.time)
+        self._tally.absences.is_member = is_member
         self._whereabouts = Whereabouts(file)
         self._diallers: dict[str, Dialler] = {}
         self._ready: dict[str, SendingLink] = {}

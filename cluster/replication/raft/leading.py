@@ -310,7 +310,7 @@ class Leading:
             )
             peer.forget(self._journal.last_index + 1)
             peer.named = self._raft.propose_no_op()
-        else:
+        elif peer.named:  # else it has just been added, or has its newer disk again
             log.info("a member that had lost its log has caught up and votes again", member=peer_id)
 
     def _note_end(self, peer_id: str, peer: Progress, last: int) -> None:

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import structlog
 
 from cluster.listening import listen, places_of
+from taskq.client.network.address import Address
 from taskq.limits import KIB
 
 log = structlog.get_logger(__name__)
@@ -140,7 +141,7 @@ class TlsPort:
                 continue
             stream.setblocking(False)
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNAUTHENTICATED_READ_SIZE)
-            handshake = _Handshake(stream, f"{address[0]}:{address[1]}", self._loop.time())
+            handshake = _Handshake(stream, str(Address(*address[:2])), self._loop.time())
             task = self._loop.create_task(self._welcome(handshake))
             self._handshakes[task] = handshake
             task.add_done_callback(self._handshakes.pop)

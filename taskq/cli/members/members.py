@@ -45,7 +45,7 @@ def add_member(client: Client, node: str, address: str, timeout: float, as_json:
     """
     done = insist(client, AddMember(node, address), timeout)
     _tell(done, f"{node} is now a member", as_json)
-    if not as_json:
+    if not as_json and len(done.configured) < len(done.members):
         print_text(advice(done))
 
 
@@ -95,7 +95,7 @@ def replace_member(
                 f"{new} is now a member. {old} was not one, so nothing was removed."
             ) from None
     _tell(done, f"{new} is now a member; {old} was removed", as_json)
-    if not as_json:
+    if not as_json and len(done.configured) < len(done.members):
         print_text(advice(done))
 
 

@@ -88,7 +88,8 @@ def resize_cluster(
         return
     listed = f" The members are {list_text(one.node_id for one in members)}." if members else ""
     print_text(f"{run.so_far()}{listed}")
-    if run.last_change is not None and run.added:
+    # A pod that restarts gets the configuration that the newest pod has.
+    if run.last_change and run.added and run.added[-1] not in run.last_change.configured:
         print_text(advice(run.last_change))
     if run.removed and (ailing := [one.node_id for one in members if not relied_on(one)]):
         warn(f"not healthy: {list_text(ailing)}. See `taskq cluster status`.")
@@ -257,7 +258,7 @@ def _address_in(answer: ClusterStatus) -> str:
 def _why_leaderless(known: ClusterStatus) -> str:
     gone = missing(nodes_of(known))
     if known.cluster_id:
-        return f"there is no leader ({gone or 'an election is under way'})"
+        return f"no leader is known ({gone or 'an election is under way'})"
     return (
         "the cluster is not founded yet, which needs all nodes in raft.peers. If that list has"
         " changed since the pods started, delete the pods"

@@ -73,31 +73,53 @@ async def left_behind(group: Members, node_id: str) -> None:
     raise AssertionError("the logs are never cut")
 
 
+async def changed(group: Members, change: AddMember | RemoveMember) -> MemberChange | Refusal:
+    answers: list[MemberChange | Refusal] = []
+    leader = await group.leader()
+
+    def done() -> bool:
+        answers.append(leader.change_members(change))
+        final = ChangeStage.DONE, ErrorCode.WRONG_STATE
+        answer = answers[-1]
+        return (answer.code if isinstance(answer, Refusal) else answer.stage) in final
+
+    await until(done)
+    return answers[-1]
+
+
+async def test_a_new_node_has_lost_nothing_and_tells_its_peers(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with members(tmp_path) as group:
+        await group.submit(1)
+        node_id = (await group.follower()).node_id
+        await changed(group, RemoveMember(node_id))
+        capsys.readouterr()
+        await group.stop(node_id)
+        shutil.rmtree(group.folder(node_id))
+        await group.start(node_id)
+        added = await changed(group, AddMember(node_id, group.addresses[node_id]))
+        await group.submit(2)
+        await group.all_hold(1, 2)
+        said = capsys.readouterr().out
+    assert isinstance(added, MemberChange)
+    assert added.configured == ["n1", "n2", "n3"]
+    assert "had lost its log" not in said
+    assert [one for one in said.splitlines() if "a member is un" in one and node_id in one] == []
+
+
 async def test_a_node_of_a_version_that_cannot_run_the_level_is_not_added(tmp_path: Path) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
         await group.all_hold(1)
         node_id = (await group.follower()).node_id
 
-        async def changed(change: AddMember | RemoveMember) -> MemberChange | Refusal:
-            answers: list[MemberChange | Refusal] = []
-            leader = await group.leader()
-
-            def done() -> bool:
-                answers.append(leader.change_members(change))
-                final = ChangeStage.DONE, ErrorCode.WRONG_STATE
-                answer = answers[-1]
-                return (answer.code if isinstance(answer, Refusal) else answer.stage) in final
-
-            await until(done)
-            return answers[-1]
-
-        assert isinstance(await changed(RemoveMember(node_id)), MemberChange)
+        assert isinstance(await changed(group, RemoveMember(node_id)), MemberChange)
         await group.stop(node_id)
         shutil.rmtree(group.folder(node_id))
         group.builds[node_id] = later = Build("9", LEVEL_MAX + 1, LEVEL_MAX + 1)
         await group.start(node_id)
-        refused = await changed(AddMember(node_id, group.addresses[node_id]))
+        refused = await changed(group, AddMember(node_id, group.addresses[node_id]))
         assert isinstance(refused, Refusal)
         assert f"{node_id} is {later.text()}" in refused.message
         assert node_id not in dict((await group.leader()).members())

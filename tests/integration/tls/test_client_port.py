@@ -7,6 +7,7 @@ import contextlib
 import os
 import socket
 import ssl
+import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -153,6 +154,25 @@ async def test_a_tls_port_of_another_program_is_told_by_its_alert() -> None:
         with pytest.raises(ConnectionFailed, match="this port requires TLS: use taskqs://"):
             await client.submit("q")
     server.close()
+
+
+@pytest.mark.parametrize("resets", [False, True])
+async def test_a_client_that_hangs_up_in_the_handshake_is_no_alarm(
+    files: Files, resets: bool
+) -> None:
+    certificates, hello = shown(files), ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        files.context().wrap_bio(ssl.MemoryBIO(), hello, server_hostname=LOCAL).do_handshake()
+    async with serving(lambda: certificates.server) as port:
+        with capture_logs() as lines:
+            reader, writer = await asyncio.open_connection(LOCAL, port.number)
+            writer.write(hello.read())
+            await reader.read(1)
+            linger = struct.pack("ii", resets, 0)
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+            writer.close()
+            await until(lambda: port.dropped(tls_port.TLS_FAILED) == 1)
+    assert [line for line in lines if line["log_level"] != "debug"] == []
 
 
 async def test_tls_to_a_port_in_the_clear(files: Files) -> None:

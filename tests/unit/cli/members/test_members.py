@@ -102,6 +102,12 @@ def test_an_address_that_the_cluster_does_not_know_is_to_be_put_in(
     ]
 
 
+@pytest.mark.parametrize("count", [2, 3])
+def test_raft_peers_is_advised_only_if_a_member_lacks_it(fake: Any, taskq: Any, count: int) -> None:
+    answers(fake, MemberChange("node3", "done", None, THREE, [one for one, _ in THREE[:count]]))
+    assert ("raft.peers" in taskq("cluster", "add", *THREE[2]).stdout) is (count < 3)
+
+
 def alternately(fake: Any, *values: Any) -> None:
     """For ever."""
     waiting = itertools.cycle(values)
@@ -128,8 +134,8 @@ def test_without_a_leader_it_is_given_up(fake: Any, taskq: Any, arguments: list[
     assert failed.exit_code == 1
     assert failed.stderr.splitlines() == [
         *(f"node2: {error}" for error in LEADERLESS),
-        "There is no leader, so members cannot be changed. `taskq cluster status` shows which"
-        " members are missing.",
+        "The node that was asked knows no leader, so it cannot change the members. `taskq cluster"
+        " status` shows whether it is cut off, or which members are missing.",
     ]
     assert 14 <= len(fake.calls) <= 18, "of two seconds each"
 

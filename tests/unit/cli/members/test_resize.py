@@ -24,6 +24,7 @@ class Cluster:
         self.pods = {f"q-{number}": "ours" for number in range(5)}
         self.leader = "q-0"
         self.steps: list[str] = []
+        self.configured: list[str] = []
         self.after = lambda: None
 
     def has(self, roles: str) -> None:
@@ -50,7 +51,8 @@ class Cluster:
             case RemoveMember(node_id):
                 self.steps.append(f"remove {node_id}")
                 del self.roles[node_id]
-        return MemberChange(node_id, "done", None, [[one, f"{one}:1"] for one in self.roles])
+        rows = [[one, f"{one}:1"] for one in self.roles]
+        return MemberChange(node_id, "done", None, rows, self.configured)
 
     def status(self, node_id: str, cluster_id: str) -> ClusterStatus:
         space = "other" if cluster_id == "of another namespace" else "ns"
@@ -227,3 +229,14 @@ def test_a_broken_cluster_holds_up_only_what_may_take_the_pod_of_a_member(
 @pytest.mark.parametrize("arguments", ["0", "three", "3 --address q:1", "3 --address {node}"])
 def test_invalid_arguments(taskq: Any, arguments: str) -> None:
     assert taskq("cluster", "resize", *arguments.split()).exit_code == 2
+
+
+@pytest.mark.parametrize("configured", [[], ["q-3", "q-4"]])
+def test_raft_peers_is_advised_only_if_new_pods_lack_a_member(
+    cluster: Cluster, taskq: Any, configured: list[str]
+) -> None:
+    cluster.has("leader follower follower")
+    cluster.configured = configured
+    shown = taskq("cluster", "resize", "5")
+    assert shown.exit_code == 0, shown.output
+    assert ("raft.peers" in shown.stdout) is not bool(configured)

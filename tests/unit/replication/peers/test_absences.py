@@ -105,3 +105,11 @@ def test_an_announced_stop_may_take_longer_once() -> None:
     assert diary.run(LOST_TO, LOST_FROM, ANNOUNCED_AWAY_SECS - 0.5) == [AWAY]
     assert diary.run(0.5, BACK_TO, BACK_FROM) == [STAYS, BACK]
     assert diary.run(LOST_TO, STAYS_AWAY_SECS) == [AWAY, STAYS]
+
+
+def test_a_node_that_is_no_member_is_not_called_one() -> None:
+    diary = Diary()
+    diary.absences.is_member = lambda _: False
+    away = diary.run(LOST_TO, ANNOUNCED_AWAY_SECS - 0.5)
+    assert away == [("info", "a node is unreachable", "n2")]
+    assert diary.run(0.5) == [("warning", "a node is still unreachable", "n2")]
