@@ -200,6 +200,8 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m deploy.k8s.values_schema > docs/.page && \
 		mv docs/.page deploy/k8s/chart/values.schema.json || { rm -f docs/.page; exit 1; }
+	@$(BIN)/python -m deploy.k8s.values_schema defaults > docs/.page && \
+		mv docs/.page deploy/k8s/chart/files/defaults.json || { rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.kubernetes.exercises.record

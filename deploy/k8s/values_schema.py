@@ -1,4 +1,5 @@
-"""Prints chart/values.schema.json. `make docs` runs it.
+"""Prints chart/values.schema.json, or with `defaults` chart/files/defaults.json.
+`make docs` runs it.
 
 Names and types come from the defaults in chart/values.yaml, and the names below `config` from the
 settings of a node. This file adds only what a default cannot show.
@@ -39,10 +40,9 @@ def fields(properties: dict[str, Schema], **more: Any) -> Schema:
     return {"type": "object", "additionalProperties": False, "properties": properties, **more}
 
 
-def entries(name: str, entry: Schema) -> Schema:
-    """An object whose keys match the pattern `name`. Null removes an entry."""
-    nullable = {**entry, "type": ["object", "null"]}
-    return {**fields({}), "patternProperties": {name: nullable}}
+def entries(entry: Schema) -> Schema:
+    """An object whose keys templates/checks.yaml checks. Null removes an entry."""
+    return {"type": "object", "additionalProperties": {**entry, "type": ["object", "null"]}}
 
 
 def text(pattern: str) -> Schema:
@@ -77,6 +77,7 @@ RULES: dict[str, Schema] = {
     "replicas": {"type": "integer", "minimum": 1, "maximum": 9},
     "workerDefaults.replicas": {"type": "integer", "minimum": 0},
     "fullnameOverride": text("|[a-z]([-a-z0-9]{0,38}[a-z0-9])?"),
+    "tag": {"type": ["string", "number"]},  # the templates refuse a number, with advice
     "digest": text("|sha256:[0-9a-f]{64}"),
     "pullPolicy": {"enum": ["Always", "IfNotPresent", "Never"]},
     "imagePullSecrets": items(fields({"name": STRING})),
@@ -86,7 +87,7 @@ RULES: dict[str, Schema] = {
         {"name": STRING, "kind": STRING, "group": STRING},
         dependencies={"kind": ["name"], "group": ["name"]},
     ),
-    "keys.clients": entries("^[a-zA-Z0-9][-.\\w]{0,63}$", CLIENT),
+    "keys.clients": entries(CLIENT),
     "queues": items(text(QUEUE_NAME_PATTERN)),
     "size": text(r"[0-9]+(\.[0-9]+)?[MGT]i?"),
     "schedule": text(r"@.+|\S+( +\S+){4}"),
@@ -101,11 +102,16 @@ RULES: dict[str, Schema] = {
 }
 
 
+def rule_of(path: tuple[str, ...]) -> Schema | None:
+    """The entry of `RULES` for the value at `path`."""
+    ends = (".".join(path[start:]) for start in range(len(path)))
+    return next((RULES[end] for end in ends if end in RULES), None)
+
+
 def schema_of(default: Any, path: tuple[str, ...] = ()) -> Schema:
     """The schema of the value at `path`."""
-    for start in range(len(path)):
-        if rule := RULES.get(".".join(path[start:])):
-            return rule
+    if rule := rule_of(path):
+        return rule
     if isinstance(default, dict) and default:
         return fields({name: schema_of(one, (*path, name)) for name, one in default.items()})
     kind = TYPES[type(default)]
@@ -122,12 +128,24 @@ def settings() -> Schema:
     return fields({group: fields(names) for group, names in groups.items()})
 
 
+def values_file() -> Any:
+    """The content of chart/values.yaml."""
+    return yaml.safe_load((CHART / "values.yaml").read_text("utf-8"))
+
+
+def defaults(value: Any, path: tuple[str, ...] = ()) -> Any:
+    """What null stands for: the default, but an empty map for one whose entries users choose."""
+    if not isinstance(value, dict):
+        return value
+    return {} if rule_of(path) else {key: defaults(one, (*path, key)) for key, one in value.items()}
+
+
 def schema() -> Schema:
     """The whole schema."""
-    whole = schema_of(yaml.safe_load((CHART / "values.yaml").read_text("utf-8")))
+    whole = schema_of(values_file())
     values = whole["properties"]
     values["config"] = settings()
-    values["workers"] = entries("^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$", values["workerDefaults"])
+    values["workers"] = entries(values["workerDefaults"])
     # Helm passes these two to a chart that is a dependency of another.
     values["global"] = OBJECT
     values["enabled"] = {"type": "boolean"}
@@ -135,4 +153,5 @@ def schema() -> Schema:
 
 
 if __name__ == "__main__":
-    sys.stdout.write(f"{json.dumps(schema(), indent=1)}\n")
+    document = defaults(values_file()) if sys.argv[1:] == ["defaults"] else schema()
+    sys.stdout.write(f"{json.dumps(document, indent=1)}\n")

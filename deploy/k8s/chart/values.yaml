@@ -1,5 +1,6 @@
 # The values of the chart, with their defaults. A name that is not listed here is an error.
-# `make docs` generates values.schema.json from this file.
+# Null stands for the default, but empties a map whose entries you choose, such as podSecurityContext.
+# `make docs` generates values.schema.json and files/defaults.json from this file.
 
 # The number of nodes. Use an odd number: three nodes survive the loss of one, five the loss of two.
 # `helm upgrade` and `helm rollback` add and remove the members of the cluster, one at a time. If you
@@ -9,7 +10,7 @@ replicas: 3
 # The image of the nodes and of the chart's jobs. Build it with `make image`.
 image:
   repository: taskq
-  # Default: the version of the chart's application.
+  # Default: the version of the chart's application. Quote a tag that looks like a number.
   tag: ""
   # Used instead of the tag, if it is set: sha256:...
   digest: ""
@@ -173,7 +174,8 @@ jobs:
     limits:
       memory: 512Mi
 
-# A Deployment NAME-worker-KEY for each entry. An entry has the fields of workerDefaults:
+# A Deployment NAME-worker-KEY for each entry. KEY has lowercase letters, digits and hyphens. An entry has
+# the fields of workerDefaults:
 #
 #   workers:
 #     mail:

@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from cluster.config import load_config
+from deploy.k8s.values_schema import values_file
 from taskq.cli.node.keys import hash_of
 from tests.integration.deploy.rendering import RenderFailed
 from tests.integration.helm.charts import CHART, NEEDS_HELM, PRODUCTION, chart, pods
@@ -44,6 +45,9 @@ def test_all_misspelt_values_are_named() -> None:
         ("backup: {to: 's3://a/'}", "requires backup.enabled"),
         ("keys: {clients: {shop: {role: viewer}}}", "keys.clients.shop requires keys.enabled"),
         ("keys: {enabled: true, clients: {admin: null}}", "keys.clients.admin must"),
+        ("image: {tag: 20261226}", "--set-string"),
+        ("workers: {Mail_Out: {app: 'a:b'}}", "Mail_Out: the name must have up to 63 lowercase"),
+        ("keys: {enabled: true, clients: {a b: {role: viewer}}}", "a b: the name must"),
         ("workers: {a: {}}", "workers.a.app is required"),
         ("{keys: {enabled: true}, workers: {a: {app: 'a:b', key: x}}}", "workers.a.key"),
         ("workers: {a: {app: 'a:b', autoscaling: {enabled: true}}}", "requires workers.a.queues"),
@@ -53,6 +57,23 @@ def test_all_misspelt_values_are_named() -> None:
 def test_values_that_would_have_no_effect_are_refused(values: str, said: str) -> None:
     with pytest.raises(RenderFailed, match=said):
         chart(yaml.safe_load(values))
+
+
+@pytest.mark.parametrize("depth", [0, 1, 2])
+def test_every_value_may_be_null(depth: int) -> None:
+    def nulled(value: Any, left: int) -> Any:
+        if not isinstance(value, dict) or left < 0:
+            return None
+        return {key: nulled(one, left - 1) for key, one in value.items()}
+
+    values = nulled(values_file(), depth) | {"workers": {"a": {"app": "a:b"}}}
+    for feature in ("backup", "monitoring"):
+        values[feature] = (values[feature] or {}) | {"enabled": True}
+    objects = chart(values)
+    nodes = objects.one("StatefulSet", "taskq")["spec"]
+    assert nodes["replicas"] == 3
+    assert "runAsUser" not in nodes["template"]["spec"]["securityContext"]
+    assert objects.one("CronJob", "taskq-backup")["spec"]["schedule"] == "17 2 * * *"
 
 
 def test_a_worker_can_set_a_default_to_zero_or_false() -> None:

@@ -8,11 +8,18 @@ import tomllib
 import yaml
 
 from cluster.config.model import keys
-from deploy.k8s.values_schema import CHART, SET_BY_THE_CHART, schema
+from deploy.k8s.values_schema import CHART, SET_BY_THE_CHART, defaults, schema, values_file
 
 
 def test_the_schema_is_that_of_the_values() -> None:
     assert json.loads((CHART / "values.schema.json").read_text()) == schema(), "run `make docs`"
+
+
+def test_every_template_begins_with_the_defaults_of_the_values() -> None:
+    found = json.loads((CHART / "files/defaults.json").read_text())
+    assert found == defaults(values_file()), "run `make docs`"
+    for path in (CHART / "templates").rglob("[!_]*.*"):
+        assert path.read_text().startswith('{{- include "taskq.defaults" . -}}\n'), path
 
 
 def test_the_settings_that_the_chart_keeps_for_itself_exist() -> None:

@@ -49,6 +49,9 @@ labels:
 {{- $root := first . -}}
 {{- $image := last . -}}
 {{- if not (or $image.repository $image.tag $image.digest) }}{{ $image = $root.Values.image }}{{ end -}}
+{{- if not (or (kindIs "string" $image.tag) (kindIs "invalid" $image.tag)) -}}
+{{- fail "An image's tag must be a string, because YAML reads 1.10 as 1.1. Put it in quotes, or use --set-string." -}}
+{{- end -}}
 {{- $repository := $image.repository | default $root.Values.image.repository -}}
 image: {{ ternary (print $repository "@" $image.digest) (print $repository ":" ($image.tag | default $root.Chart.AppVersion)) (not (empty $image.digest)) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /* Refuses what the schema cannot: values that contradict each other, or the running release. */ -}}
 {{- $name := include "taskq.name" . }}
 {{- $kubectl := print "kubectl -n " .Release.Namespace }}
@@ -18,6 +19,9 @@
 {{- $clients := .Values.keys.clients | default dict }}
 {{- range $key, $client := $clients }}
 {{- if $client }}
+{{- if not (regexMatch `^[a-zA-Z0-9][-.\w]{0,63}$` $key) }}
+{{- fail (printf "keys.clients.%s: the name must have up to 64 letters, digits, dots, hyphens and underscores, and begin with a letter or digit." $key) }}
+{{- end }}
 {{- if and (not $.Values.keys.enabled) (or $client.existingSecret $client.hash (not (has $key (list "admin" "worker")))) }}
 {{- fail (printf "keys.clients.%s requires keys.enabled=true." $key) }}
 {{- end }}
@@ -38,6 +42,9 @@
 {{- if not (kindIs "invalid" $given) }}
 {{- $worker := include "taskq.worker" (list $ $given) | fromYaml }}
 {{- $client := get $clients $worker.key | default dict }}
+{{- if not (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" $key) }}
+{{- fail (printf "workers.%s: the name must have up to 63 lowercase letters, digits and hyphens, and no hyphen at either end." $key) }}
+{{- end }}
 {{- if not $worker.app }}
 {{- fail (printf "workers.%s.app is required, such as shop:app." $key) }}
 {{- end }}

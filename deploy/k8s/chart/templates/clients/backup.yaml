@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
 {{- $name := include "taskq.name" . }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- range $key, $given := .Values.workers }}
 {{- if not (kindIs "invalid" $given) }}
 {{- $worker := include "taskq.worker" (list $ $given) | fromYaml }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /*
 base/guard.yaml explains the guard. Fewer than three members can never spare one, so it has no pod then. Its
 objects stay: Helm cannot roll a refused upgrade back if that would have deleted any.

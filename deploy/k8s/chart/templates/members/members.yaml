@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /* Read when a container starts, so a change restarts no pod. */ -}}
 {{- $name := include "taskq.name" . }}
 {{- $peers := list }}

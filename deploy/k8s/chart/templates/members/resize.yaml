@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /*
 Members are removed before their pods go, and added after their pods have come. A rollback runs the hooks
 of the revision that it returns to, so all three jobs are always there, and decide when they run.

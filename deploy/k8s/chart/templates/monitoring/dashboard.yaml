@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /* The dashboard, limited to this release. */ -}}
 {{- if and .Values.monitoring.enabled .Values.monitoring.dashboard.enabled }}
 {{- $name := include "taskq.name" . }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- if .Values.monitoring.enabled }}
 {{- $monitoring := .Values.monitoring }}
 {{- $name := include "taskq.name" . }}

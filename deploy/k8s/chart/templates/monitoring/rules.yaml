@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /* The alerts, limited to this release. */ -}}
 {{- if and .Values.monitoring.enabled .Values.monitoring.rules.enabled }}
 {{- $name := include "taskq.name" . }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- if and .Values.tls.enabled .Values.tls.issuerRef }}
 {{- $name := include "taskq.name" . }}
 {{- $svc := print .Release.Namespace ".svc" }}

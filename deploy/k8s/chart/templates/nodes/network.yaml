@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $nodes := dict "matchLabels" (include "taskq.selector" (list . "node") | fromYaml) | toJson }}
 apiVersion: networking.k8s.io/v1

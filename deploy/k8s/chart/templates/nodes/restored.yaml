@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /*
 Records outside of the volumes that the restore is done, so that not even the loss of all volumes repeats it.
 Helm creates the first ConfigMap when the cluster has all its members. The second takes its place and is

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /* Generated values are taken from the existing Secret, if there is one. */ -}}
 {{- $name := include "taskq.name" . }}
 {{- if not (or .Values.tls.enabled .Values.raftSecret.existingSecret) }}

@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 apiVersion: v1
 kind: Service
 metadata:

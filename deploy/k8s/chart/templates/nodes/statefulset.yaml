@@ -1,3 +1,4 @@
+{{- include "taskq.defaults" . -}}
 {{- /*
 base/statefulset.yaml has the reasons for what both have in common.
 

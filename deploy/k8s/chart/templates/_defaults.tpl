@@ -1,0 +1,19 @@
+{{/*
+Helm deletes a value that is set to null, as by a section whose entries are all commented out. This puts
+files/defaults.json in its place. Every template begins with it, because their order is not defined.
+*/}}
+{{- define "taskq.defaults" -}}
+{{- include "taskq.fill" (list .Values (.Files.Get "files/defaults.json" | fromJson)) -}}
+{{- end }}
+
+{{/* (values, defaults). Unlike `merge`, it keeps false, 0 and "". */}}
+{{- define "taskq.fill" -}}
+{{- $values := first . -}}
+{{- range $key, $default := last . -}}
+{{- if kindIs "invalid" (index $values $key) -}}
+{{- $_ := set $values $key $default -}}
+{{- else if kindIs "map" $default -}}
+{{- include "taskq.fill" (list (index $values $key) $default) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
