@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -159,3 +160,25 @@ def test_the_full_name_works_in_another_cluster_domain() -> None:
     settings = pods(objects)["StatefulSet/taskq"]["metadata"]["annotations"]["taskq/settings"]
     assert yaml.safe_load(settings)["api"]["host_names"] == [name]
     assert "cluster.local" not in str(objects.all)
+
+
+def test_other_owners_of_replicas_are_found_if_helm_would_conflict(tmp_path: Path) -> None:
+    owns = {"f:spec": {"f:replicas": {}}}
+    others = [
+        {"manager": "kubectl", "operation": "Update", "fieldsV1": owns},
+        {"manager": "kubectl-rollout", "operation": "Update", "fieldsV1": {"f:spec": {}}},
+    ]
+    cases = {
+        operation: [{"manager": "helm", "operation": operation, "fieldsV1": owns}, *others]
+        for operation in ("Apply", "Update")
+    }
+    (tmp_path / "templates").mkdir()
+    shutil.copy(CHART / "Chart.yaml", tmp_path)
+    shutil.copy(CHART / "templates/members/_owners.tpl", tmp_path / "templates")
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(cases))
+    (tmp_path / "templates/found.yaml").write_text(
+        "".join(f'{one}: {{{{ include "taskq.disown" .Values.{one} }}}}\n' for one in cases)
+    )
+    found = yaml.safe_load(subprocess.check_output(["helm", "template", tmp_path]))
+    path = "/metadata/managedFields/1/fieldsV1/f:spec/f:replicas"
+    assert found == {"Apply": [{"op": "remove", "path": path}], "Update": None}

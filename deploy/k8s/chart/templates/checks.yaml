@@ -82,6 +82,11 @@
 {{- if and $.Values.restore.from (not .spec.template.spec.initContainers) }}
 {{- fail "restore.from works only for a new release. Install one under another name, or uninstall this one and delete its claims first." }}
 {{- end }}
+{{- if lt (int $.Values.replicas) (int .spec.replicas) }}
+{{- with include "taskq.disown" .metadata.managedFields }}
+{{- fail (printf "replicas cannot be lowered: another program, such as `kubectl scale`, has set this field. Helm would remove the members, and then fail with a conflict. Run `%s patch statefulset %s --type=json -p '%s'`, and upgrade again." $kubectl $name .) }}
+{{- end }}
+{{- end }}
 {{- $claim := first .spec.volumeClaimTemplates }}
 {{- $wanted := $.Values.persistence }}
 {{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson $wanted.annotations)) }}
