@@ -46,6 +46,9 @@ def locate(text: str, *, folder: bool = False) -> Location:
             "a URL must have the form s3://BUCKET/KEY. Set the server in AWS_ENDPOINT_URL, and the"
             " credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         )
+    if key.startswith("/") or "//" in key or {".", ".."} & {*key.split("/")}:
+        # Some servers normalize such a key when they store it, but not when they list it.
+        raise ValueError("the key in an S3 URL must not contain // or the parts . and ..")
     if folder and key and not key.endswith("/"):
         key += "/"
     prefix, slash, name = key.rpartition("/")

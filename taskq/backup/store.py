@@ -73,6 +73,6 @@ class Store(Protocol):
         """Removes the unfinished backups with a wanted name, after `ABANDONED_SECS`."""
 
 
-def name_taken(path: str) -> FileExistsError:
+def name_taken(path: str, advice: str = "") -> FileExistsError:
     """The error for a name that is taken."""
-    return FileExistsError(errno.EEXIST, "the file already exists", path)
+    return FileExistsError(errno.EEXIST, f"the file already exists. {advice}".rstrip(". "), path)

@@ -88,8 +88,13 @@ class Service:
         except ClientError as error:
             details = error.response.get("Error", {})
             code = str(details.get("Code") or error.response["ResponseMetadata"]["HTTPStatusCode"])
+            if code == "NoSuchKey" and request in ("list_objects_v2", "list_multipart_uploads"):
+                text = "AWS_ENDPOINT_URL must not contain the bucket"
+                raise StoreError(
+                    f"{failed}: the server found no such bucket. {text}", "NoSuchBucket"
+                ) from error
             if code == "NoSuchKey" or (code, request) == ("404", "head_object"):
-                text = "No such object. For the newest backup under a prefix, end the URL with /"
+                text = "No such object"
                 raise FileNotFoundError(errno.ENOENT, text, self.url(key)) from error
             if (code, request) == ("PreconditionFailed", "complete_multipart_upload"):
                 raise name_taken(self.url(key)) from error

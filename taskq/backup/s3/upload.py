@@ -115,7 +115,8 @@ class Upload:
             if error.code not in (*DENIED, "301", "400"):
                 raise
         else:
-            raise name_taken(self._service.url(self._key))
+            advice = "For a new name under a prefix, end the URL with /"
+            raise name_taken(self._service.url(self._key), advice)
 
     def _is_stored(self) -> bool:
         """Whether the object ends as this backup does, with the checksum of all its bytes."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -14,6 +14,7 @@ from taskq.backup import series
 from taskq.backup.file_format import Head
 from taskq.backup.location import Location, locate
 from taskq.backup.reading import BackupReader
+from taskq.backup.s3.bucket import Bucket
 from taskq.cli.command import Failure, warn
 from taskq.cli.install import install_command
 from taskq.cli.terminal.output import note
@@ -60,6 +61,8 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
         yield _checked(Opened(file, BackupReader(sys.stdin.buffer), 0), cluster_id)
         return
     store, name = located(file)
+    if name and _is_prefix(file):
+        store, name = located(file, folder=True)
     if not name:
         name = series.newest(
             store, cluster_id, lambda one: warn(f"{store.path(one.name)} is incomplete: skipped.")
@@ -68,7 +71,22 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
         note(f"The newest backup is {file}")
     stream, size = store.open(name)
     with stream:
+        if not size and isinstance(store, Bucket):  # as some servers answer for a prefix
+            raise Failure(f"{file} is empty, and there are no backups under {file}/.")
         yield _checked(Opened(file, BackupReader(stream), size), cluster_id)
+
+
+def _is_prefix(file: str) -> bool:
+    """Whether it is the URL of a prefix with backups, without its slash."""
+    store, name = located(file)
+    if not isinstance(store, Bucket) or name.endswith(series.SUFFIX):
+        return False
+    with suppress(FileNotFoundError):
+        stream, size = store.open(name)
+        stream.close()
+        if size:
+            return False
+    return bool(located(file, folder=True).store.sizes(series.SUFFIX))
 
 
 def _checked(backup: Opened, cluster_id: str) -> Opened:

@@ -14,6 +14,9 @@ import pytest
 from taskq import Client
 from taskq.backup.location import locate
 from taskq.backup.s3 import bucket
+from taskq.backup.store import StoreError
+from taskq.cli.backup.files import opened
+from taskq.cli.command import Failure
 from taskq.limits import MIB
 from tests.integration.backup.seaweed import BUCKET, Seaweed, environment, relay
 from tests.integration.cli.conftest import Shell
@@ -114,8 +117,17 @@ def test_from_a_cluster_to_a_prefix_and_to_a_new_folder(shell, s3):
     assert all(listed[name] == second[name] for name in ("file", "taken", "size"))
     found = check("backup verify", shell.json("backup", "verify", url))
     assert (found["file"], found["sha256"]) == (second["file"], second["sha256"])
-    assert shell.json("backup", "restore", url, "--data-dir", "new")["tasks"] == TASKS
+    assert shell.json("backup", "restore", url[:-1], "--data-dir", "new")["tasks"] == TASKS
     assert "already exists" in shell.run("backup", "create", second["file"], code=1).stderr
+
+
+def test_an_empty_prefix_and_a_bucket_in_the_endpoint_are_named(s3, monkeypatch):
+    s3.put_object(Bucket=BUCKET, Key="none", Body=b"")
+    with pytest.raises(Failure, match="is empty, and there are no backups under"):
+        opened(f"s3://{BUCKET}/none", "").__enter__()
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"{os.environ['AWS_ENDPOINT_URL']}/{BUCKET}")
+    with pytest.raises(StoreError, match="must not contain the bucket"):
+        locate(f"s3://{BUCKET}/p/").store.sizes("")
 
 
 @pytest.mark.thorough
@@ -162,7 +174,7 @@ def test_a_stopped_command_leaves_nothing(shell, server, s3, number):
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, f"s3://{BUCKET}/a", "AWS_SECRET_ACCESS_KEY"),
         ({"AWS_ACCESS_KEY_ID": "wrong"}, f"s3://{BUCKET}/a", "Check AWS_ACCESS_KEY_ID"),
         ({}, "s3://missing/a", "Create the bucket"),
-        ({}, f"s3://{BUCKET}/missing", "end the URL with /"),
+        ({}, f"s3://{BUCKET}/missing", "No such object"),
     ],
 )
 def test_errors_say_what_to_do(s3, monkeypatch, variables, url, advice):

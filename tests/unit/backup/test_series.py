@@ -99,7 +99,7 @@ def test_only_abandoned_files_of_wanted_names_are_removed(store, tmp_path):
     [
         ("s3://b", "s3://b/", ""),
         ("S3://b/p/", "s3://b/p/", ""),
-        ("s3://b/p//a b?c#d%20", "s3://b/p//", "a b?c#d%20"),
+        ("s3://b/p/a b?c#d%20", "s3://b/p/", "a b?c#d%20"),
         ("missing/", "missing", ""),
         (".", ".", ""),
         ("missing/a", "missing", "a"),
@@ -115,3 +115,9 @@ def test_an_invalid_argument_is_refused_and_not_repeated(text):
     with pytest.raises(ValueError, match=r"s3://BUCKET|empty") as refused:
         locate(text)
     assert "hidden" not in str(refused.value)
+
+
+@pytest.mark.parametrize("key", ["/p/", "p//", "p//a", "./p/", "p/../q/"])
+def test_a_key_that_servers_normalize_is_refused(key):
+    with pytest.raises(ValueError, match="must not contain"):
+        locate(f"s3://b/{key}")
