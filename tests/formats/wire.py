@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from typing import Any, get_type_hints
+from unittest.mock import patch
 
 import msgpack
 
 from cluster.replication.links.note import Note
 from cluster.replication.members.founding_messages import Answer, Ask, Differ, Formed, Prepare
 from cluster.replication.members.founding_messages import encode as encode_founding
+from cluster.replication.peers import handshake
 from cluster.replication.peers.frames import FrameReader
 from cluster.replication.peers.handshake import Accepting, Dialling, Verdict
 from cluster.replication.peers.introduction import Introduction
@@ -37,8 +39,9 @@ def wire() -> dict[str, str]:
 
 
 def _handshake() -> dict[str, bytes]:
-    """A dials B: the four frames, and the keys that come of them."""
-    dialling = Dialling(ONE, "n2", KEY, lambda size: b"a" * size)
+    """A node that knows only format 1 dials: the four frames, and the keys that come of them."""
+    with patch.object(handshake, "FORMAT", 1):
+        dialling = Dialling(ONE, "n2", KEY, lambda size: b"a" * size)
     accepting = Accepting(TWO, KEY, lambda size: b"b" * size)
     hello = dialling.hello()
     challenge = accepting.receive(_frame(hello))

@@ -74,7 +74,7 @@ class Dialling:
         self._key = key
         self.own = own
         self._to = to
-        self._hello = encode_introduction(own, to, random(NONCE_SIZE))
+        self._hello = encode_introduction(own, to, random(NONCE_SIZE), FORMAT)
         self._transcript: bytes | None = None
         self.peer: Introduction | None = None  # proved when `message_key` is set
         self.version = 0  # the format of this connection; set with `peer`

@@ -21,6 +21,7 @@ import pytest
 from chaos.live.node import LiveNode
 from cluster.certificates.certificate import read_certificates
 from cluster.certificates.looking import certificate_at
+from cluster.certificates.sharing import NOT_SHARED
 from cluster.replication.peers.network import PeerNetwork
 from cluster.replication.peers.trust import Trust, trust_secret
 from taskq import AsyncClient, Client
@@ -124,7 +125,8 @@ def shown_by(files: Files, name: str, ca: Path) -> Trust:
         if name:
             context.load_cert_chain(files.folder / f"{name}.pem", files.folder / f"{name}.key")
         contexts.append(context)
-    stand_in = SimpleNamespace(server=contexts[0], client=contexts[1])
+    own = SimpleNamespace(sharing=NOT_SHARED)
+    stand_in = SimpleNamespace(server=contexts[0], client=contexts[1], files=own, names={name})
     return Trust(bytes(32), cast(Any, stand_in))
 
 
