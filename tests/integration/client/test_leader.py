@@ -261,12 +261,15 @@ async def test_a_parked_claim_does_not_make_its_node_suspect():
             claiming.cancel()
 
 
-async def test_a_lost_answer_is_asked_for_again_at_once_and_then_with_pauses():
+async def test_a_lost_answer_is_asked_for_again_at_once_and_then_with_pauses(monkeypatch):
     lost = Refusal(ErrorCode.UNAVAILABLE.value, "the leader was lost", 0, True)
     async with ScriptedNode("a") as a, AsyncClient(a.url, timeout=0.5) as client:
         answers = [lost]
         a.script = lambda command: answers.pop() if answers else None
-        await submitted_within(client, 0.04)
+        with monkeypatch.context() as patch:  # any pause would outlast the call
+            patch.setattr("taskq.client.calls.call.RETRY_SECONDS", 600.0)
+            patch.setattr("taskq.client.calls.call.RETRY_SECONDS_MAX", 600.0)
+            await client.submit("q", timeout=20)
         a.received.clear()
         a.script = lambda command: lost
         with pytest.raises(OutcomeUnknown):
@@ -279,8 +282,8 @@ async def test_a_node_that_stops_is_left_at_once():
         group(a, b, leader=a)
         async with AsyncClient(a.url, timeout=5) as client:
             await client.submit("q")
-            a.script = lambda command: refuse(ErrorCode.UNAVAILABLE, "stopping", 1_000)
-            await submitted_within(client, 0.1)
+            a.script = lambda command: refuse(ErrorCode.UNAVAILABLE, "stopping", 600_000)
+            await client.submit("q")
             assert b.count(c.SubmitTask) == 1
 
 
