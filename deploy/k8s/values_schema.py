@@ -40,9 +40,17 @@ def fields(properties: dict[str, Schema], **more: Any) -> Schema:
     return {"type": "object", "additionalProperties": False, "properties": properties, **more}
 
 
+def nullable(schema: Schema) -> Schema:
+    """The same, but every map in it may be null. Helm deletes only nulls that have a default."""
+    if schema.get("type") != "object":
+        return schema
+    inner = {name: nullable(one) for name, one in schema.get("properties", {}).items()}
+    return {**schema, "type": ["object", "null"], **({"properties": inner} if inner else {})}
+
+
 def entries(entry: Schema) -> Schema:
     """An object whose keys templates/checks.yaml checks. Null removes an entry."""
-    return {"type": "object", "additionalProperties": {**entry, "type": ["object", "null"]}}
+    return {"type": "object", "additionalProperties": nullable(entry)}
 
 
 def text(pattern: str) -> Schema:
@@ -78,6 +86,7 @@ RULES: dict[str, Schema] = {
     "workerDefaults.replicas": {"type": "integer", "minimum": 0},
     "fullnameOverride": text("|[a-z]([-a-z0-9]{0,38}[a-z0-9])?"),
     "tag": {"type": ["string", "number"]},  # the templates refuse a number, with advice
+    **dict.fromkeys(("s3.endpoint", "prometheus.url"), text("|https?://.+")),
     "digest": text("|sha256:[0-9a-f]{64}"),
     "pullPolicy": {"enum": ["Always", "IfNotPresent", "Never"]},
     "imagePullSecrets": items(fields({"name": STRING})),
@@ -125,7 +134,7 @@ def settings() -> Schema:
         group, _, key = path.partition(".")
         if path not in SET_BY_THE_CHART and path not in SECRET_PATHS and group != "worker":
             groups.setdefault(group, {})[key] = {}
-    return fields({group: fields(names) for group, names in groups.items()})
+    return fields({group: nullable(fields(names)) for group, names in groups.items()})
 
 
 def values_file() -> Any:

@@ -133,6 +133,7 @@ def _reason_against(group: GroupSettings | None, data_dir: Path) -> str:
     except StorageError as error:
         raise Failure(str(error)) from error
     if group is not None and (found := asyncio.run(existing_cluster(group, note))):
+        note("To replace an existing cluster with the backup, empty the data folders of all nodes.")
         return f"{found.node_id} already belongs to cluster {found.cluster_id}"
     return ""
 

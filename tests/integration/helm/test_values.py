@@ -31,10 +31,11 @@ def test_all_misspelt_values_are_named() -> None:
         workers: {mail: {autoscaling: {maxReplica: 3}}}
         resources: {limit: {}}
         restore: {from: /backups}
+        s3: {endpoint: 'minio:9000'}
     """
     with pytest.raises(RenderFailed) as refused:
         chart(yaml.safe_load(values))
-    names = "replica enbled nmae max_conections peers secret queus maxReplica limit from"
+    names = "replica enbled nmae max_conections peers secret queus maxReplica limit from endpoint"
     assert [name for name in names.split() if name not in str(refused.value)] == []
 
 
@@ -75,6 +76,31 @@ def test_every_value_may_be_null(depth: int) -> None:
     assert nodes["replicas"] == 3
     assert "runAsUser" not in nodes["template"]["spec"]["securityContext"]
     assert objects.one("CronJob", "taskq-backup")["spec"]["schedule"] == "17 2 * * *"
+
+
+def test_null_removes_what_helm_has_no_default_for() -> None:
+    worker = """
+        app: a:b
+        image:
+        nodeSelector: {disk: null}
+        resources: {limits: {memory: null}, requests: null}
+        podSecurityContext: {runAsUser: null}
+    """
+    objects = chart(
+        {
+            "config": {"broker": None},
+            "podLabels": {"team": None},
+            "workerDefaults": {"nodeSelector": {"disk": "ssd"}},
+            "workers": {"a": yaml.safe_load(worker)},
+        }
+    )
+    pod = pods(objects)["Deployment/taskq-worker-a"]["spec"]
+    assert pod["containers"][0]["resources"] == {"limits": {}}
+    assert "nodeSelector" not in pod
+    assert pod["securityContext"].get("runAsUser") is None
+    node = pods(objects)["StatefulSet/taskq"]["metadata"]
+    assert "team" not in node["labels"]
+    assert yaml.safe_load(node["annotations"]["taskq/settings"])["broker"] == {"host": "::"}
 
 
 def test_a_worker_can_set_a_default_to_zero_or_false() -> None:

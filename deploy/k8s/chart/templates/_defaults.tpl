@@ -3,6 +3,9 @@ Helm deletes a value that is set to null, as by a section whose entries are all 
 files/defaults.json in its place. Every template begins with it, because their order is not defined.
 */}}
 {{- define "taskq.defaults" -}}
+{{- range omit .Values "workers" "global" -}}
+{{- if kindIs "map" . }}{{ include "taskq.prune" . }}{{ end -}}
+{{- end -}}
 {{- include "taskq.fill" (list .Values (.Files.Get "files/defaults.json" | fromJson)) -}}
 {{- end }}
 
@@ -14,6 +17,20 @@ files/defaults.json in its place. Every template begins with it, because their o
 {{- $_ := set $values $key $default -}}
 {{- else if kindIs "map" $default -}}
 {{- include "taskq.fill" (list (index $values $key) $default) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+Deletes the nulls that Helm leaves in a map: Kubernetes would read them as 0 or "". Those in a worker's security
+contexts have yet to remove the entries of the nodes.
+*/}}
+{{- define "taskq.prune" -}}
+{{- range $key, $value := . -}}
+{{- if kindIs "invalid" $value -}}
+{{- $_ := unset $ $key -}}
+{{- else if and (kindIs "map" $value) (not (has $key (list "podSecurityContext" "securityContext"))) -}}
+{{- include "taskq.prune" $value -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -141,7 +141,10 @@ volumes:
 
 {{/* (root, entry of workers). The entry with its defaults. */}}
 {{- define "taskq.worker" -}}
-{{- mergeOverwrite (deepCopy (first .).Values.workerDefaults) (last .) | toYaml -}}
+{{- $worker := mergeOverwrite (deepCopy (first .).Values.workerDefaults) (deepCopy (last .)) -}}
+{{- include "taskq.prune" $worker -}}
+{{- include "taskq.fill" (list $worker ((first .).Files.Get "files/defaults.json" | fromJson).workerDefaults) -}}
+{{- toYaml $worker -}}
 {{- end }}
 
 {{/* A size such as 1.5Gi in bytes. Kubernetes stores sizes in a form of its own, here 1536Mi. */}}

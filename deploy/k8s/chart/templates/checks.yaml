@@ -68,6 +68,18 @@
 {{- end }}
 {{- end }}
 
+{{- if and .Release.IsInstall .Values.restore.from }}
+{{- $left := list }}
+{{- range until (int .Values.replicas) }}
+{{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
+{{- if not .metadata.deletionTimestamp }}{{ $left = append $left .metadata.name }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if and $left (lt (len $left) (int .Values.replicas)) }}
+{{- fail (printf "restore.from needs new volumes for all nodes, but some claims exist already. To restore the backup, run `%s delete pvc %s`, which deletes their tasks. To continue with these tasks instead, unset restore.from." $kubectl (join " " $left)) }}
+{{- end }}
+{{- end }}
+
 {{- if .Release.IsUpgrade }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- if and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (ne .metadata.name $name) }}
