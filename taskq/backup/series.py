@@ -87,7 +87,8 @@ def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) 
         paths = [f"\n  {store.path(one.name)}" for one in found.values()]
         raise StoreError(
             f"There are backups of {len(found)} clusters in {store.path('')}. Specify a backup, or"
-            f" pass --cluster ID. The newest of each cluster:{''.join(paths[:NAMED_MAX])}"
+            " pass --cluster ID (restore.cluster in the Helm chart). The newest of each"
+            f" cluster:{''.join(paths[:NAMED_MAX])}"
         )
     return next(iter(found.values()))
 

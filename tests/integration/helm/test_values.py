@@ -103,6 +103,14 @@ def test_null_removes_what_helm_has_no_default_for() -> None:
     assert yaml.safe_load(node["annotations"]["taskq/settings"])["broker"] == {"host": "::"}
 
 
+def test_the_log_that_helm_shows_points_to_that_of_the_restore(tmp_path: Path) -> None:
+    pod = pods(chart({"restore": {"from": "s3://a/"}}))["Job/taskq-await-members"]
+    done = run(pod["spec"]["containers"][0]["args"], tmp_path, {"taskq": 'echo "$@"'})
+    hint, command = done.stdout.splitlines()
+    assert hint.endswith("kubectl -n taskq logs taskq-0 -c restore")
+    assert command.startswith("cluster resize 3")
+
+
 def test_a_worker_can_set_a_default_to_zero_or_false() -> None:
     objects = chart(
         {
@@ -158,7 +166,9 @@ def test_a_job_repeats_only_for_a_key_that_is_not_accepted_yet(tmp_path: Path) -
     taskq = f"""cd {tmp_path}
         if [ -e asked ]; then echo no majority >&2; exit 3; fi
         touch asked; echo UNAUTHENTICATED >&2; exit 1"""
-    (job,) = pods(chart(PRODUCTION))["Job/taskq-await-members"]["spec"]["containers"]
+    (job,) = pods(chart(PRODUCTION | {"restore": {}}))["Job/taskq-await-members"]["spec"][
+        "containers"
+    ]
     done = run(job["args"], tmp_path, {"taskq": taskq, "sleep": ""})
     assert (done.returncode, done.stdout) == (3, "UNAUTHENTICATED\nno majority\n")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+import botocore.session  # noqa: F401  # its import opens a socket, which a unit test must not
 import pytest
 
 from taskq.backup import series

@@ -8,6 +8,11 @@
 {{- else if $values.keys.enabled -}}
 {{- $args = concat (list "sh" "-c" (.root.Files.Get "files/retry.sh") "-") $args -}}
 {{- end -}}
+{{- if and $values.restore.from (not .early) -}}
+{{- /* Helm shows only this log. */ -}}
+{{- $hint := printf "If no node starts, see why the restore fails: kubectl -n %s logs %s-0 -c restore" .root.Release.Namespace (include "taskq.name" .root) -}}
+{{- $args = concat (list "sh" "-c" (printf `echo %s; exec "$@"` (squote $hint)) "-") $args -}}
+{{- end -}}
 backoffLimit: 0
 # An eviction is not a failure.
 podFailurePolicy:
