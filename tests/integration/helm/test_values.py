@@ -162,13 +162,14 @@ def test_a_node_does_not_start_with_an_empty_key(tmp_path: Path) -> None:
     assert "keys.clients.shop" in done.stderr
 
 
-def test_a_job_repeats_only_for_a_key_that_is_not_accepted_yet(tmp_path: Path) -> None:
+@pytest.mark.parametrize("values", [{}, {"keys": {"enabled": True}}])
+def test_a_job_repeats_only_for_a_key_that_is_not_accepted_yet(
+    tmp_path: Path, values: dict[str, Any]
+) -> None:
     taskq = f"""cd {tmp_path}
         if [ -e asked ]; then echo no majority >&2; exit 3; fi
         touch asked; echo UNAUTHENTICATED >&2; exit 1"""
-    (job,) = pods(chart(PRODUCTION | {"restore": {}}))["Job/taskq-await-members"]["spec"][
-        "containers"
-    ]
+    (job,) = pods(chart(values))["Job/taskq-await-members"]["spec"]["containers"]
     done = run(job["args"], tmp_path, {"taskq": taskq, "sleep": ""})
     assert (done.returncode, done.stdout) == (3, "UNAUTHENTICATED\nno majority\n")
 

@@ -5,7 +5,8 @@
 {{- if and .early $values.keys.enabled -}}
 {{- /* The upgrade that enables keys has not created them yet, and the nodes ask for none. */ -}}
 {{- $args = concat (list "sh" "-c" `[ -e "${TASKQ_API_KEY#@}" ] || unset TASKQ_API_KEY; exec "$@"` "-") $args -}}
-{{- else if $values.keys.enabled -}}
+{{- else if not .early -}}
+{{- /* Also without keys: the nodes ask for one until the upgrade that disables keys has restarted them. */ -}}
 {{- $args = concat (list "sh" "-c" (.root.Files.Get "files/retry.sh") "-") $args -}}
 {{- end -}}
 {{- if and $values.restore.from (not .early) -}}
