@@ -22,6 +22,7 @@ from taskq.cli.members.survey import ask_each, survey
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import list_text
 from taskq.client import Client
+from taskq.client.network.tls import NO_TLS
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
 from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, Unavailable
 from taskq.quorum import missing, relied_on, voters
@@ -37,6 +38,10 @@ BEYOND_COUNT = 8
 GRACE_MS = 15_000
 NODE = "{node}"
 
+_TLS_DIFFERS = (
+    "The nodes do not use TLS, and this command does. TLS cannot be enabled one node at a time:"
+    " stop all nodes first, with `kubectl delete statefulset NAME --cascade=foreground`."
+)
 _NO_ANSWER = (Unavailable, OutcomeUnknown, ConnectionFailed)
 
 
@@ -202,6 +207,8 @@ class _Resizing:
                 reason = _why_leaderless(known)
             except (*_NO_ANSWER, PermissionDenied) as failed:
                 error, reason = failed, f"the cluster does not answer ({failed})"
+            if self.only_remove and NO_TLS in reason:
+                raise Failure(_TLS_DIFFERS)  # a rollback of Helm has no other check
             if self.only_remove and self._nothing_to_lose(known):
                 warn(f"{reason}. No member would lose its pod.")
                 return None

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from taskq.cli.members import resize
+from taskq.client.network.tls import NO_TLS
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
 from taskq.errors import ConnectionFailed, ErrorCode, PermissionDenied, Unavailable
 from taskq.results import ClusterStatus, MemberChange, MemberView, Transferred
@@ -240,3 +241,15 @@ def test_raft_peers_is_advised_only_if_new_pods_lack_a_member(
     shown = taskq("cluster", "resize", "5")
     assert shown.exit_code == 0, shown.output
     assert ("raft.peers" in shown.stdout) is not bool(configured)
+
+
+def test_a_rollback_to_tls_is_refused_while_nodes_run_without(
+    cluster: Cluster, fake: Any, taskq: Any
+) -> None:
+    def refuse(_command: Any) -> None:
+        raise ConnectionFailed(f"q:6379: {NO_TLS}")
+
+    fake.answers["call"] = refuse
+    failed = taskq("cluster", "resize", "5", "--only-remove", "--name", "q")
+    assert failed.exit_code == 1
+    assert "stop all nodes first" in failed.stderr
