@@ -64,7 +64,8 @@ def test_a_patch_that_leaves_something_out(run, left_out: str) -> None:
 def test_the_loops_greenlet_does_not_read_its_parents_replies_after_a_fork(run, library) -> None:
     program = """
         import os, time
-        client.ping()
+        while not client.core.channel.connected:  # the first answer may come a moment earlier
+            client.ping()
         connection = client.core.channel._link._connection
         if (child := os.fork()) == 0:
             client.submit("child")

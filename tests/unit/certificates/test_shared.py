@@ -206,7 +206,7 @@ def test_a_key_that_grpc_clients_refuse_is_reported(
 def certs(*arguments: object) -> Any:
     done = CliRunner().invoke(certs_command, [*map(str, arguments), "--json"])
     assert done.exit_code == 0, done.output
-    return json.loads(done.stdout)
+    return json.JSONDecoder().raw_decode(done.stdout)[0]  # click 8.1 appends standard error
 
 
 def printed(folder: Path, *more: object) -> Secret:
