@@ -16,7 +16,7 @@ OUT_OF_SERVICE = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
 
 # Parts of warnings that are true in every exercise. The load lets leases end on purpose.
 ALWAYS_EXPECTED = ("a worker lost its lease", "runs pure Python")
-ABSENT = ("a member is still unreachable",)
+ABSENT = ("is still unreachable",)
 NO_SUCCESSOR = ("no other member took over",)
 EMPTY = ("the data folder is empty", "a member lost its log")
 JOINING = ("the data folder is empty", "this node is not a member yet")

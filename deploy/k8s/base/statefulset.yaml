@@ -58,6 +58,8 @@ spec:
         - name: taskq
           image: taskq
           args: [tq-broker, --config, /etc/taskq/taskq.yaml]
+          # `kubectl describe pod` then shows why a node did not start.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             - name: POD_NAMESPACE
               valueFrom:

@@ -65,6 +65,7 @@ spec:
           {{- else }}
           args: [tq-broker, --config, /etc/taskq/taskq.yaml]
           {{- end }}
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             {{- include "taskq.nodeEnv" . | nindent 12 }}
             {{- include "taskq.clientEnv" (list . "localhost:6379") | nindent 12 }}
