@@ -138,4 +138,4 @@ def test_nothing_that_only_builds_is_in_it(container: Start, engine: Any, image:
     history = engine.images.get(image).history()
     (user,) = [place for place, layer in enumerate(history) if "useradd" in layer["CreatedBy"]]
     own = sum(layer["Size"] for layer in history[: user + 1])  # the newest layer comes first
-    assert 10_000_000 < own < 130_000_000, "the packages of a node, with gRPC, take 100 MB"
+    assert 10_000_000 < own < 165_000_000, "the packages of a node, with gRPC and S3, take 145 MB"
