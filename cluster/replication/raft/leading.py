@@ -111,6 +111,12 @@ class Leading:
         loss = self.peers[peer_id].loss
         return not loss or loss == self._uncertain.get(peer_id)
 
+    def _is_just_added(self, peer_id: str) -> bool:
+        """Whether the peer has become a member since its last answer. It counts from its next one
+        on, and a leader that needs it for a majority must wait for that."""
+        raft, peer = self._raft, self.peers[peer_id]
+        return peer_id in raft.others and not raft.roster.loss_of(peer_id, peer.flag)
+
     def _counting(self) -> list[Progress]:
         return [peer for one, peer in self.peers.items() if self._counts(one)]
 
@@ -243,7 +249,11 @@ class Leading:
         self.follow_members(now)
         if now >= self.due() or self._round_due:
             self.beat(now)
-        heard = [peer.heard_at for peer in self._counting()]
+        heard = [
+            peer.heard_at
+            for one, peer in self.peers.items()
+            if self._counts(one) or self._is_just_added(one)
+        ]
         if self._raft.is_member:
             heard.append(now)
         return now - reached_by(self._raft.majority, heard, 0.0) <= self._fallback_secs
@@ -286,6 +296,7 @@ class Leading:
         """A8: a peer with a new flag lost its log. Its earlier acknowledgements do not count any
         more. It counts again when it holds an entry that is proposed now. An older disk of a member
         (A10) never counts again, because it has no flag that could be cleared."""
+        peer.flag = flag
         loss = self._raft.roster.loss_of(peer_id, flag)
         if loss == peer.loss:
             return

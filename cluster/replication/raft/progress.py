@@ -34,6 +34,7 @@ class Progress:
         "_since",
         "applied",
         "connected",
+        "flag",
         "heard_at",
         "in_flight",
         "in_flight_size",
@@ -77,7 +78,8 @@ class Progress:
         self.level_at = now
         # A commit index, and when it was reached.
         self._goal = (0, now)
-        # The peer's non-voting flag; 0 for none (A8).
+        # The flag in the peer's last answer, and the loss that it meant then; 0 for none (A8).
+        self.flag = 0
         self.loss = 0
         # The peer may clear that flag when it holds this entry (A8).
         self.named = 0

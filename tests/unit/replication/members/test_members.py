@@ -9,6 +9,7 @@ import pytest
 from cluster.replication.links.build import OWN_BUILD
 from cluster.replication.raft.messages import Resigned
 from cluster.replication.raft.raft import FOLLOWER
+from cluster.storage.log.flags import NON_VOTING_FLAG
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import Refusal
 from taskq.levels import LEVEL_FIRST, LEVEL_MAX, Build
@@ -173,6 +174,18 @@ def test_what_would_leave_no_majority_is_refused_and_a_dead_node_may_leave(group
     last = change(group, "n1", RemoveMember("n1"))
     assert isinstance(last, Refusal)
     assert "n1 is the only member" in last.message
+
+
+def test_a_leader_alone_stays_when_an_empty_node_becomes_a_member(group: Group) -> None:
+    term = group.elect("n1").raft.term
+    removed(group, "n3")
+    removed(group, "n2")
+    group["n2"].raft.journal.set_flags({NON_VOTING_FLAG: 8})
+    wanted = AddMember("n2", "n2:1")
+    change(group, "n1", wanted)
+    group.tick(1.3, steps=13)
+    assert (group.leaders(), group["n1"].raft.term) == (["n1"], term)
+    assert change(group, "n1", wanted).stage == ChangeStage.DONE
 
 
 def test_a_node_that_left_comes_back_when_it_has_caught_up(group: Group) -> None:
