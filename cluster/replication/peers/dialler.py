@@ -32,12 +32,13 @@ from cluster.replication.peers.handshake import (
     judge,
 )
 from cluster.replication.peers.introduction import Introduction
-from cluster.replication.peers.names import Names, join_address, may_move, parse_address
+from cluster.replication.peers.names import Names, may_move, parse_address
 from cluster.replication.peers.sending import SendingLink
 from cluster.replication.peers.tally import Tally
 from cluster.replication.peers.timings import DENIALS_MIN, Timings
 from cluster.replication.peers.trust import Trust
 from cluster.replication.peers.whereabouts import Guess, Whereabouts
+from taskq.client.network.address import Address
 from taskq.client.network.race import STAGGER_SECONDS
 
 log = structlog.get_logger(__name__)
@@ -177,7 +178,7 @@ class Dialler:
         if self._link is None and guesses and self.may_move and not self.exact:
             _, usual_port = parse_address(address)
             for host, port in self._shared.whereabouts.of(self._peer_id):
-                self._begin(_Dial(join_address(host, port or usual_port), _Way.GUESS))
+                self._begin(_Dial(str(Address(host, port or usual_port)), _Way.GUESS))
             if self._shared.discovery:
                 slot = random.randrange(DISCOVERY_COUNT_MAX)
                 self._begin(_Dial(self._shared.discovery, _Way.DISCOVERY), slot)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskq.client.network import names
 from taskq.client.network.names import Names, Place, Resolver, look_up
 
-__all__ = ["Names", "Place", "Resolver", "join_address", "look_up", "may_move", "parse_address"]
+__all__ = ["Names", "Place", "Resolver", "look_up", "may_move", "parse_address"]
 
 
 def parse_address(address: str) -> tuple[str, int]:
@@ -18,11 +18,6 @@ def parse_address(address: str) -> tuple[str, int]:
     if not (host and port.isascii() and port.isdigit() and 0 < int(port) < 1 << 16):
         raise ValueError(f"{address!r} is not HOST:PORT")
     return host, int(port)
-
-
-def join_address(host: str, port: int) -> str:
-    """As `parse_address` reads it."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def may_move(address: str) -> bool:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, cast
 from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.frames import FRAME_SIZE_MAX, MESSAGE, FrameReader, Opener
 from cluster.replication.peers.handshake import Accepting, Verdict
-from cluster.replication.peers.names import join_address
 from cluster.replication.peers.tally import UNAUTHENTICATED
+from taskq.client.network.address import Address
 
 if TYPE_CHECKING:
     from cluster.replication.peers.listener import Listener
@@ -28,7 +28,7 @@ class ReceivingLink(asyncio.Protocol):
     def __init__(self, listener: Listener, accepting: Accepting, host: str, port: int) -> None:
         self.accepting = accepting
         self.host = host
-        self.address = join_address(host, port)
+        self.address = str(Address(host, port))
         self.ssl_object: ssl.SSLObject | None = None
         self._listener = listener
         self._transport: asyncio.Transport | None = None
