@@ -57,7 +57,7 @@ class LeaderWatch:
         status = self._status()
         members = [MemberView(*one) for one in status.members]
         if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
-            # Not a member: it hears no leader, and has logged that it is none.
+            # A node that is not a member hears no leader. Its own warning explains that.
             self._since, self._said_at = now, None
             return
         if self._is_starting(members, now):

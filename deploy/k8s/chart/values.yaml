@@ -49,8 +49,8 @@ tls:
   enabled: false
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager or `taskq certs secret` writes it.
   existingSecret: ""
-  # The issuer of cert-manager that signs a Certificate: {name: taskq-ca, kind: Issuer}. Whoever can
-  # get a certificate for the nodes' names from it can act as a node.
+  # The issuer of cert-manager that signs a Certificate: {name: taskq-ca, kind: Issuer}. Anyone who
+  # can get a certificate for the nodes' names from it can act as a node.
   issuerRef: {}
   # More names for the Certificate, such as that of a load balancer.
   extraDnsNames: []
