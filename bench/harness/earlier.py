@@ -24,6 +24,17 @@ def export(commit: str, folder: Path) -> Path:
     return folder
 
 
+def tree_of(source: str, home: Path) -> tuple[str, Path]:
+    """A name and the sources for a folder, or for a commit, which is exported below `home`. A
+    clone is named after its commit."""
+    folder = Path(source).absolute()
+    if (folder / "cluster").is_dir():
+        words = ["git", "describe", "--always", "--dirty=+", "--exclude=*"]
+        named = subprocess.run(words, cwd=folder, capture_output=True, text=True, check=False)
+        return named.stdout.strip() or folder.name, folder
+    return source, export(source, home / source.replace("/", "-"))
+
+
 def cluster_of(
     tree: Path, count: int = 3, settings: Mapping[str, Any] | None = None, memory_mib: int = 0
 ) -> Cluster:
@@ -33,4 +44,4 @@ def cluster_of(
     if not (tree / "cluster/gateway").exists():
         given |= {"api.enable_rest": None, "api.enable_grpc": None}
     with chdir(tree):
-        return Cluster(count, given, memory_mib)
+        return Cluster(count, {"monitoring.log_level": "error", **given}, memory_mib)

@@ -3,41 +3,73 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
+import tempfile
+from pathlib import Path
+from typing import Any
 
 import click
 
-from bench.peers import comparison, further, jetstream, rabbitmq
+from bench.harness.earlier import ROOT, tree_of
+from bench.peers import comparison, further, installed, ours
 from bench.peers.picture import picture
-from bench.peers.tables import tables
+from bench.peers.tables import PARTS, tables
 from bench.report.record import PAGE, circumstances, save
 
 _COUNT = click.IntRange(1)
 
 
 @click.command(context_settings={"show_default": True})
-@click.option("--rounds", default=3, type=_COUNT, help="Turns of each system under each load.")
-@click.option("--secs", default=3.0, type=click.FloatRange(0.5), help="Length of a turn.")
+@click.option("--only", multiple=True, type=click.Choice(PARTS), help="Only this table.")
+@click.option("--rounds", default=3, type=_COUNT, help="Runs of each system under each load.")
+@click.option("--secs", default=2.0, type=click.FloatRange(0.5), help="Length of a run of batches.")
+@click.option("--against", multiple=True, help="A commit (pure Python) or folder that takes turns.")
+@click.option("--peers/--no-peers", default=True, help="Measure the other systems, too.")
+@click.option("--programs", default=installed.FOLDER, type=Path, help="The folder of the peers.")
 @click.option("--further", "is_further", is_flag=True, help="Instead, the loads for taskq alone.")
 @click.option("--waiting", default=1_000_000, type=_COUNT, help="With --further: the backlog.")
 @click.option("--idle", default=1_000, type=_COUNT, help="With --further: idle workers.")
-@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
-def main(rounds: int, secs: float, is_further: bool, waiting: int, idle: int, keep: bool) -> None:
-    """Measure taskq, RabbitMQ and NATS JetStream in turns: three nodes each, on loopback."""
+@click.option("--keep/--no-keep", default=True, help="Keep the figures, if peers were measured.")
+def main(
+    *,
+    only: tuple[str, ...],
+    rounds: int,
+    secs: float,
+    against: tuple[str, ...],
+    peers: bool,
+    programs: Path,
+    is_further: bool,
+    waiting: int,
+    idle: int,
+    keep: bool,
+) -> None:
+    """Measure taskq, Celery on Redis, RabbitMQ and NATS JetStream in turns, on loopback."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
-    row = circumstances()
+    whole = circumstances()
+    shared = dict(whole)
+
+    def report(part: str, figures: dict[str, Any]) -> None:
+        row = {**shared, "part": part, **figures}
+        if keep and peers:
+            save("peers", row)
+            if part == "batches":
+                PAGE.with_name("peers.svg").write_text(picture(row))
+        print(*tables(row), sep="\n", flush=True)
+        whole.update(figures, versions=whole.get("versions", {}) | figures.get("versions", {}))
+
     if is_further:
-        row |= {"part": "further", **further.measure(rounds, secs, waiting, idle)}
-    elif os.path.exists(rabbitmq.PROGRAM) and os.path.exists(jetstream.PROGRAM):
-        row |= {"part": "comparison", **comparison.measure(rounds, secs)}
+        report("further", further.measure(rounds, secs, waiting, idle))
     else:
-        raise click.ClickException("Install the peers: apt-get install rabbitmq-server nats-server")
-    if keep:
-        save("peers", row)
-        if not is_further:
-            PAGE.with_name("peers.svg").write_text(picture(row))
-    print(*tables(row), json.dumps(row), sep="\n")
+        with tempfile.TemporaryDirectory(prefix="taskq-peers-") as name:
+            home = Path(name)
+            others = dict(tree_of(source, home) for source in against)
+            trees = {ours.NAME: ROOT} | {f"{ours.NAME} at {at}": others[at] for at in others}
+            found = programs.absolute() if peers else None
+            for part, figures in comparison.measure(
+                only or PARTS, trees, found, home, rounds, secs
+            ):
+                report(part, figures)
+    print(json.dumps(whole))
 
 
 if __name__ == "__main__":

@@ -1,13 +1,12 @@
 """NATS JetStream: a work queue in files on three nodes, and the client nats-py.
 
-It confirms a task before the task is synced to disk.
+By default it confirms a task before the task is synced to disk.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import subprocess
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -17,34 +16,37 @@ from typing import Any
 import nats
 
 from bench.harness.broker import free_port
+from bench.peers import installed
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, START_SECS, System, start_server
 
-PROGRAM = "/usr/sbin/nats-server"
 _CONSUMER = "workers"
 # Fetches that a worker has under way, so that it works while it waits.
 _FETCH_COUNT = 2
 
 
-def start(stack: ExitStack, home: Path) -> System:
+def start(stack: ExitStack, home: Path, programs: Path, *, is_synced: bool) -> System:
     """Three nodes. The name of each is its port for clients."""
+    program = str(programs / installed.NATS)
     routes = [f"nats://{HOST}:{free_port()}" for _ in range(NODE_COUNT)]
     ports = [free_port() for _ in routes]
     pids = []
     for route, port in zip(routes, ports, strict=True):
+        settings = home / f"nats{port}.conf"
+        sync = "sync_interval: always" if is_synced else ""
+        settings.write_text(f'jetstream {{\nstore_dir: "{home}/nats{port}"\n{sync}\n}}\n')
         command = [
-            PROGRAM,
-            "--jetstream",
+            program,
+            f"--config={settings}",
             f"--addr={HOST}",
             f"--port={port}",
             f"--name={port}",
-            f"--store_dir={home / f'nats{port}'}",
             "--cluster_name=bench",
             f"--cluster={route}",
             f"--routes={','.join(routes)}",
         ]
         pids.append(start_server(stack, command, port, home / f"nats{port}.log", {}))
-    version = subprocess.check_output([PROGRAM, "--version"], text=True).rpartition("v")[2].strip()
-    return System("NATS JetStream", version, str(ports[0]), connect, pids)
+    name = "NATS, synced" if is_synced else "NATS, not synced"
+    return System(name, installed.version_of(program), str(ports[0]), connect, pids)
 
 
 async def connect(port: str, queue: str) -> Stream:

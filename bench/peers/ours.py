@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 from bench.harness.broker import Cluster
+from bench.harness.earlier import cluster_of
 from bench.peers.system import HELD_COUNT, NODE_COUNT, System
 from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskqError, TaskSpec
 from taskq.client.worker_session import completed
@@ -20,6 +24,19 @@ SINGLE_CALLS = "taskq, a call for each task"
 
 def start(stack: ExitStack, settings: Mapping[str, Any]) -> System:
     return system_of(stack.enter_context(Cluster(NODE_COUNT, settings)))
+
+
+def start_from(stack: ExitStack, name: str, tree: Path) -> System:
+    """Nodes that run the sources in this folder. The client is today's."""
+    system = system_of(stack.enter_context(cluster_of(tree, NODE_COUNT)))
+    return system._replace(name=name, version=build_of(tree))
+
+
+def build_of(tree: Path) -> str:
+    """How the sources in this folder run."""
+    code = "import taskq; print(taskq.compiled.BUILD.is_compiled)"
+    said = subprocess.run([sys.executable, "-c", code], cwd=tree, capture_output=True, check=False)
+    return "compiled" if said.stdout.strip() == b"True" else "pure"
 
 
 def system_of(cluster: Cluster) -> System:

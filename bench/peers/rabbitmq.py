@@ -14,20 +14,20 @@ import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 
 from bench.harness.broker import free_port
+from bench.peers import installed
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, System, start_server
 
-# Not the wrapper in /usr/sbin, which changes to the user and the folders of the system's service.
-PROGRAM = "/usr/lib/rabbitmq/bin/rabbitmq-server"
 _PERSISTENT = pika.BasicProperties(delivery_mode=2)
 # Also for the short-lived Erlang nodes of the start script.
 _ON_LOOPBACK = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
 
 
-def start(stack: ExitStack, home: Path) -> System:
+def start(stack: ExitStack, home: Path, programs: Path) -> System:
     """Three nodes, with an Erlang port mapper of their own."""
+    program = programs / installed.RABBITMQ
     mapper_port = free_port()
     shared = {
-        "PATH": os.environ["PATH"],
+        "PATH": f"{programs / 'bin'}:{os.environ['PATH']}",
         "HOME": str(home),
         "LANG": "C.UTF-8",
         "ERL_EPMD_ADDRESS": HOST,
@@ -40,8 +40,8 @@ def start(stack: ExitStack, home: Path) -> System:
     for number, port in enumerate(ports):
         folder = home / f"rabbitmq{number}"
         variables = shared | _configure(folder, number, port)
-        pids.append(start_server(stack, [PROGRAM], port, folder / "output.log", variables))
-    version = Path(PROGRAM).resolve().parents[1].name.rpartition("-")[2]
+        pids.append(start_server(stack, [str(program)], port, folder / "output.log", variables))
+    version = next(program.parents[1].glob("plugins/rabbit-*")).name.rpartition("-")[2]
     return System("RabbitMQ", version, str(ports[0]), connect, pids)
 
 

@@ -52,11 +52,16 @@ class System(NamedTuple):
 
     def cpu_secs(self) -> float:
         """Processor time that the nodes have used."""
-        secs = 0.0
-        for process in with_children(self.pids):
-            with contextlib.suppress(psutil.NoSuchProcess):  # RabbitMQ runs `df` now and then
-                secs += sum(process.cpu_times()[:2])
-        return secs
+        return cpu_secs(self.pids)
+
+
+def cpu_secs(pids: Sequence[int]) -> float:
+    """Processor time that these processes and their children have used."""
+    secs = 0.0
+    for process in with_children(pids):
+        with contextlib.suppress(psutil.NoSuchProcess):  # RabbitMQ runs `df` now and then
+            secs += sum(process.cpu_times()[:2])
+    return secs
 
 
 def with_children(pids: Sequence[int]) -> list[psutil.Process]:
@@ -79,7 +84,7 @@ def start_server(
             stdout=output,
             stderr=output,
         )
-    stack.callback(_kill, process)
+    stack.callback(kill, process)
     deadline = time.monotonic() + START_SECS
     while process.poll() is None and time.monotonic() < deadline:
         listening = _listening(process.pid)
@@ -101,8 +106,8 @@ def _listening(pid: int) -> list[tuple[str, int]]:
     return found
 
 
-def _kill(process: subprocess.Popen[bytes]) -> None:
-    """Its data is thrown away, so it needs no clean stop."""
+def kill(process: subprocess.Popen[bytes]) -> None:
+    """Ends a process and its children. Its data is thrown away, so it needs no clean stop."""
     if process.poll() is None:
         for one in with_children([process.pid]):
             with contextlib.suppress(psutil.NoSuchProcess):

@@ -2,20 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from statistics import median
 
 from bench.report.markdown import Row, goal, head, line
 
-# taskq's rate against that of the better peer, by bytes of payload.
+PARTS = ("plain", "submits", "batches")
+OURS = "taskq"
+# Against Celery: the least rate of the loop, and the longest time from a submit to its result.
+LOOP_GOAL, TRIP_GOAL = 1.5, 0.7
+# The least rate of submits in a pipeline, against that of the loop.
+PIPELINE_GOAL = 10
+# The longest time of one submit alone, against RabbitMQ's.
+SUBMIT_GOAL = 0.8
+# The least rate of batches against that of the best peer, by bytes of payload.
 RATIO_GOALS = {"100": 2.0, "1024": 1.5}
 START_GOALS_MS = {"p50": 2, "p99": 10}
+# Of more runs than this, a table shows the median and the range.
+_SHOWN_COUNT_MAX = 5
 
 
 def tables(row: Row) -> list[str]:
     """Lines, of which the last is empty."""
     if row["part"] == "further":
         return [*_further(row), ""]
-    return [*_life_cycles(row), "", *_submits(row), ""]
+    versions = "; ".join(f"{name} {version}" for name, version in sorted(row["versions"].items()))
+    table = {"plain": _plain, "submits": _submits, "batches": _batches}[row["part"]]
+    command = f"`python -m bench.peers --only {row['part']}`"
+    return [f"{command} at {row['commit']}: {versions}.", "", *table(row), ""]
 
 
 def by_rate(figures: Row) -> list[tuple[str, Row]]:
@@ -23,36 +37,91 @@ def by_rate(figures: Row) -> list[tuple[str, Row]]:
     return sorted(figures.items(), key=lambda pair: -pair[1]["rate"])
 
 
-def _life_cycles(row: Row) -> Iterator[str]:
-    versions = ", ".join(f"{name} {version}" for name, version in row["versions"].items())
-    yield (
-        f"`python -m bench.peers` at {row['commit']}: {versions}. Three nodes each, default"
-        f" settings, medians of {row['rounds']} turns. NATS confirms without syncing."
-    )
-    yield ""
-    yield from head(
-        "payload", "system", "life cycles/s", "of the better peer", "goal", "CPU: nodes, clients"
-    )
-    for size, least in RATIO_GOALS.items():
-        for name, one in by_rate(row["life_cycles"][size]):
-            yield line(
-                f"{size} B",
-                name,
-                f"{one['rate']:,.0f}",
-                f"{one['ratio']:.2f} x",
-                goal(f"{least} x", one["ratio"] >= least) if name == "taskq" else "",
-                f"{one['nodes_us']:.0f}, {one['clients_us']:.0f} us",
-            )
+def _each(summary: Row, figure: str) -> list[float]:
+    return [run[figure] for run in summary["runs"]]
+
+
+def _ratios(these: Iterable[float], those: Iterable[float]) -> list[float]:
+    return [this / that for this, that in zip(these, those, strict=True)]
+
+
+def _shown(values: list[float], form: str) -> str:
+    if len(values) > _SHOWN_COUNT_MAX:
+        return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+    return " / ".join(f"{value:{form}}" for value in values)
+
+
+def _against(figures: Row, name: str, figure: str) -> list[float]:
+    """taskq's figure in each run, divided by that of the named system."""
+    return _ratios(_each(figures[OURS], figure), _each(figures[name], figure))
+
+
+def _cells(figures: Row, name: str, figure: str, form: str) -> list[str]:
+    """A system's figure in each run, and taskq's against it."""
+    ratios = "" if name == OURS else f"{_shown(_against(figures, name, figure), '.2f')} x"
+    return [_shown(_each(figures[name], figure), form), ratios]
+
+
+def _goal(ratios: list[float], *, least: float = 0, most: float = 0) -> str:
+    """The median of the runs decides."""
+    middle = median(ratios)
+    return goal(f"{least or most} x", middle >= least if least else middle <= most)
+
+
+def _plain(row: Row) -> Iterator[str]:
+    figures = row["plain"]
+    yield from head("plain program", "system", "each run", "taskq against it", "goal")
+    for text, figure, form, bound in (
+        ("tasks done a second, a loop of submits", "rate", ",.0f", {"least": LOOP_GOAL}),
+        ("from a submit to its result, ms", "trip_ms", ".2f", {"most": TRIP_GOAL}),
+        ("a submit of the loop, ms", "submit_ms", ".2f", {}),
+        ("CPU for a task of the loop, us: servers", "nodes_us", ",.0f", {}),
+        ("worker", "worker_us", ",.0f", {}),
+        ("caller", "caller_us", ",.0f", {}),
+    ):
+        for name in sorted(figures, key=lambda one: (one != OURS, one)):
+            has_goal = bound and not name.startswith(OURS)
+            wanted = _goal(_against(figures, name, figure), **bound) if has_goal else ""
+            yield line(text * (name == OURS), name, *_cells(figures, name, figure, form), wanted)
+    if "pipeline_rate" in (ours := figures[OURS]):
+        times, rates = _each(ours, "pipeline_submit_ms"), _each(ours, "pipeline_rate")
+        faster = _ratios(_each(ours, "submit_ms"), times)
+        cells = _shown(times, ".3f"), f"{_shown(faster, '.1f')} x the loop's rate"
+        yield line("a submit in a pipeline, ms", OURS, *cells, _goal(faster, least=PIPELINE_GOAL))
+        faster = _ratios(rates, _each(ours, "rate"))
+        cells = _shown(rates, ",.0f"), f"{_shown(faster, '.1f')} x the loop's rate"
+        yield line("tasks done a second, a pipeline", OURS, *cells, "")
 
 
 def _submits(row: Row) -> Iterator[str]:
-    names = sorted(row["versions"], reverse=True)
-    yield from head("connections, one submit at a time: rate, p50", *names, "goal")
+    yield from head(
+        "connections", "system", "submits/s", "p50 of each run, ms", "taskq against it", "goal"
+    )
     for count in sorted(row["submits"], key=int):
-        of = row["submits"][count]
-        cells = [f"{of[name]['rate']:,.0f}/s, {of[name]['p50_ms']:.2f} ms" for name in names]
-        wanted = goal("p50 as RabbitMQ", of["taskq"]["p50_ms"] <= of["RabbitMQ"]["p50_ms"])
-        yield line(count, *cells, wanted if count == "1" else "")
+        figures = row["submits"][count]
+        for name, one in by_rate(figures):
+            wanted = ""
+            if (count, name) == ("1", "RabbitMQ"):
+                wanted = _goal(_against(figures, name, "p50_ms"), most=SUBMIT_GOAL)
+            cells = _cells(figures, name, "p50_ms", ".2f")
+            yield line(count, name, f"{one['rate']:,.0f}", *cells, wanted)
+
+
+def _batches(row: Row) -> Iterator[str]:
+    yield from head(
+        "payload", "system", "life cycles/s", "taskq against it", "goal", "CPU: nodes, clients"
+    )
+    for size, least in RATIO_GOALS.items():
+        figures = row["life_cycles"][size]
+        best = next((name for name, _ in by_rate(figures) if not name.startswith(OURS)), "")
+        for name, one in by_rate(figures):
+            yield line(
+                f"{size} B",
+                name,
+                *_cells(figures, name, "rate", ",.0f"),
+                _goal(_against(figures, name, "rate"), least=least) if name == best else "",
+                f"{one['nodes_us']:.0f}, {one['clients_us']:.0f} us",
+            )
 
 
 def _further(row: Row) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping
 
-from bench.peers.tables import tables
+from bench.peers.tables import PARTS, tables
 from bench.report.markdown import Row, goal, head, line
 
 # The most memory that a node may take in MiB, by (tasks, bytes of payload).
@@ -22,6 +22,12 @@ LANES_GOAL = 0.7
 HELD_GOAL = 1.2
 BURST_GOAL_SECS = 1
 STALL_GOAL_MS = 250
+_PEERS_TITLES = {
+    "plain": "A plain program, beside Celery",
+    "submits": "One submit at a time, beside RabbitMQ and NATS",
+    "batches": "Batches, beside RabbitMQ and NATS",
+    "further": "Batches under other conditions",
+}
 _LANES = {"taskq_lanes": "Tasks in lanes", "taskq_lanes_ahead": "In lanes with `--prefetch 512`"}
 
 
@@ -62,9 +68,10 @@ def page(found: Mapping[str, str]) -> str:
 
 def _peers(rows: Iterable[Row]) -> list[str]:
     lines = []
-    for row in sorted(rows, key=lambda one: one["part"]):
-        if row["part"] == "comparison":
-            lines += ["## Beside RabbitMQ and NATS", "", "![Life cycles per second](peers.svg)", ""]
+    for row in sorted(rows, key=lambda one: (*PARTS, "further").index(one["part"])):
+        lines += [f"## {_PEERS_TITLES[row['part']]}", ""]
+        if row["part"] == "batches":
+            lines += ["![Life cycles per second](peers.svg)", ""]
         lines += tables(row)
     return lines
 

@@ -1,0 +1,34 @@
+"""The programs of the peers: where they are, and how to install them."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+
+import click
+
+FOLDER = Path("/var/tmp/taskq-peers")
+# Below that folder.
+REDIS = "bin/redis-server"
+NATS = "bin/nats-server"
+# Not the wrapper in bin/, which changes to a folder of the installation.
+RABBITMQ = "lib/rabbitmq/sbin/rabbitmq-server"
+
+
+def check(folder: Path, programs: Iterable[str]) -> None:
+    """Raises ClickException, with the commands that install them, if programs are missing."""
+    if missing := [Path(name).name for name in programs if not (folder / name).exists()]:
+        raise click.ClickException(
+            f"{folder} lacks {' and '.join(missing)}. Use --no-peers, or install the peers:\n"
+            f"  micromamba create -p {folder} -c conda-forge"
+            " 'rabbitmq-server>=4' redis-server go-nocgo\n"
+            f"  GOBIN={folder}/bin {folder}/bin/go install github.com/nats-io/nats-server/v2@latest"
+        )
+
+
+def version_of(*command: str) -> str:
+    """The version that a program prints."""
+    text = subprocess.check_output([*command, "--version"], text=True)
+    return str(re.findall(r"\d+\.\d+\.\d+", text)[0])

@@ -1,0 +1,97 @@
+"""The plain program: a blocking caller and a worker of four processes, with default settings."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+from bench.harness.broker import free_port
+from bench.harness.earlier import cluster_of
+from bench.peers import installed, ours
+from bench.peers.loads import Figures
+from bench.peers.programs.caller import TASK_COUNT
+from bench.peers.system import HOST, NODE_COUNT, cpu_secs, kill, start_server
+
+CELERY = "Celery on Redis"
+_PROGRAMS = Path(__file__).with_name("programs")
+
+
+class Program:
+    """A running caller and worker. `servers`: the processes of their broker."""
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        version: str,
+        servers: Sequence[int],
+        caller: str,
+        worker: Sequence[str],
+        variables: Mapping[str, str],
+    ) -> None:
+        def start(command: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
+            process = subprocess.Popen(command, cwd=_PROGRAMS, env=environment, **streams)
+            stack.enter_context(process)
+            stack.callback(kill, process)
+            return process
+
+        environment = {k: v for k, v in os.environ.items() if not k.startswith("CELERY_")}
+        environment |= variables
+        self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # `stack` closes it
+        self.version = version
+        self._caller = start([sys.executable, caller], stdin=PIPE, stdout=PIPE)
+        self._pids = {
+            "nodes_us": servers,
+            "worker_us": [start(worker, stdout=self._log, stderr=self._log).pid],
+            "caller_us": [self._caller.pid],
+        }
+        self._run("trips")  # until the worker is there, and warm
+
+    def turn(self) -> Figures:
+        """The figures of all loads, and the processor time of a task of the loop."""
+        before = {name: cpu_secs(pids) for name, pids in self._pids.items()}
+        figures = self._run("loop")
+        for name, pids in self._pids.items():
+            figures[name] = (cpu_secs(pids) - before[name]) * 1e6 / TASK_COUNT
+        return figures | self._run("trips") | self._run("pipeline")
+
+    def _run(self, load: str) -> Figures:
+        assert self._caller.stdin is not None
+        assert self._caller.stdout is not None
+        self._caller.stdin.write(f"{load}\n".encode())
+        self._caller.stdin.flush()
+        if not (answer := self._caller.stdout.readline()):
+            self._log.seek(0)
+            said = self._log.read()[-2000:].decode(errors="replace")
+            raise RuntimeError(f"the caller failed; its error is above. The worker's log:\n{said}")
+        return dict(json.loads(answer))
+
+
+def on_taskq(stack: ExitStack, tree: Path) -> Program:
+    """Nodes, worker and caller all run the sources in this folder."""
+    cluster = stack.enter_context(cluster_of(tree, NODE_COUNT))
+    pids = [broker.pid for broker in cluster.brokers.values()]
+    command = str(Path(sys.executable).with_name("taskq"))
+    worker = [command, "worker", "on_taskq:app", "--concurrency=4"]
+    variables = {"TASKQ_URL": cluster.url, "PYTHONPATH": str(tree)}
+    return Program(stack, ours.build_of(tree), pids, "on_taskq.py", worker, variables)
+
+
+def on_celery(stack: ExitStack, home: Path, programs: Path) -> Program:
+    """One Redis that syncs every write is the broker and the result backend."""
+    redis, port = str(programs / installed.REDIS), free_port()
+    settings = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always"
+    pid = start_server(stack, [redis, *settings.split()], port, home / "redis.log", {})
+    url = f"redis://{HOST}:{port}"
+    celery = [sys.executable, "-m", "celery"]
+    worker = [*celery, "--app=on_celery", "worker", "--concurrency=4", "--without-mingle"]
+    variables = {"CELERY_BROKER_URL": url, "CELERY_RESULT_BACKEND": url}
+    version = f"{installed.version_of(*celery)} and {installed.version_of(redis)}"
+    return Program(stack, version, [pid], "on_celery.py", worker, variables)

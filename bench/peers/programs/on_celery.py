@@ -1,0 +1,17 @@
+"""The same app in Celery. The environment names its broker and its result backend."""
+
+from caller import serve  # type: ignore[import-not-found]
+from celery import Celery
+
+app = Celery("shop")
+app.conf.update(task_acks_late=True)
+
+
+def echo(number: int) -> int:
+    return number
+
+
+task = app.task(echo, name="echo")
+
+if __name__ == "__main__":
+    serve(lambda number: task.delay(number).get)
