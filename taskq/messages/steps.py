@@ -1,0 +1,314 @@
+"""Messages of workflows: a task has steps, and a step is a name that gets one result, once.
+
+The result comes from the task's run, the end of a child, a timer or a signal. One counter of the
+task numbers all that happens to its steps, in the order of the log.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Final, NamedTuple
+
+from taskq import limits
+from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
+from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text, Time
+from taskq.messages.flow import NewTask
+from taskq.registry import By, Role, Sort, message
+from taskq.results import (
+    STATE,
+    U63,
+    Count,
+    Data,
+    Done,
+    DurationMs,
+    Flag,
+    MaybeData,
+    OutcomeReply,
+    QueueName,
+    State,
+    TaskId,
+    TaskName,
+    Token,
+    WallMs,
+    Word,
+    Words,
+)
+
+# The feature level of everything in this module.
+LEVEL: Final = 3
+# Claims add this to the name of a task that has put a step or waited.
+STEPS_SUFFIX: Final = "+steps"
+WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
+# Characters in the name of a step or signal, and in the key of a signal.
+NAME_SIZE_MAX: Final = 200
+# The steps that belong to a step are called `name/part`, and a signal is the step `name/key`.
+SEPARATOR: Final = "/"
+VALUE_SIZE_MAX: Final = limits.MIB
+# Of the error of a step, so many bytes at its end are kept.
+ERROR_SIZE_MAX: Final = 8 * limits.KIB
+# Results, children, timers and drops of one command together.
+COMMAND_COUNT_MAX: Final = limits.BATCH_COUNT_MAX
+# Steps of one task, with its children and signals. Signals may take half of each.
+STEP_COUNT_MAX: Final = 20_000
+STEPS_SIZE_MAX: Final = 32 * limits.MIB
+# Generations of children below a task that has no parent.
+DEPTH_MAX: Final = 32
+# The built-in workflow whose payload is a plan of other tasks.
+GRAPH_NAME: Final = "taskq.graph"
+# A node sets this header on a graph from a limited key. Its children must match that pattern.
+SCOPE_HEADER: Final = "taskq-scope"
+
+
+class StepKind(StrEnum):
+    """The kinds that the machine knows. A run may give its results any other, such as `step`."""
+
+    CHILD = "child"  # its result is the end of a task
+    TIMER = "timer"  # its result is that its time has come
+    SIGNAL = "signal"  # has a name of its own: another step may have the same
+    CANCEL = "cancel"  # the request to cancel the task; its name is empty
+    # A result by which a run says where it has noticed that request. Open children that were made
+    # before it are cancelled, later ones are not.
+    CANCEL_POINT = "cancel_point"
+
+
+class StepOutcome(StrEnum):
+    """What kind of result a step has."""
+
+    OPEN = ""  # none yet
+    OK = "ok"
+    FAILED = "failed"  # the run has stored an error, or the child is dead
+    CANCELLED = "cancelled"  # the child was cancelled, or the timer stopped
+    EXPIRED = "expired"  # the TTL of the child ended
+    REFUSED = "refused"  # the child could not be submitted; `error_type` is the error code
+    TOO_LARGE = "too_large"  # the child has completed, but its result does not fit
+
+
+_NAME = Text(2 * NAME_SIZE_MAX + 1, 1)
+StepName = Annotated[str, _NAME, "name of the step"]
+MaybeName = Annotated[str, Text(_NAME.size_max)]
+MaybeId = Annotated[bytes | None, Maybe(Id())]
+ErrorType = Annotated[str, Text(200), "name of the error's type; empty: none"]
+Ended = Annotated[Count, "how many children have got their result so far; it never falls"]
+Told = Annotated[Count, "how many signals, timers and cancels have come so far; it never falls"]
+Generation = Annotated[Count, "grows whenever steps are dropped"]
+Last = Annotated[Count, "the greatest number that the task has given out"]
+CancelNumber = Annotated[Count, "number of the request to cancel the task; 0: there is none"]
+RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
+After = Annotated[Count, "only steps that were made, ended or dropped after this number"]
+
+
+class StepResult(NamedTuple):
+    """A result that a run stores: a value, or with `error_type` an error."""
+
+    name: StepName
+    kind: Annotated[str, Text(40, 1), "any word but child, timer, signal and cancel"] = "step"
+    value: Annotated[MaybeData, "at most 1 MiB; nil: none"] = None
+    error_type: ErrorType = ""
+    error: Annotated[Error, "error text; its last 8 KiB are kept"] = ""
+    duration_ms: Annotated[DurationMs, "how long the step took; it is only shown"] = 0
+    timer: Annotated[MaybeName, "an open timer to stop; that does not count as `told`"] = ""
+
+
+class Child(NamedTuple):
+    """A step whose result is the end of a new task. If that task is refused, if its id is known or
+    if its unique key is taken, the step gets the outcome `refused` at once."""
+
+    name: StepName
+    task: Annotated[NewTask, Record(NewTask), "the child, which must have an id"]
+
+
+class Timer(NamedTuple):
+    """A step that gets its result at a time. If that has passed, it gets it at once."""
+
+    name: StepName
+    delay_ms: Annotated[DurationMs, "cluster time from now"] = 0
+    at_wall_ms: Annotated[
+        int | None, Maybe(Time(0, limits.WALL_MS_MAX)), "a date, instead of `delay_ms`"
+    ] = None
+
+
+Results = Annotated[list[StepResult], ListOf(Record(StepResult), COMMAND_COUNT_MAX)]
+Children = Annotated[list[Child], ListOf(Record(Child), COMMAND_COUNT_MAX)]
+Timers = Annotated[list[Timer], ListOf(Record(Timer), COMMAND_COUNT_MAX)]
+Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX)]
+
+
+class StepsStored(NamedTuple):
+    """The steps are stored. The counts are those after the command."""
+
+    ended: Ended
+    told: Told
+    last: Last
+    generation: Generation
+    cancel: CancelNumber
+    retries_left: RetriesLeft
+    numbers: Annotated[Numbers, "the number of each of `results`, in order; 0: the step is open"]
+
+
+class Step(NamedTuple):
+    """A step of a task. Of several results, the one with the lowest `number` came first."""
+
+    name: Annotated[MaybeName, "name of the step; `name/key` for a signal"]
+    kind: Annotated[Word, "child, timer, signal, cancel, or the kind that the run gave it"]
+    made: Annotated[Count, "the number at which it was made"]
+    number: Annotated[Count, "the number of its result; 0: it has none yet"]
+    outcome: Annotated[Word, "ok, failed, cancelled, expired, refused, too_large; empty: open"]
+    made_wall_ms: Annotated[WallMs, JsonName("made_at"), "when it began"]
+    ended_wall_ms: Annotated[WallMs, "when it got its result; 0: it has none yet"] = 0
+    value: Annotated[MaybeData, "its value, or the beginning of it; nil: none, or hidden"] = None
+    size: Annotated[Count, "bytes of the whole value"] = 0
+    error_type: ErrorType = ""
+    error: Annotated[Words, "error text, or why the child has ended without a result"] = ""
+    child_id: Annotated[MaybeId, "id of the child; nil for other kinds, and if refused"] = None
+    child_name: Annotated[TaskName, "task name of the child"] = ""
+    due_wall_ms: Annotated[WallMs, "when an open timer gets its result"] = 0
+    dropped: Annotated[Flag, "true: it is only shown; a run must take it for missing"] = False
+    child_state: Annotated[
+        int | None, Maybe(STATE), "in ReadSteps, the child's state now; nil: it is not kept"
+    ] = None
+    child_has_steps: Annotated[Flag, "in ReadSteps, true: the child has steps itself"] = False
+
+
+class StepPage(NamedTuple):
+    """Steps in the order of their latest change, and what is known of the task now. A step that
+    changes between two pages comes again in a later one, and the later form counts."""
+
+    steps: Annotated[list[Step], ListOf(Record(Step), limits.LIST_LIMIT_MAX)]
+    after: Annotated[int | None, Maybe(Int(0, U63)), "`after` for the next page; nil: no more"]
+    ended: Ended
+    told: Told
+    last: Last
+    generation: Generation
+    cancel: CancelNumber
+    retries_left: RetriesLeft
+    state: State
+    parent: Annotated[MaybeId, "id of the task's parent; nil: it has none"]
+    count: Annotated[Count, "how many steps the task has"]
+    size: Annotated[Count, "bytes of these, as they count against the limit"]
+    hidden: Annotated[Flag, "true: values are left out, because of `taskq-hide-args`"]
+    wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
+
+
+class Signalled(NamedTuple):
+    """The task has the signal."""
+
+    task_id: TaskId
+    known: Annotated[Flag, "true: it had one with this name and key, and nothing was changed"]
+
+
+class KeyHolder(NamedTuple):
+    """The task that has a unique key."""
+
+    task_id: TaskId
+
+
+@message(0x04, Sort.COMMAND, role=Role.WORKER, reply=StepsStored, since=LEVEL, scope=By.FEATURE)
+class PutSteps(NamedTuple):
+    """Stores steps of a running task, all or none: results first, then children, then timers. A
+    name that the task has already changes nothing, so the command can be repeated.
+
+    A new result sets the task's counts of retries, lost leases and releases to 0. `drops` names
+    steps with a result that the next run is to make again.
+
+    It is refused with `RESULT_TOO_LARGE` if a value or all steps of the task would be too large,
+    and with `QUEUE_FULL` if it has new children while more tasks wait than may.
+    """
+
+    task_id: TaskId
+    token: Token
+    results: Results = []
+    children: Children = []
+    timers: Timers = []
+    drops: Annotated[list[str], ListOf(_NAME, COMMAND_COUNT_MAX), "names of steps"] = []
+
+
+@message(0x05, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.FEATURE)
+class Wait(NamedTuple):
+    """Stores steps as PutSteps does, and ends the run. The task is suspended until one of its two
+    counts has reached the number given here; if one has already, it is ready at once.
+
+    Count from the answer to the run's last LoadSteps, and always ask for one more `told`.
+    """
+
+    task_id: TaskId
+    token: Token
+    ended: Annotated[Count, "ready when `ended` has reached this; 0: children do not wake it"]
+    told: Annotated[int, Int(1, U63), "ready when `told` has reached this"]
+    cancelled: Annotated[Flag, "true: the task does not wait, but ends as cancelled"] = False
+    note: Annotated[
+        str, Text(limits.NOTE_SIZE_MAX), 'what it waits for, to follow "It is waiting for"'
+    ] = ""
+    results: Results = []
+    children: Children = []
+    timers: Timers = []
+    until: Annotated[MaybeName, "the timer that ends this wait at the latest; it is shown"] = ""
+    pause_ms: Annotated[DurationMs, "also ready after this long, without a step; 0: never"] = 0
+
+
+@message(0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK)
+class Signal(NamedTuple):
+    """Gives a task a signal, which is kept with its steps. The same name and key count once. A new
+    signal to a task that has ended or is dead is refused with `WRONG_STATE`, and one to a task that
+    has as many as it may with `QUEUE_FULL`."""
+
+    task_id: TaskId
+    name: Annotated[
+        str, Text(NAME_SIZE_MAX, 1, f"[^/]{{1,{NAME_SIZE_MAX}}}"), "name of the signal, without `/`"
+    ]
+    key: Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
+    value: Annotated[Data, "at most 1 MiB"] = b""
+
+
+@message(0x07, Sort.READ, role=Role.PRODUCER, reply=StepPage, scope=By.TASK, listing=True)
+class ReadSteps(NamedTuple):
+    """The steps of a task, to be shown. A task without steps has an empty page."""
+
+    task_id: TaskId
+    after: After = 0
+    limit: ListLimit = 200
+    value_size_max: Annotated[int, Int(0, VALUE_SIZE_MAX), "most bytes of each value"] = limits.KIB
+    stale: Stale = False
+
+
+@message(0x08, Sort.READ, role=Role.WORKER, reply=StepPage, scope=By.TASK)
+class LoadSteps(NamedTuple):
+    """The steps of a task for its run, with whole values, also hidden ones. If the task has another
+    `generation`, the answer begins with its first step, whatever `after` says."""
+
+    task_id: TaskId
+    token: Token
+    after: After = 0
+    generation: Annotated[Generation, "the generation in which `after` was read"] = 0
+    stale: Stale = False
+
+
+@message(0x09, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.TASK)
+class Restart(NamedTuple):
+    """Ends the run, and starts the task anew with another payload. Its steps are dropped, and its
+    open children cancelled. It keeps the signals that it has not read, and a request to cancel that
+    it has not noticed."""
+
+    task_id: TaskId
+    token: Token
+    payload: NewPayload = b""
+    read: Annotated[Numbers, "the numbers of the signals that the task has read"] = []
+
+
+@message(0x0D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=LEVEL, scope=By.TASK)
+class RedriveFrom(NamedTuple):
+    """Runs a dead task again, or a cancelled one that has kept its arguments. First it drops
+    `step`, the steps called `step/...`, and all that were made later, and cancels their open
+    children. Signals are kept."""
+
+    task_id: TaskId
+    step: Annotated[MaybeName, "name of the first step to run again; empty: all steps"] = ""
+    change_id: Annotated[RepeatId, "random; a repeat gets the same answer, and no effect"] = None
+
+
+@message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
+class FindKey(NamedTuple):
+    """The task that has a unique key and has not ended; `NOT_FOUND` if there is none."""
+
+    queue: QueueName
+    unique: Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]
+    stale: Stale = False
