@@ -9,7 +9,7 @@ from chaos.models.verdict import TOPICS, Topic
 PAGE = Path(__file__).with_name("README.md")
 
 HEAD = """\
-# Models of the rules of replication
+# Models of the rules of replication and workflows
 
 Made from the files beside it by `python -m chaos.models.page > chaos/models/README.md`.
 
@@ -40,7 +40,8 @@ def _section(topic: Topic) -> str:
     _, *paragraphs = topic.sentences
     title = topic.sentences[0]
     _, *unsafe = topic.wordings
-    lines = [f"## {topic.name}", "", f"`{topic.name}.py`: {title}", ""]
+    source = f"{topic.name}/" if PAGE.with_name(topic.name).is_dir() else f"{topic.name}.py"
+    lines = [f"## {topic.name}", "", f"`{source}`: {title}", ""]
     for paragraph in paragraphs:
         lines += [paragraph, ""]
     lines += ["Unsafe, and caught:", "", *(f"- {wording}" for wording in unsafe), ""]

@@ -28,6 +28,8 @@ from chaos.models import (
     wall_time,
 )
 from chaos.models.explore import Model, Outcome, Progress, explore
+from chaos.models.steps import model as steps
+from chaos.models.steps import rule as steps_rule
 
 # The widest space of a rule within its own bound has 208,000 states; what a mistake in a model
 # could make endless ends here.
@@ -65,6 +67,7 @@ TOPICS = (
     Topic("snapshot", "A11, A12", snapshot.Wording, snapshot.Model),
     Topic("cluster_time", "DESIGN.md, Time", cluster_time.Wording, cluster_time.Model),
     Topic("wall_time", "P5, P8", wall_time.Wording, wall_time.Model),
+    Topic("steps", "Workflows", steps_rule.Wording, steps.Model),
 )
 CASES = [(topic, wording) for topic in TOPICS for wording in topic.wordings]
 

@@ -42,6 +42,7 @@ def test_wording(topic: Topic, wording: StrEnum) -> None:
 
 def test_every_model_is_in_the_table() -> None:
     files = {path.stem for path in FOLDER.glob("*.py")} - MACHINERY
+    files |= {path.parent.name for path in FOLDER.glob("*/model.py")}
     assert {topic.name for topic in TOPICS} == files
 
 

@@ -1,0 +1,57 @@
+"""A task with steps, its runs, and all that can end its waits (`docs/internals/steps.md`).
+
+The rule: a name gets one result, under the valid token, and results are numbered. A run reads up to
+the number of its first page, and counts from that page when it waits; the wait compares the counts
+in its own entry, and always asks for one more `told`. A worker's cache holds for one head and one
+generation, and only a read moves its cursor. A cancel is a result that is raised once, at a place
+that is stored first; it reaches the children that were made before that, and no others. An error is
+dropped in the entry in which the task dies, unless steps followed it. A step takes only the end of
+its own child, also while the task is dead. A restart keeps unread signals, the keys of the read
+ones, and a cancel that was not raised.
+
+State: the task's records, counts and generation; its children; the run with what it has read and
+the request that it is about to send; a worker's cache; the copy of a request that may arrive at any
+later time; and what has happened outside (effects of steps, signals that were handled). A read has
+two pages. A lost request is a step not taken. A run may read after a count has grown, or not.
+
+Bound: seven small workflows (`programs.py`), each with up to two signals, a cancel, a redrive, a
+deploy or a second task of the same id; one run that is lost, or one repeated request or signal.
+
+No step runs while its result is stored, and no child is made twice without a redrive. No suspended
+task could go on, and every task ends. The lowest number wins a wait. Each signal is handled once.
+Nothing is shipped after a refund. A cancelled task has compensated, and has cancelled exactly the
+children that it made before.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Wording(StrEnum):
+    """The rule, and what each unsafe wording gets wrong."""
+
+    RULE = "as worded"
+    WAIT_UNCHECKED = "a wait does not compare the counts in its own entry"
+    COUNTS_OF_PUT = "a wait counts from the answer of `PutSteps`"
+    COUNTS_OF_LAST_PAGE = "a wait counts from the last page of a read"
+    ONLY_CHILDREN = "a wait for children does not ask for one more `told`"
+    REFUSAL_UNCOUNTED = "a child that is refused does not count as ended"
+    RECORD_MOVES = "a child that ends during a read is no longer found under its first number"
+    SIGNAL_FIRST = "a signal wins a wait although the timer has the lower number"
+    ANY_TOKEN = "a request counts without the valid token"
+    CURSOR_BY_PUT = "a run's own result moves the cursor of the cache"
+    CACHE_BY_ID = "the cache outlives a drop"
+    CACHE_BY_GENERATION = "the cache outlives its task, whose id is used again"
+    RESULT_BEATS_CANCEL = "a result that came after the cancel was raised wins in the replay"
+    RAISED_AGAIN = "the cancel is raised at every new step"
+    ONLY_AT_PLACE = "the cancel is raised only at its stored place, which new code may lack"
+    LATE_CHILD_ESCAPES = "a child that is made between the cancel and its raising goes on"
+    NONE_SPARED = "the end of a cancelled task cancels all its children"
+    DROP_THEN_DIE = "a run drops its error in one entry, and dies in the next"
+    ONLY_NEW_STEPS = "an error is dropped unless this very run made steps after it"
+    ANY_CHILD = "a step takes the end of any child of its name"
+    DEAD_COLLECTS_NOTHING = "a dead task gets no results"
+    RESTART_DROPS_SIGNALS = "a restart keeps only the unread signals that its run has seen"
+    RESTART_FORGETS_KEYS = "a restart forgets the keys of the signals that were read"
+    RESTART_DROPS_CANCEL = "a restart keeps no cancel"
