@@ -52,6 +52,8 @@ log = structlog.get_logger(__name__)
 WAKE_SECS = 0.25
 # After a short round a whole one follows within this time. Seconds.
 SHORT_ROUNDS_SECS = 0.02
+# How long a command of `propose_with_next` waits for another one. Seconds.
+LINGER_SECS = 0.003
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
 # At full load on shared cores, a follower is at times two seconds behind anyway.
 LAG_MS_MAX = 3_000
@@ -118,6 +120,7 @@ class Driver:
         self.on_packing: Callable[[list[Any]], None] = lambda commands: None
         self._inbox: list[tuple[str, bytes | memoryview]] = []
         self._proposals: list[Proposal] = []
+        self._lingering: asyncio.TimerHandle | None = None  # set while all of them may wait
         self._proposed: dict[int, list[Proposal]] = {}
         self._round_scheduled = False
         self._is_steady = False  # whether the next round may be a short one
@@ -156,7 +159,26 @@ class Driver:
             sink.deliver(tag, self._not_leading())
             return
         self._proposals.append((command, sink, tag))
+        self._end_lingering()
+
+    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+        """As `propose`, but the command waits a moment for another one to share its entry."""
+        if self._proposals or not self.consensus.leads or self.stopped or self._stopping:
+            self.propose(command, sink, tag)
+            return
+        self._proposals.append((command, sink, tag))
+        if self._lingering is None:
+            self._lingering = self._loop.call_later(LINGER_SECS, self._end_lingering)
+
+    def _end_lingering(self) -> None:
+        if self._lingering is not None:
+            self._lingering.cancel()
+            self._lingering = None
         self._schedule()
+
+    def is_settled(self) -> bool:
+        """Whether everything that was proposed has been applied."""
+        return not self._proposals and self.raft.applied_index == self._journal.last_index
 
     def read(self, reader: Callable[[bool], None]) -> None:
         """Calls `reader(True)` when the state includes everything that was acknowledged before now
@@ -321,7 +343,7 @@ class Driver:
             self._log_writer.begin()
             return
         last_before = self._journal.last_index
-        if self._proposals and not self._log_writer.busy:
+        if self._proposals and self._lingering is None and not self._log_writer.busy:
             self._replicate(leading)
         self._log_writer.begin()
         if self.raft.applied_index < max(last_before, self._journal.flushed_index):

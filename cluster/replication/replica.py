@@ -346,6 +346,18 @@ class Replica:
         else:
             self._driver.propose(command, sink, tag)
 
+    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+        """As `propose`, but the command waits a moment for another one to share its entry."""
+        refusal = self.unavailable() or self.level.refusal_of(command)
+        if refusal is not None:
+            sink.deliver(tag, refusal)
+        else:
+            self._driver.propose_with_next(command, sink, tag)
+
+    def is_settled(self) -> bool:
+        """Whether this node leads, and has applied everything that was proposed."""
+        return self.is_leader() and self._driver.is_settled()
+
     def read_barrier(self, sink: Sink, tag: Any) -> None:
         """Delivers None when `machine` includes everything that was acknowledged before this call
         (A6): a majority still follows this leader, and it has applied all committed entries. Else

@@ -179,7 +179,10 @@ class Dispatcher:
             return
         refusal = replica.growth_refused()
         if refusal is None and tag.request.scope is None:
-            pieces.propose(replica, command, session, tag)
+            if type(command) is commands.TaskResults and self._waiting.outcomes.may_wait(command):
+                replica.propose_with_next(command, session, tag)
+            else:
+                pieces.propose(replica, command, session, tag)
             return
         if self._is_out_of_scope(session, tag):
             return
@@ -352,10 +355,21 @@ class Dispatcher:
     def _read(self, session: Requester, tag: Tag) -> None:
         if tag.request.command.stale:
             self.answer(session, tag)
-        elif self.replica.is_leader():
-            self.replica.read_barrier(self._after_barrier, (session, tag))
-        else:
+        elif not self.replica.is_leader():
             self._elsewhere(session, tag)
+        elif not self._parks_at_once(session, tag):
+            self.replica.read_barrier(self._after_barrier, (session, tag))
+
+    def _parks_at_once(self, session: Requester, tag: Tag) -> bool:
+        """Parks a query that has to wait, without a barrier, if no entry is under way. The entry
+        that ends its wait is then written after the query came. So a majority has followed this
+        leader since, which is all that a barrier shows (A6)."""
+        request = tag.request
+        if type(request.command) not in _MAY_WAIT or not request.command.wait_ms:
+            return False
+        if request.scope is not None or not self.replica.is_settled() or not session.wants(tag):
+            return False
+        return self._park(session, tag)
 
     def answer(self, session: Requester, tag: Tag) -> None:
         """Answers a read from the applied state, when it is its turn."""

@@ -104,6 +104,13 @@ class ReplicaPort(Protocol):
         the outcome is not known, the refusal has `unknown=True`. After NO_LEADER without it, the
         command was certainly not carried out, and can go to the leader."""
 
+    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+        """As `propose`, but the command waits a moment for another one to share its entry. The
+        order of commands stays."""
+
+    def is_settled(self) -> bool:
+        """Whether this node leads, and has applied everything that was proposed."""
+
     def read_barrier(self, sink: Sink, tag: Any) -> None:
         """Delivers None when a linearizable read may look at `machine`, or a `Refusal`."""
 

@@ -66,6 +66,10 @@ class ParkedQueries:
         self._clock.add(waiter)
         return True
 
+    def awaits(self, task_id: bytes) -> bool:
+        """Whether a query waits for this task."""
+        return task_id in self._waiters
+
     def _awaited_by(self, question: Any) -> list[bytes]:
         machine = self._replica.machine
         if type(question) is QueryStatus:

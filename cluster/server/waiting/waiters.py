@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.waiting.deregistrations import Deregistrations
+from cluster.server.waiting.outcomes import Outcomes
 from cluster.server.waiting.parked_claims import ParkedClaims
 from cluster.server.waiting.parked_queries import ParkedQueries
 from cluster.server.waiting.stops import Stops
@@ -37,6 +38,7 @@ class Waiting:
         self.renew = registrations.renew
         self.claims = ParkedClaims(replica, self._clock, registrations)
         self.queries = ParkedQueries(replica, self._clock)
+        self.outcomes = Outcomes(replica, self.queries)
         self.claim = self.claims.claim
         self.deregister = Deregistrations(replica, self.claims).deregister
         self.stop_worker = Stops(replica, self.claims).stop

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from cluster.replication.driver import SHORT_ROUNDS_SECS, SMALL_SIZE
+from cluster.replication.driver import LINGER_SECS, SHORT_ROUNDS_SECS, SMALL_SIZE
 from cluster.replication.raft.messages import HeartbeatReply, LeaderHeartbeat, encode
 from taskq.commands import SubmitTask
 
@@ -83,3 +83,23 @@ def test_a_follower_that_stops_applies_what_it_knows_to_be_committed(group, row,
     assert node.raft.applied_index < node.raft.commit_index
     node.stop()
     assert node.applier.written_index == node.raft.commit_index
+
+
+def test_a_command_that_may_wait_shares_the_entry_of_the_next(group, row):
+    leader = group["n1"]
+    last = leader.raft.last_index
+    leader.driver.propose_with_next(SubmitTask(b"w" * 16, "q"), leader, "waits")
+    group.flow()
+    assert leader.raft.last_index == last
+    assert not leader.driver.is_settled()
+    group.submit("n1", [6])
+    assert leader.raft.last_index == last + 1
+    assert {"waits", 6} <= leader.accepted()
+    assert leader.driver.is_settled()
+
+
+def test_a_command_that_may_wait_goes_alone_if_none_follows(group, row):
+    leader = group["n1"]
+    leader.driver.propose_with_next(SubmitTask(b"w" * 16, "q"), leader, "waits")
+    group.tick(LINGER_SECS)
+    assert "waits" in leader.accepted()

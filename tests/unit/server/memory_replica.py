@@ -73,6 +73,12 @@ class MemoryReplica:
             self._loop.call_soon(self._apply)
         self._batch.append((command, sink, tag))
 
+    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+        self.propose(command, sink, tag)
+
+    def is_settled(self) -> bool:
+        return self.is_leader() and not self._batch
+
     def release(self) -> None:
         self.held = False
         self._apply()
