@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from taskq.app.arguments import read_result
 from taskq.client import Client
@@ -67,16 +67,18 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         data = await self._client.core.result(self._id, timeout=timeout)
         if data is None:
             return lambda: None
-        if self._decode is not None:
-            return partial(self._decode, data)
-        status = await self._client.core.status(self._id)
+        decode = self._decode or self._decoder(await self._client.core.status(self._id))
+        return partial(decode, data)
+
+    def _decoder(self, status: TaskStatus) -> Decode:
+        """What reads the result of a task that was submitted elsewhere."""
         codec = codec_of(status.headers.get(CONTENT_TYPE_HEADER))
         if codec is None:
-            return lambda: data
+            return bytes
         task = None if self._app is None else self._app.tasks.get(status.name)
         if task is None:
-            return partial(codec.decode, data)
-        return partial(read_result, data, codec, task.rules.types)
+            return codec.decode
+        return lambda data: read_result(data, codec, task.rules.types)
 
     async def _result(self, timeout: Duration | None) -> Result:
         stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
@@ -104,9 +106,9 @@ class Handle(_AppHandle[Result]):
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, or NotFound.
         """
-        stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
-        read: Callable[[], Result] = loop_thread().run(self._fetch(timeout), stall)
-        return read()
+        data = self._client.result(self._id, timeout=timeout)
+        value: Any = None if data is None else (self._decode or self._decoder(self.status()))(data)
+        return cast("Result", value)
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""

@@ -33,7 +33,15 @@ from taskq.client.operations.actions import AsyncActions, purge_queue, stop_work
 from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import awaited, next_page, streamed_async
 from taskq.client.operations.task_names import task_names
-from taskq.client.submission import SubmitArguments, TaskSpec, as_command, make_command
+from taskq.client.submission import (
+    SubmitArguments,
+    TaskSpec,
+    as_command,
+    as_request,
+    as_spec,
+    make_command,
+    task_in,
+)
 from taskq.client.views import (
     CancelStatus,
     QueueStatus,
@@ -196,24 +204,18 @@ class AsyncClient:
         retry_full: bool = False,
     ) -> AsyncTaskHandle:
         """Submits a task that a `TaskSpec` describes; see `submit`."""
-        spec = task if isinstance(task, TaskSpec) else TaskSpec(**task)
-        return await self._submit(spec.command(), timeout, retry_full)
+        return await self._submit(as_spec(task).command(), timeout, retry_full)
 
     async def _submit(
         self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
-        assert command.id is not None
         with sending([command], self.channel.name) as sent:
-            if type(command) is NewTask:
-                batch = Enqueue(sent.commands, True)
-                try:
-                    reply = await self._send_submits(batch, timeout, retry_full=retry_full)
-                except InvalidRequest as error:
-                    raise with_upgrade_hint(error) from None
-                ((_, answer),) = reply.answers  # an atomic one is refused as a whole
-                return AsyncTaskHandle(self, *answer)
-            await self.send(sent.commands[0], timeout, retry_full=retry_full)
-        return AsyncTaskHandle(self, command.id)
+            alone = as_request(sent.commands[0])
+            try:
+                reply = await self._send_submits(alone, timeout, retry_full=retry_full)
+            except InvalidRequest as error:
+                raise with_upgrade_hint(error) from None
+        return AsyncTaskHandle(self, *task_in(reply))
 
     def _send_submits(
         self, command: Any, timeout: Duration | None, **how: Any
@@ -229,7 +231,7 @@ class AsyncClient:
         retry_full: bool = False,
     ) -> list[AsyncTaskHandle]:
         """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
-        specs = [task if isinstance(task, TaskSpec) else TaskSpec(**task) for task in tasks]
+        specs = [as_spec(task) for task in tasks]
         if len(specs) > BATCH_COUNT_MAX:
             raise ValueError(f"tasks: must be at most {BATCH_COUNT_MAX}, not {len(specs)}")
         commands = [NewTask(*spec.command()) for spec in specs]
@@ -347,20 +349,23 @@ class AsyncClient:
         TaskCancelled, TaskExpired, TimeoutError, or NotFound. Inside a task it raises NoRetry if
         the wait can never end.
         """
-        task = task_id_bytes(task_id)
+        return await self._result(task_id_bytes(task_id), timeout, 0.0)
+
+    async def _result(self, task: bytes, timeout: Duration | None, spent: float) -> bytes | None:
+        """The caller has waited for `spent` seconds already."""
         run = current_run.get(None)
         if run is None or timeout == 0:
-            return await self._result(task, timeout, None)
+            return await self._wait_for_end(task, timeout, spent, None)
         with RunWait(self, run, task) as wait:
-            return await self._result(task, timeout, wait)
+            return await self._wait_for_end(task, timeout, spent, wait)
 
-    async def _result(
-        self, task: bytes, timeout: Duration | None, run: RunWait | None
+    async def _wait_for_end(
+        self, task: bytes, timeout: Duration | None, spent: float, run: RunWait | None
     ) -> bytes | None:
         loop = asyncio.get_running_loop()
         if timeout is not None:
             timeout = seconds_of(timeout, "timeout")
-        deadline = math.inf if timeout is None else loop.time() + timeout
+        deadline = math.inf if timeout is None else loop.time() + timeout - spent
         while True:
             rest = max(0.0, deadline - loop.time())
             wait = min(rest, RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS)

@@ -8,30 +8,51 @@ threads, and in a forked child, which makes a connection of its own.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Self
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
-from taskq.client.blocking_methods import blocking, converting, iterating, run_for
-from taskq.client.calls.moment import Duration
+from taskq.client.blocking_methods import blocking, converting, documented_as, iterating, run_for
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.current_run import current_run
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
 from taskq.client.features.maps import Maps
 from taskq.client.features.schedules import Schedules
+from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
+from taskq.client.keywords import takes
+from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.network.tls import FilePath
 from taskq.client.operations.actions import Actions, purge_queue, stop_worker
 from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import streamed, waited
 from taskq.client.operations.task_names import task_names
+from taskq.client.request import request
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
+from taskq.client.submission import (
+    SubmitArguments,
+    TaskSpec,
+    as_request,
+    as_spec,
+    make_command,
+    task_in,
+)
+from taskq.client.views import outcome_of
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
-from taskq.commands import CancelRequested
-from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
+from taskq.commands import CancelRequested, QueryStatus
+from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown, TaskqError
+from taskq.messages.flow import NewTask, Submit
+from taskq.results import FINAL_STATES, TaskView
+from taskq.telemetry.points import sending
+
+# How long the caller's own thread waits for a result. After that the event loop does.
+_DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
@@ -109,8 +130,53 @@ class Client:
         if not link.closed:
             link.loop.call_soon_threadsafe(link.end)
 
-    submit = converting(AsyncClient.submit, _handle)
-    submit_spec = converting(AsyncClient.submit_spec, _handle)
+    @takes(SubmitArguments)
+    def submit(
+        self,
+        queue: str,
+        payload: bytes = b"",
+        *,
+        name: str = "",
+        timeout: Duration | None = None,
+        retry_full: bool = False,
+        **options: Any,
+    ) -> TaskHandle:
+        return self._submit(make_command(queue, payload, name, options), timeout, retry_full)
+
+    @documented_as(AsyncClient.submit_spec)
+    def submit_spec(
+        self,
+        task: TaskSpec | Mapping[str, Any],
+        *,
+        timeout: Duration | None = None,
+        retry_full: bool = False,
+    ) -> TaskHandle:
+        return self._submit(as_spec(task).command(), timeout, retry_full)
+
+    def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
+        channel = self.core.channel
+        seconds = channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        if type(command) is NewTask and current_run.get(None) is not None:
+            submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
+            return _handle(self, loop_thread().run(submitting, StallTimeout(seconds)))
+        with sending([command], channel.name) as sent:
+            alone = as_request(sent.commands[0])
+            try:
+                reply = request(channel, alone, seconds, retry_full=bool(retry_full))
+            except InvalidRequest as error:
+                raise with_upgrade_hint(error) from None
+        return TaskHandle(self, *task_in(reply))
+
+    @documented_as(AsyncClient.result)
+    def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
+        channel, task, began = self.core.channel, task_id_bytes(task_id), time.monotonic()
+        stall = result_stall_timeout(channel.timeout, timeout)
+        if timeout is None or seconds_of(timeout, "timeout"):
+            view = channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
+            if type(view) is TaskView and view.state in FINAL_STATES:
+                return outcome_of(view)
+        return loop_thread().run(self.core._result(task, timeout, time.monotonic() - began), stall)
+
     submit_many = converting(AsyncClient.submit_many, _handles)
     submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
@@ -126,7 +192,6 @@ class Client:
     explain = blocking(AsyncClient.explain)
     explain_queues = blocking(AsyncClient.explain_queues)
     failures = blocking(AsyncClient.failures)
-    result = blocking(AsyncClient.result, result_stall_timeout)
     cancel = blocking(AsyncClient.cancel)
     stats = blocking(AsyncClient.stats)
     queues = blocking(AsyncClient.queues)

@@ -17,6 +17,7 @@ P = ParamSpec("P")
 Reply = TypeVar("Reply")
 Shown = TypeVar("Shown")
 Core = TypeVar("Core")
+Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def blocking(
@@ -34,6 +35,16 @@ def blocking(
         return loop_thread().run(method(self.core, *args, **kwargs), allowed)
 
     return waits
+
+
+def documented_as(twin: Callable[..., Any]) -> Callable[[Method], Method]:
+    """Gives a blocking method that is written out the docstring of its asyncio twin."""
+
+    def describe(method: Method) -> Method:
+        method.__doc__ = twin.__doc__
+        return method
+
+    return describe
 
 
 def run_for(core: Any, coroutine: Coroutine[Any, Any, Reply]) -> Reply:

@@ -13,9 +13,10 @@ from taskq.client.keywords import keywords, unexpected
 from taskq.client.options import OPTIONS, SubmitOptions, without_aliases
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
-from taskq.messages.flow import Submit
+from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.primitives.exact import all_exact
 from taskq.registry import MESSAGE_OF
+from taskq.results import BatchReply, Submitted
 
 _row = MESSAGE_OF[SubmitTask]
 # The very objects of the defaults, which need no check. The first four fields are not options.
@@ -132,10 +133,28 @@ def as_bytes(value: object, name: str) -> bytes:
     raise TypeError(f"{name}: must be bytes, not {type(value).__name__}; encode it first")
 
 
+def as_spec(task: TaskSpec | Mapping[str, Any]) -> TaskSpec:
+    """A spec, or one with these fields."""
+    return task if isinstance(task, TaskSpec) else TaskSpec(**task)
+
+
+def as_request(command: Submit) -> Submit | Enqueue:
+    """The request that submits one task. An atomic `Enqueue` is refused as a whole."""
+    return Enqueue([command], True) if type(command) is NewTask else command
+
+
+def task_in(reply: Submitted | BatchReply) -> tuple[bytes, bool]:
+    """From the reply to that request: the task's id, and whether it is an earlier task."""
+    if isinstance(reply, Submitted):
+        return reply.task_id, False
+    ((_, (task_id, joined)),) = reply.answers
+    return task_id, joined
+
+
 def as_command(spec: TaskSpec | Mapping[str, Any]) -> Submit | InvalidRequest:
     """The command of a spec, or, as a value, the error."""
     try:
-        return (spec if isinstance(spec, TaskSpec) else TaskSpec(**spec)).command()
+        return as_spec(spec).command()
     except InvalidRequest as error:
         return error
     except (TypeError, ValueError) as error:

@@ -1,9 +1,9 @@
-"""What a refusal proves if an earlier attempt of the same request was not answered. Pure."""
+"""What a refusal proves, above all if an earlier attempt of the request was not answered. Pure."""
 
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Any, NamedTuple
 
 from taskq.commands import Ack, TaskResult
 from taskq.errors import ErrorCode, Refusal
@@ -22,8 +22,32 @@ _PROVING = frozenset(
     }
 )
 
+# Temporary refusals: nothing was done, and the same request may succeed a moment later.
+_PASSING = frozenset(
+    {
+        ErrorCode.NO_LEADER.value,
+        ErrorCode.UNAVAILABLE.value,
+        ErrorCode.TOO_MANY_REQUESTS.value,
+        ErrorCode.TOO_MANY_CONNECTIONS.value,
+    }
+)
+_FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
+
 # How a node begins its answer to a request of a type that it does not know.
 _NO_SUCH = "message type"
+
+
+class Earlier(NamedTuple):
+    """An attempt that was made before the call. `unknown`: it may have been carried out."""
+
+    sent_at: float
+    cluster_id: str
+    unknown: bool
+
+
+def is_passing(refusal: Refusal, *, retry_full: bool) -> bool:
+    """Whether a refused request is worth another attempt."""
+    return refusal.code in _PASSING or (retry_full and refusal.code in _FULL)
 
 
 def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:

@@ -16,11 +16,10 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from taskq.client.calls.batch import doubt_batch
-from taskq.client.calls.belief import doubted
+from taskq.client.calls.belief import doubted, is_passing
 from taskq.client.calls.growth import doubled
 from taskq.errors import (
     ConnectionFailed,
-    ErrorCode,
     OutcomeUnknown,
     Refusal,
     as_exception,
@@ -37,17 +36,6 @@ REPEAT_WINDOW_SECONDS = 540.0
 # maximum.
 RETRY_SECONDS = 0.05
 RETRY_SECONDS_MAX = 1.0
-
-# Temporary refusals: nothing was done, and the same request may succeed a moment later.
-_PASSING = frozenset(
-    {
-        ErrorCode.NO_LEADER.value,
-        ErrorCode.UNAVAILABLE.value,
-        ErrorCode.TOO_MANY_REQUESTS.value,
-        ErrorCode.TOO_MANY_CONNECTIONS.value,
-    }
-)
-_FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
 
 class _Ended:
@@ -142,7 +130,7 @@ class Call:
         if refusal.unknown:
             self.unknown = True
             return True
-        return refusal.code in _PASSING or (self.retry_full and refusal.code in _FULL)
+        return is_passing(refusal, retry_full=self.retry_full)
 
     def pause(self, refusal: Refusal, *, elsewhere: bool) -> float:
         """Seconds until the next attempt. The first repeat follows at once if the last answer was

@@ -15,12 +15,14 @@ from dataclasses import replace
 from typing import Any
 from weakref import WeakSet
 
+from taskq.client.calls.belief import Earlier
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
+from taskq.client.network.direct_socket import Miss
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, Listener
 from taskq.client.network.tls import ClientTls, TlsFiles
-from taskq.client.runtime.loop_thread import is_shared
+from taskq.client.runtime.loop_thread import is_shared, loop_thread
 from taskq.errors import ConnectionFailed
 
 # Links of a parent process. They are kept, because a finaliser would close the parent's sockets.
@@ -82,6 +84,7 @@ class Channel:
         wait: float = 0.0,
         retry_full: bool = False,
         late: Callable[[Any], None] | None = None,
+        earlier: Earlier | None = None,
     ) -> asyncio.Future[Any]:
         """The future of the reply to a command; see `Link.send`.
 
@@ -92,7 +95,14 @@ class Channel:
         if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
         seconds = (self.timeout if timeout is None else timeout) + wait
-        return link.send(command, seconds, retry_full=retry_full, late=late)
+        return link.send(command, seconds, retry_full=retry_full, late=late, earlier=earlier)
+
+    def ask_directly(self, command: Any, seconds: float) -> Any:
+        """For a blocking caller; see `Direct.ask`."""
+        link = self._link
+        if link is None or not loop_thread().runs_elsewhere(link.loop):
+            return Miss.NOT_SENT
+        return link.direct.ask(command, seconds)
 
     @property
     def cluster_id(self) -> str:

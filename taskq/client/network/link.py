@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection
 from copy import copy
 from typing import Any, Protocol
 
+from taskq.client.calls.belief import Earlier
 from taskq.client.calls.call import Call
 from taskq.client.calls.deadlines import Deadlines
 from taskq.client.calls.growth import doubled
@@ -24,6 +25,7 @@ from taskq.client.network.address import Address, Target
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
 from taskq.client.network.dial import Dialer, Reach
+from taskq.client.network.direct import Direct
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.leader_search import LeaderSearch
 from taskq.client.network.tls import ClientTls, TlsRefused
@@ -87,6 +89,9 @@ class Link:
         self._dialing: asyncio.Task[None] | None = None
         self._deadlines = Deadlines(loop, self._expired)
         self._search = LeaderSearch(loop, self._dialer, lambda: self._connection, self._adopt)
+        self.direct = Direct(loop, lambda: self._connection, client, key, tls)
+        if reach is not None:
+            self.direct.stop()  # the node has no port
         self._avoided: set[Address] = set()  # where we come from
         self._reason = ""
         self._failures = 0  # connections in a row that opened and answered nothing
@@ -100,20 +105,22 @@ class Link:
         *,
         retry_full: bool = False,
         late: Callable[[Any], None] | None = None,
+        earlier: Earlier | None = None,
     ) -> asyncio.Future[Any]:
         """The future of the reply to a command, to come within `timeout` seconds.
 
         It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
         Cancelling it leaves everything else as it is. `late` gets a reply that comes after that.
+        After an `earlier` attempt, `timeout` counts from that.
         """
-        return self._start(command, timeout, bool(retry_full), late).future
+        return self._start(command, timeout, bool(retry_full), late, earlier).future
 
     def send_withdrawable(
         self, command: Any, timeout: float
     ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
         """As `send`, with a function that ends the command's wait at the node. The future then ends
         soon: with DEADLINE_EXCEEDED, or with the reply if there is one."""
-        call = self._start(command, timeout, False, None)
+        call = self._start(command, timeout, False, None, None)
 
         def withdraw() -> None:
             if call.parks and not call.future.done():
@@ -124,14 +131,23 @@ class Link:
         return call.future, withdraw
 
     def _start(
-        self, command: Any, timeout: float, retry_full: bool, late: Callable[[Any], None] | None
+        self,
+        command: Any,
+        timeout: float,
+        retry_full: bool,
+        late: Callable[[Any], None] | None,
+        earlier: Earlier | None,
     ) -> Call:
         if self.closed:
             raise ConnectionFailed("the client is closed")
         loop = self.loop
-        deadline = loop.time() + timeout
+        deadline = (loop.time() if earlier is None else earlier.sent_at) + timeout
         future: asyncio.Future[Any] = loop.create_future()
         call = Call(command, deadline, future, retry_full=retry_full, late=late)
+        if earlier is not None:
+            call.next_attempt(earlier.sent_at, earlier.cluster_id)
+            if earlier.unknown:
+                call.lose()
         self._deadlines.add(call, timeout)
         self._outbox.add(call)
         connection = self._connection
@@ -165,6 +181,7 @@ class Link:
             return
         self.closed = True
         error = ConnectionFailed("the client was closed")
+        self.direct.stop()
         self._search.stop()
         self._dialer.stop()
         if self._dialing is not None:

@@ -61,6 +61,10 @@ class LoopThread:
         """Whether that is its loop."""
         return loop is self._loop
 
+    def runs_elsewhere(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Whether that is its loop, and runs in another thread than the caller's."""
+        return loop is self._loop and self._runner not in (None, threading.get_ident())
+
     def run(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:

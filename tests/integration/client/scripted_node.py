@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -237,6 +238,27 @@ class ScriptedNode:
             queue=task.queue,
             result=self.results.get(task_id),
         )
+
+
+class ThreadedNode:
+    """A scripted node on a loop in a thread, for callers that block."""
+
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.node = ScriptedNode()
+        self.node.tls = tls
+        self.thread = threading.Thread(target=self.loop.run_forever)
+        self.thread.start()
+        self.run(self.node.start())
+
+    def run(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result()
+
+    def stop(self) -> None:
+        self.run(self.node.stop())
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self.thread.join()
+        self.loop.close()
 
 
 def view_of(task_id: bytes, **changed: Any) -> r.TaskView:
