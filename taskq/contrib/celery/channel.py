@@ -31,6 +31,7 @@ from taskq.contrib.celery.envelope import (
     publishing,
     unpack,
 )
+from taskq.contrib.celery.internals import acks_late, reserved_count
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
@@ -461,7 +462,10 @@ class Channel(virtual.Channel):
             _, task = delivered
             if (request := running_member(task.headers[HEADER])) is not None:
                 _soon(self._leases.settle_member, task, request)
-            else:
+            elif acks_late(task.name):
+                waiting_count = len(self._leases.inbox) + reserved_count()
+                self._leases.acks.add(Ack(task.task_id, task.token), waiting_count)
+            else:  # at once: without `acks_late`, a task that has started must not run again
                 _soon(self._leases.settle, Ack(task.task_id, task.token))
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:

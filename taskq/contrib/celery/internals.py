@@ -32,7 +32,13 @@ _USED = {
 _USED_BY_WORKERS = {
     "celery.worker.consumer": ("Gossip.compatible_transports", "Mingle.compatible_transports"),
     "celery.worker.request": ("Request._already_cancelled", "Request._context", "Request._payload"),
-    "celery.worker.state": ("active_requests", "requests", "should_stop", "should_terminate"),
+    "celery.worker.state": (
+        "active_requests",
+        "requests",
+        "reserved_requests",
+        "should_stop",
+        "should_terminate",
+    ),
 }
 
 
@@ -81,6 +87,19 @@ def is_stopping() -> bool:
     # Each is an exit code, which may be 0.
     codes = getattr(state, "should_stop", None), getattr(state, "should_terminate", None)
     return any(code is not None and code is not False for code in codes)
+
+
+def acks_late(task_name: str) -> bool:
+    """Whether this process is a worker, and has a task of that name with `acks_late`."""
+    if not task_name or "celery.worker.state" not in sys.modules:
+        return False
+    return bool(getattr(celery.current_app.tasks.get(task_name), "acks_late", False))
+
+
+def reserved_count() -> int:
+    """How many tasks wait for the pool of this process, which is a worker."""
+    state = sys.modules["celery.worker.state"]
+    return max(0, len(state.reserved_requests) - len(state.active_requests))
 
 
 def begin_warm_shutdown() -> None:

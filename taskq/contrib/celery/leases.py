@@ -3,8 +3,8 @@
     claimed --> in `inbox` --taken by the channel--> delivered --ack, reject--> reported
 
 A keeper extends the lease in all these states. It runs on the client's loop, as all methods here
-do, so it goes on while the program's own thread is busy. Other threads only take from `inbox`, and
-read `error`, `asked` and `is_halted`.
+do, so it goes on while the program's own thread is busy. Other threads only take from `inbox`, add
+to `acks`, and read `error`, `asked` and `is_halted`.
 
 With a prefetch count, that many messages are claimed ahead. Without one, a single message is
 claimed while the program waits for it.
@@ -29,6 +29,7 @@ from taskq.client.leases.keeper import Keeper, Queues
 from taskq.client.leases.link import SessionLink
 from taskq.client.worker_session import completed
 from taskq.commands import Ack, Nack, TaskResult
+from taskq.contrib.celery.acks import HeldAcks
 from taskq.contrib.celery.internals import begin_warm_shutdown, is_stopping
 from taskq.contrib.celery.location import Location
 from taskq.contrib.celery.members import Members
@@ -57,6 +58,7 @@ class Leases:
         self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
         self.members = Members(location)
         self.inbox: deque[ClaimedTask] = deque()
+        self.acks = HeldAcks(self.settle)
         self.error: TaskqError | None = None  # why claiming has stopped
         self.asked = False  # without a prefetch count: the program waits for a message
         self._client = location.client
@@ -111,6 +113,7 @@ class Leases:
 
     async def flush(self, seconds: float = TIMEOUT_SECONDS) -> None:
         """Waits until the cluster has the outcomes, and withdrawn claims get nothing more."""
+        self.acks.send()
         if self._keeper is not None:
             await self._keeper.flush(seconds)
 
@@ -206,6 +209,7 @@ class Leases:
     async def close(self, seconds: float) -> None:
         """Releases what was not acknowledged."""
         self.consume((), 0)
+        self.acks.send()
         if self._watched:
             await asyncio.wait(self._watched.values(), timeout=seconds)
         keeper, self._keeper = self._keeper, None
