@@ -24,7 +24,9 @@ from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.calls.moment import duration_ms
 from taskq.client.features.maps import Map
+from taskq.client.identifier import new_task_id
 from taskq.contrib.celery.chord import Chord
 from taskq.contrib.celery.envelope import sent_once
 from taskq.contrib.celery.internals import is_service
@@ -33,6 +35,7 @@ from taskq.contrib.celery.options import shortest
 from taskq.contrib.celery.watch import Watch
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import DURATION_MS_MAX
+from taskq.messages.maps import FoundKeys, GetKeys, KeyChanged, Pair, SetKey
 
 # A chord's count is kept at least this long, however soon results expire. It is deleted when the
 # chord ends.
@@ -91,7 +94,12 @@ class Backend(KeyValueStoreBackend):
     def get(self, key: bytes | str) -> bytes | None:
         if (ahead := _read_ahead.get()) and key in ahead:
             return ahead.pop(key)
-        return self._results.get(bytes_to_str(key), timeout=self._seconds())
+        pair = self._pair(bytes_to_str(key))
+        return None if pair is None else pair.value
+
+    def _pair(self, key: str) -> Pair | None:
+        found: FoundKeys = self._location.call(GetKeys(self._results.name, [key]), self._seconds())
+        return found.pairs[0] if found.pairs else None
 
     def mget(self, keys: Iterable[bytes | str]) -> list[bytes | None]:
         names = [bytes_to_str(key) for key in keys]
@@ -119,8 +127,8 @@ class Backend(KeyValueStoreBackend):
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
         version = 0
-        while not self._store(key, value, ttl, self._seconds(), version):
-            stored = self._results.pair(key, timeout=self._seconds())
+        while not self._store(key, value, ttl, self._seconds(), version).changed:
+            stored = self._pair(key)
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
                 break
             version = 0 if stored is None else stored.version
@@ -133,18 +141,19 @@ class Backend(KeyValueStoreBackend):
         ttl: float | None,
         seconds: float,
         version: int | None = None,
-    ) -> bool:
+    ) -> KeyChanged:
+        command = SetKey(
+            map=self._results.name,
+            key=bytes_to_str(key),
+            value=str_to_bytes(value),
+            ttl_ms=None if ttl is None else duration_ms(ttl, "result_expires"),
+            if_version=version,
+            evictable=ttl is not None,
+            change_id=new_task_id(),
+        )
         with _too_large_fails_task():
-            stored = self._results.set(
-                bytes_to_str(key),
-                str_to_bytes(value),
-                ttl=ttl,
-                if_version=version,
-                evictable=ttl is not None,
-                timeout=seconds,
-                retry_full=True,
-            )
-        return stored is not None
+            reply: KeyChanged = self._location.call(command, seconds, retry_full=True)
+        return reply
 
     def _ttl(self, setting: str | None = None) -> float | None:
         """Seconds by a setting, or by `result_expires` if that is not set. None: for ever."""
@@ -204,7 +213,7 @@ class Backend(KeyValueStoreBackend):
     ) -> Iterator[tuple[str, Meta]]:
         """Each task when it has ended. `on_message` also gets the states on the way."""
         ids = {bytes_to_str(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
-        watch = Watch(self._location.client, self._results.name, ids)
+        watch = Watch(self._location, self._results.name, ids)
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         longest = min(max(interval or 0, _WAIT_SECONDS_MIN), _WAIT_SECONDS_MAX)
         count = 0
@@ -213,7 +222,7 @@ class Backend(KeyValueStoreBackend):
             rest = max(0.0, deadline - time.monotonic())
             wait = 0 if count == max_iterations else min(rest, longest)
             try:
-                pairs = wait_for(watch.changes(wait, min(self._seconds(), rest + _GRACE_SECONDS)))
+                pairs = watch.changes(wait, min(self._seconds(), rest + _GRACE_SECONDS))
             except OUTAGES as error:
                 if timeout is None:
                     raise

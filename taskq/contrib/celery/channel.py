@@ -230,12 +230,19 @@ class Channel(virtual.Channel):
                 _soon(session.exchanges.publish_event, sent)
                 return
             is_unknown = mandatory and not exchange and not self._exists(routing_key)
-            if not is_unknown and wait_for(session.exchanges.publish(sent, seconds), seconds):
+            if not is_unknown and self._publish(sent, seconds):
                 return
         if mandatory:
             self._return(sent)
         elif not sent.is_transient and not properties.is_mailbox(exchange):
             self._report_unroutable(sent)
+
+    def _publish(self, sent: Outgoing, seconds: float) -> bool:
+        exchanges = self._session.exchanges
+        if (task := exchanges.direct_task(sent)) is None:
+            return wait_for(exchanges.publish(sent, seconds), seconds)
+        self._location.call(task, seconds, retry_full=True)
+        return True
 
     def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
         return wait_for(request, self._session.seconds())

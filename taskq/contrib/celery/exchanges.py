@@ -52,6 +52,15 @@ class Exchanges:
         self._events: deque[Outgoing] = deque(maxlen=EVENT_COUNT_MAX)
         self._sending: asyncio.Task[None] | None = None
 
+    def direct_task(self, message: Outgoing) -> SubmitTask | None:
+        """The task for a message that names its queue, if `publish` would do nothing but submit it.
+        That is how Celery usually sends. For any thread."""
+        record = None if message.exchange else self._declarations.known_record(message.routing_key)
+        if record is None:
+            return None
+        task = self._task_for(message, record.queue, record)
+        return None if LIFETIME_HEADER in task.headers else task
+
     async def publish(self, message: Outgoing, seconds: float) -> bool:
         """Sends a message wherever it is routed. False if that is nowhere."""
         declarations = self._declarations
@@ -144,20 +153,27 @@ class Exchanges:
     async def _send_to(
         self, message: Outgoing, queue: str, record: Record | None, seconds: float
     ) -> None:
-        task = message.task._replace(queue=self._location.name(queue))
+        task = self._task_for(message, queue, record)
+        if (lifetime_ms := task.headers.get(LIFETIME_HEADER)) is not None:
+            await self._expect(queue, int(lifetime_ms) / 1000, seconds)
+        await self.submit(task, seconds)
+
+    def _task_for(self, message: Outgoing, queue: str, record: Record | None) -> SubmitTask:
+        """A message with the properties of its queue."""
+        task = message.task
+        headers, priority = task.headers, task.priority
         properties = Properties() if record is None else record.properties
         ttl_ms = min(filter(None, (task.ttl_ms, properties.ttl_ms)), default=None)
         if ttl_ms is not None and properties.dead_letter_exchange is not None:
             # As a TTL does, the lifetime of a delayed task begins when it is due.
             ttl_ms += max(0, (task.run_at_wall_ms or 0) - int(time.time() * 1000))
-            await self._expect(queue, ttl_ms / 1000, seconds)
-            task = task._replace(headers={**task.headers, LIFETIME_HEADER: str(ttl_ms)})
-            ttl_ms = None
+            headers, ttl_ms = {**headers, LIFETIME_HEADER: str(ttl_ms)}, None
         elif ttl_ms is None and message.is_transient and _may_be_forgotten(record):
             ttl_ms = TRANSIENT_TTL_MS
         if properties.max_priority is not None and self._options.priorities == "amqp":
-            task = task._replace(priority=min(task.priority, properties.max_priority))
-        await self.submit(task._replace(ttl_ms=ttl_ms), seconds)
+            priority = min(priority, properties.max_priority)
+        name = self._location.name(queue)
+        return task._replace(queue=name, headers=headers, priority=priority, ttl_ms=ttl_ms)
 
     async def _send_events(self) -> None:
         bindings = Bindings(self._location, TIMEOUT_SECONDS)

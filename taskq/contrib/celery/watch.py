@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable
 from itertools import islice
 
-from taskq.client.asynchronous import AsyncClient
+from taskq.contrib.celery.location import Location
 from taskq.messages.maps import KEY_COUNT_MAX, GetKeys, Pair
 
 SWEEP_SECONDS = 1.0
@@ -22,13 +22,13 @@ class Watch:
     """`keys`: key -> the version up to which its changes are known. The caller removes those that
     it no longer waits for."""
 
-    def __init__(self, client: AsyncClient, name: str, keys: Iterable[str]) -> None:
+    def __init__(self, location: Location, name: str, keys: Iterable[str]) -> None:
         self.keys = dict.fromkeys(keys, 0)
-        self._client = client
+        self._location = location
         self._name = name
         self._sweep_at = 0.0
 
-    async def changes(self, wait: float, seconds: float) -> list[Pair]:
+    def changes(self, wait: float, seconds: float) -> list[Pair]:
         """Keys that changed since the last call; waits up to `wait` for one. Without a wait it
         looks at all. `seconds`: the deadline of each request after that."""
         began = time.monotonic()
@@ -41,7 +41,7 @@ class Watch:
                 wait = 0
             oldest = min(self.keys[key] for key in some)
             question = GetKeys(self._name, some, oldest, int(wait * 1000))
-            found = await self._client.send(question, seconds, wait=wait)
+            found = self._location.call(question, seconds, wait=wait)
             changed += (pair for pair in found.pairs if pair.version > self.keys[pair.key])
             known.update(dict.fromkeys(some[: found.looked_at], found.version))
         self.keys.update(known)  # only now: after an error the same changes are found again

@@ -155,22 +155,39 @@ def test_a_broadcast_reaches_all_that_listen_and_is_no_task(
     assert [queue for queue in client.queues() if queue.name.startswith(prefix)] == []
 
 
+@pytest.mark.parametrize("kind", ["direct", "topic"])
 def test_a_publish_that_kombu_tries_again_makes_one_task(
-    app: Any, connection: Any, monkeypatch: pytest.MonkeyPatch
+    app: Any, connection: Any, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
+    """A task for a direct exchange is sent by the caller, and any other on the client's loop."""
+    from kombu import Exchange, Queue
+
     from taskq import OutcomeUnknown
     from taskq.contrib.celery.exchanges import Exchanges
+    from taskq.contrib.celery.location import Location
 
-    submit = Exchanges.submit
+    submit, call, lost = Exchanges.submit, Location.call, []
 
-    async def unanswered(*arguments: Any) -> None:
-        monkeypatch.setattr(Exchanges, "submit", submit)
-        await submit(*arguments)
+    def lose_answer() -> None:
+        monkeypatch.undo()
+        lost.append(kind)
         raise OutcomeUnknown("no answer")
 
-    monkeypatch.setattr(Exchanges, "submit", unanswered)
+    async def submit_unanswered(*arguments: Any) -> None:
+        await submit(*arguments)
+        lose_answer()
+
+    def call_unanswered(*arguments: Any, **how: Any) -> None:
+        call(*arguments, **how)
+        lose_answer()
+
+    if kind == "direct":
+        monkeypatch.setattr(Location, "call", call_unanswered)
+    else:
+        monkeypatch.setattr(Exchanges, "submit", submit_unanswered)
+    app.conf.task_queues = [Queue("celery", Exchange("jobs", kind), "celery")]
     app.send_task("a")
-    assert Exchanges.submit is submit
+    assert lost
     assert names(take(connection)) == "a"
 
 

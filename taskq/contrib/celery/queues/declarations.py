@@ -236,6 +236,14 @@ class Declarations:
 
     # --- publishing ------------------------------------------------------------------------------
 
+    def known_record(self, queue: str) -> Record | None:
+        """The record of a lasting queue that this connection has declared, unless `restore` has
+        something to do. For any thread."""
+        properties = self.queues.get(queue)
+        if properties is None or properties.is_temporary or self._owed or self._has_moved():
+            return None
+        return Record(queue, properties)
+
     async def record_of(self, queue: str, seconds: float) -> Record | None:
         """The record of a queue to which a message is about to go. It may have ended."""
         if (record := self._lasting(queue)) is None:
@@ -260,8 +268,8 @@ class Declarations:
 
     async def restore(self, seconds: float) -> bool:
         """Declares what the cluster has not heard of. Returns whether there was anything."""
-        cluster_id = self._location.client.channel.cluster_id
-        if self._cluster_id and self._cluster_id != cluster_id:
+        if self._has_moved():
+            cluster_id = self._location.client.channel.cluster_id
             for name, exchange in list(self._exchanges.items()):
                 await self.declare_exchange(name, exchange, seconds)
             for queue in {*self.queues, *self._bindings}:
@@ -291,6 +299,10 @@ class Declarations:
         for binding in list(self._bindings.get(queue, ())):
             await (bindings.add(binding) if binding.queue else bindings.add_stream(binding))
         self._owed.discard(queue)
+
+    def _has_moved(self) -> bool:
+        """Whether the client works with another cluster than that of the declarations."""
+        return self._cluster_id not in ("", self._location.client.channel.cluster_id)
 
     def _note_cluster(self) -> None:
         self._cluster_id = self._cluster_id or self._location.client.channel.cluster_id
