@@ -69,6 +69,9 @@ class Backend(KeyValueStoreBackend):
         except ValueError as error:
             raise exceptions.ImproperlyConfigured(f"result_backend: {error}") from None
         self._results = Map(self._location.map("results"))
+        # Key and version of the last state that was stored, such as STARTED, unless it is a
+        # success. The task's next state replaces it without reading it.
+        self._unfinished: dict[str, int] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
         return super().__reduce__(
@@ -126,12 +129,13 @@ class Backend(KeyValueStoreBackend):
         value = self.encode({**meta, "task_id": bytes_to_str(task_id)})
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
-        version = 0
-        while not self._store(key, value, ttl, self._seconds(), version).changed:
+        version = self._unfinished.get(key, 0)
+        while not (reply := self._store(key, value, ttl, self._seconds(), version)).changed:
             stored = self._pair(key)
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
-                break
+                return result
             version = 0 if stored is None else stored.version
+        self._unfinished = {} if state == states.SUCCESS else {key: reply.version}
         return result
 
     def _store(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from taskq import Client
-from tests.integration.contrib_celery.programs import PATIENCE
+from tests.integration.contrib_celery.programs import PATIENCE, make_app
 
 
 def member(app: Any, index: int) -> Any:
@@ -40,6 +40,20 @@ def test_states_on_the_way_are_told_and_a_success_stays(app: Any) -> None:
     assert app.AsyncResult("id").result == 1
     app.AsyncResult("id").forget()
     assert app.AsyncResult("id").state == "PENDING"
+
+
+def test_a_state_replaces_the_one_before_in_one_request_unless_another_run_has_succeeded(
+    app: Any, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = app.backend
+    with monkeypatch.context() as patch:
+        patch.setattr(backend, "_pair", lambda key: pytest.fail(f"{key} was read"))
+        backend.mark_as_started("id")
+        backend.store_result("id", 1, "PROGRESS")
+    with make_app(url) as other:
+        other.backend.mark_as_done("id", 2)
+    backend.mark_as_done("id", 3)
+    assert app.AsyncResult("id").result == 2
 
 
 def test_a_failure_at_the_end_of_a_large_group_is_seen_first(app: Any) -> None:
