@@ -17,6 +17,7 @@ _PACKAGES = {
     ),
     "taskq.machine.flow.submits": "conflicts enqueue joined",
     "taskq.machine.live": "age moves names queue ready state ttl worker",
+    "taskq.machine.maps": "changes memory",
     "taskq.machine.records": (
         "deadline_heap due entry id_records id_sets keys made_id position record sorted_keys"
     ),
