@@ -19,6 +19,9 @@ from typing import Any
 WAITING_MAX = 10_000
 # How long the end of a worker waits for the last records.
 FLUSH_SECS = 1.0
+# The thread rests so long after the last record that waited. Waking it for each record of a busy
+# worker would cost as much as the record itself.
+REST_SECS = 0.05
 # Loggers whose records come from the worker's loop.
 _NAMES = ("taskq.worker", "taskq.client")
 
@@ -31,6 +34,7 @@ class OffLoop(logging.Filter):
         self._loop_thread = threading.get_ident()
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._dropped = 0
+        self._closing = threading.Event()
         self._thread = threading.Thread(target=self._serve, name="taskq-log", daemon=True)
         self._thread.start()
         for name in _NAMES:
@@ -66,12 +70,15 @@ class OffLoop(logging.Filter):
                 handle()
             except Exception:  # noqa: BLE001 - a handler of the app's is broken; others may not be
                 self._dropped += 1
+            if self._queue.empty():
+                self._closing.wait(REST_SECS)
 
     def close(self) -> None:
         """Waits a moment for what is left. Records go to their handlers directly again."""
         for name in _NAMES:
             logging.getLogger(name).removeFilter(self)
         self._queue.put(None)
+        self._closing.set()
         self._thread.join(FLUSH_SECS)
 
 
