@@ -291,6 +291,7 @@ class WaitCode(StrEnum):
     RATE_USED = "rate_used"  # as many have started in that limit's period as may
     LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
     KEY_HELD = "key_held"  # an earlier task with its unique key has not ended
+    SUSPENDED = "suspended"  # a workflow waits for children, a signal or a timer
     RESERVED = (
         "reserved"  # the last room in its lane or limit is kept for a task that was overtaken
     )
@@ -315,10 +316,10 @@ class Cause(NamedTuple):
     unknown_releases: Annotated[Count, "releases by workers that do not know its name"] = 0
     error: Annotated[Words, "last line of the error that caused the retry"] = ""
     held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
-    used: Annotated[Count, "tasks of that lane or limit that run, or starts in its period"] = 0
+    used: Annotated[Count, "runs of that lane or limit, starts in its period, or open children"] = 0
     allowed: Annotated[Count, "how many are allowed"] = 0
     period_ms: Annotated[DurationMs, "the period of that limit's rate"] = 0
-    note: Annotated[Words, "the reason for the block or the closed limit"] = ""
+    note: Annotated[Words, "the reason for a block or closed limit; what a workflow waits for"] = ""
     deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
 
 
@@ -339,6 +340,8 @@ class TaskDetails(NamedTuple):
     payload: Annotated[MaybeData, "the beginning of the payload"] = None
     payload_hidden: Annotated[Flag, "true: it has the header `taskq-hide-args`"] = False
     terms: TermMap = {}
+    parent: Annotated[bytes | None, Maybe(Id()), "id of the task's parent; nil: none"] = None
+    has_steps: Annotated[Flag, "true: it has steps or signals"] = False
 
 
 class FoundTasks(NamedTuple):
@@ -390,6 +393,7 @@ class QueueView(NamedTuple):
     retrying: Annotated[Count, "tasks that wait for the delay before a retry"]
     leased: Annotated[Count, "tasks that are running"]
     dead: Annotated[Count, "dead tasks of the queue that are still kept"]
+    suspended: Annotated[Count, "workflows among `scheduled` that wait for a result"] = 0
 
 
 class QueuePage(NamedTuple):
@@ -611,3 +615,5 @@ class Stats(NamedTuple):
     leader: Leader
     term: RaftTerm
     applied_index: AppliedIndex
+    suspended: Annotated[Count, "workflows among the scheduled tasks that wait for a result"] = 0
+    step_size: Annotated[Count, "bytes of workflows that have begun and not ended"] = 0

@@ -22,6 +22,7 @@ from taskq.client.features.limits import AsyncLimits
 from taskq.client.features.maps import AsyncMaps
 from taskq.client.features.run_wait import RunWait
 from taskq.client.features.schedules import AsyncSchedules
+from taskq.client.features.steps import AsyncSteps
 from taskq.client.features.submitter import Submitter
 from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle
@@ -159,6 +160,11 @@ class AsyncClient:
     def blocks(self) -> AsyncBlocks:
         """Kinds of task that do not start."""
         return AsyncBlocks(self)
+
+    @property
+    def steps(self) -> AsyncSteps:
+        """The steps and signals of workflows."""
+        return AsyncSteps(self)
 
     @property
     def actions(self) -> AsyncActions:
@@ -391,7 +397,8 @@ class AsyncClient:
         self, task_id: TaskIdLike, *, force: bool = False, timeout: Duration | None = None
     ) -> CancelStatus:
         """Cancels a waiting task at once. Asks a running task to stop; with `force` its run no
-        longer counts, and the task is cancelled at once. Raises NotFound."""
+        longer counts, and the task is cancelled at once. A workflow that has begun is asked to stop
+        in every state; `force` ends it and its children without running code. Raises NotFound."""
         reply = await self.send(CancelTask(task_id_bytes(task_id), force), timeout)
         return CancelStatus(TaskState(reply.state), reply.requested)
 

@@ -22,6 +22,7 @@ from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
 from taskq.client.features.maps import Maps
 from taskq.client.features.schedules import Schedules
+from taskq.client.features.steps import Steps
 from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
@@ -229,6 +230,11 @@ class Client:
     def blocks(self) -> Blocks:
         """Kinds of task that do not start."""
         return Blocks(self.core.blocks)
+
+    @property
+    def steps(self) -> Steps:
+        """The steps and signals of workflows."""
+        return Steps(self.core.steps)
 
     @property
     def actions(self) -> Actions:

@@ -40,6 +40,8 @@ class TaskStatus:
       or one with `keep_args` keeps it longer.
     - `payload_hidden`: the payload is shown only to workers.
     - `terms`: its unique key, lane, limits and so on, as texts. Empty in listings.
+    - `parent`: the workflow whose child it is. None in listings.
+    - `has_steps`: it has steps or signals (`Client.steps`). False in listings.
     """
 
     id: UUID
@@ -68,6 +70,8 @@ class TaskStatus:
     payload: bytes | None = None
     payload_hidden: bool = False
     terms: Mapping[str, str] = field(default_factory=dict)
+    parent: UUID | None = None
+    has_steps: bool = False
 
     @property
     def args(self) -> str | None:
@@ -93,7 +97,8 @@ class TaskStatus:
 
 @dataclass(frozen=True, slots=True)
 class QueueStatus:
-    """A queue: its settings in seconds (`ageing` 0: off) and the counts of its tasks."""
+    """A queue: its settings in seconds (`ageing` 0: off) and the counts of its tasks.
+    `suspended` workflows are among the `scheduled` ones."""
 
     name: str
     paused: bool
@@ -106,6 +111,7 @@ class QueueStatus:
     retrying: int
     leased: int
     dead: int
+    suspended: int = 0
 
     @property
     def ready(self) -> int:
@@ -186,6 +192,8 @@ def task_details(details: TaskDetails) -> TaskStatus:
         payload=details.payload,
         payload_hidden=details.payload_hidden,
         terms=details.terms,
+        parent=None if details.parent is None else UUID(bytes=details.parent),
+        has_steps=details.has_steps,
     )
 
 

@@ -18,15 +18,16 @@ class WaitReason:
 
     `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
     running, disk_full, no_leader, blocked, lane_full, limit_full, rate_used, limit_closed,
-    key_held, reserved; a later version may add some. `held_by` names the block, lane, limit or task
-    of the last seven. `text` says the same as a sentence, `words` in a few words.
+    key_held, reserved, suspended; a later version may add some. `held_by` names the block, lane,
+    limit or task that holds it back. `text` says the same as a sentence, `words` in a few words.
     What does not belong to the code is None, 0 or empty.
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
     queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
-    `note` is that of a block, or of a closed limit. `deadlock`: a run waits for this task, which
-    cannot end as long as the runs that hold it up go on waiting.
+    `note` is that of a block, or of a closed limit. A suspended workflow waits for its `note`, and
+    has `used` open children. `deadlock`: a run waits for this task, which cannot end as long as the
+    runs that hold it up go on waiting.
     """
 
     code: str

@@ -146,11 +146,11 @@ class Account:
         if task_id in self._leased:
             assert state == READY, "a leased task whose record is not READY"
             self._leased.remove(task_id)
-            state = LEASED
+            state = task.state = LEASED
         self.states[state] += 1
         if self._named_to is None or task_id <= self._named_to:
             self._named[state] += 1
-        if task.line or task.terms is not None:
+        if task.line or task.terms is not None or task.steps:
             for _, tally in self._tallies:
                 tally.take_task(task)
             left[keys.TAGGED] += sum(hash(key + value) for key, value in tag_records(task))

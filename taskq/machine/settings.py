@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 _DAY_MS = 86_400_000
+# Settings that came with feature level 3. Below it they keep their defaults.
+_OF_LEVEL_3 = ("suspended_max", "steps_size_max")
 
 
 @dataclass(frozen=True)
@@ -37,6 +39,8 @@ class Settings:
     dead_retention_ms: int = 30 * _DAY_MS
     dead_size_max: int = limits.KIB * limits.MIB
     dedup_window_ms: int = limits.DEDUP_WINDOW_MS_DEFAULT
+    suspended_max: int = 2_000_000
+    steps_size_max: int = 2 * limits.KIB * limits.MIB
 
     def as_map(self) -> dict[str, int]:
         """For `Configure`."""
@@ -45,10 +49,11 @@ class Settings:
 
 def configure(state: State, command: Configure) -> Done:
     """Takes over the leader's settings. Names that this version does not know are left alone."""
-    known = {field.name for field in fields(Settings)}
+    known = [one.name for one in fields(Settings) if state.runs(3) or one.name not in _OF_LEVEL_3]
     changed = {name: value for name, value in command.settings.items() if name in known}
     state.settings = replace(state.settings, **changed)
-    state.view.put(keys.SETTINGS, pack(sorted(state.settings.as_map().items())))
+    values = state.settings.as_map()
+    state.view.put(keys.SETTINGS, pack([(name, values[name]) for name in sorted(known)]))
     return Done()
 
 

@@ -13,7 +13,7 @@ from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
 from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text, Time
 from taskq.messages.flow import NewTask
-from taskq.registry import By, Role, Sort, message
+from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
     STATE,
     U63,
@@ -91,6 +91,7 @@ ErrorType = Annotated[str, Text(200), "name of the error's type; empty: none"]
 Ended = Annotated[Count, "how many children have got their result so far; it never falls"]
 Told = Annotated[Count, "how many signals, timers and cancels have come so far; it never falls"]
 Generation = Annotated[Count, "grows whenever steps are dropped"]
+Origin = Annotated[Count, "tells the steps from those of an earlier task with this id; 0: none"]
 Last = Annotated[Count, "the greatest number that the task has given out"]
 CancelNumber = Annotated[Count, "number of the request to cancel the task; 0: there is none"]
 RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
@@ -130,7 +131,7 @@ class Timer(NamedTuple):
 Results = Annotated[list[StepResult], ListOf(Record(StepResult), COMMAND_COUNT_MAX)]
 Children = Annotated[list[Child], ListOf(Record(Child), COMMAND_COUNT_MAX)]
 Timers = Annotated[list[Timer], ListOf(Record(Timer), COMMAND_COUNT_MAX)]
-Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX)]
+Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX // 2)]
 
 
 class StepsStored(NamedTuple):
@@ -183,10 +184,11 @@ class StepPage(NamedTuple):
     retries_left: RetriesLeft
     state: State
     parent: Annotated[MaybeId, "id of the task's parent; nil: it has none"]
-    count: Annotated[Count, "how many steps the task has"]
+    count: Annotated[Count, "how many steps the task has"]  # type: ignore[assignment]
     size: Annotated[Count, "bytes of these, as they count against the limit"]
     hidden: Annotated[Flag, "true: values are left out, because of `taskq-hide-args`"]
     wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
+    origin: Origin = 0
 
 
 class Signalled(NamedTuple):
@@ -208,7 +210,7 @@ class PutSteps(NamedTuple):
     name that the task has already changes nothing, so the command can be repeated.
 
     A new result sets the task's counts of retries, lost leases and releases to 0. `drops` names
-    steps with a result that the next run is to make again.
+    steps with a result. They are dropped if this run kills the task, so a redrive makes them again.
 
     It is refused with `RESULT_TOO_LARGE` if a value or all steps of the task would be too large,
     and with `QUEUE_FULL` if it has new children while more tasks wait than may.
@@ -245,6 +247,7 @@ class Wait(NamedTuple):
     pause_ms: Annotated[DurationMs, "also ready after this long, without a step; 0: never"] = 0
 
 
+@route("POST /v1/tasks/{task_id}/signals/{name}", "Send a signal to a workflow")
 @message(0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK)
 class Signal(NamedTuple):
     """Gives a task a signal, which is kept with its steps. The same name and key count once. A new
@@ -252,13 +255,12 @@ class Signal(NamedTuple):
     has as many as it may with `QUEUE_FULL`."""
 
     task_id: TaskId
-    name: Annotated[
-        str, Text(NAME_SIZE_MAX, 1, f"[^/]{{1,{NAME_SIZE_MAX}}}"), "name of the signal, without `/`"
-    ]
+    name: Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
     key: Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
     value: Annotated[Data, "at most 1 MiB"] = b""
 
 
+@route("GET /v1/tasks/{task_id}/steps", "List the steps of a workflow")
 @message(0x07, Sort.READ, role=Role.PRODUCER, reply=StepPage, scope=By.TASK, listing=True)
 class ReadSteps(NamedTuple):
     """The steps of a task, to be shown. A task without steps has an empty page."""
@@ -273,19 +275,20 @@ class ReadSteps(NamedTuple):
 @message(0x08, Sort.READ, role=Role.WORKER, reply=StepPage, scope=By.TASK)
 class LoadSteps(NamedTuple):
     """The steps of a task for its run, with whole values, also hidden ones. If the task has another
-    `generation`, the answer begins with its first step, whatever `after` says."""
+    `generation` or `origin`, the answer begins with its first step, whatever `after` says."""
 
     task_id: TaskId
     token: Token
     after: After = 0
     generation: Annotated[Generation, "the generation in which `after` was read"] = 0
+    origin: Annotated[Origin, "the origin with which `after` was read"] = 0
     stale: Stale = False
 
 
 @message(0x09, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.TASK)
 class Restart(NamedTuple):
-    """Ends the run, and starts the task anew with another payload. Its steps are dropped, and its
-    open children cancelled. It keeps the signals that it has not read, and a request to cancel that
+    """Ends the run, and starts the task anew with another payload. Its steps are dropped; open
+    children go on. It keeps the signals that it has not read, and a request to cancel that
     it has not noticed."""
 
     task_id: TaskId
@@ -294,6 +297,7 @@ class Restart(NamedTuple):
     read: Annotated[Numbers, "the numbers of the signals that the task has read"] = []
 
 
+@route("POST /v1/tasks/{task_id}/redrive-from", "Run a dead workflow again from a step")
 @message(0x0D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=LEVEL, scope=By.TASK)
 class RedriveFrom(NamedTuple):
     """Runs a dead task again, or a cancelled one that has kept its arguments. First it drops
@@ -305,6 +309,7 @@ class RedriveFrom(NamedTuple):
     change_id: Annotated[RepeatId, "random; a repeat gets the same answer, and no effect"] = None
 
 
+@route("GET /v1/queues/{queue}/holder", "Find the task that has a unique key")
 @message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
 class FindKey(NamedTuple):
     """The task that has a unique key and has not ended; `NOT_FOUND` if there is none."""

@@ -51,6 +51,9 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
         case WaitCode.RUNNING:
             ran = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
             return f"It has been running for {ran} on worker {cause.worker_name or cause.worker}."
+        case WaitCode.SUSPENDED:
+            end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
+            return f"It is waiting for {cause.note or 'the result of a step'}{end}."
         case WaitCode.NO_LEADER:
             return "This node knows no leader, so it hands out no task."
     return _held_text(cause, until)

@@ -35,6 +35,11 @@ SENTENCES = [
         " The next attempt is in 3 s.",
         "unknown name",
     ),
+    (
+        Cause("suspended", "q", until_wall_ms=NOW + 3_000, note='the signal "go"'),
+        'It is waiting for the signal "go"; it goes on in 3 s at the latest.',
+        "suspended",
+    ),
     (Cause("paused", "q"), "Queue q is paused.", "paused"),
     (Cause("no_worker", "q"), "No worker serves queue q.", "no worker"),
     (

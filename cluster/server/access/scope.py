@@ -19,6 +19,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any
 
+from cluster.server.access.graphs import with_pattern
 from cluster.server.access.tenants import MAKE_TASKS, Tenants
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, record_in
@@ -102,9 +103,12 @@ def limit(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, An
     def handle_limited(session: Any, tag: Any) -> None:
         request = tag.request
         command, tenants = request.command, scope.tenants
-        if type(command) in MAKE_TASKS and tenants and (refusal := tenants.refusal_of(command)):
-            session.deliver(tag, refusal)
-            return
+        if type(command) in MAKE_TASKS:
+            refusal = tenants.refusal_of(command) if tenants else None
+            command = refusal or with_pattern(command, scope.pattern)
+            if type(command) is Refusal:
+                session.deliver(tag, command)
+                return
         if type(command) in _OF_WORKERS:
             command = command._replace(worker_id=scope.known_as(command.worker_id))
         handle(session, tag._replace(request=request._replace(command=command, scope=scope)))

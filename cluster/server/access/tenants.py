@@ -18,9 +18,12 @@ from taskq.limits import BATCH_COUNT_MAX, LIMITS_PER_TASK_MAX
 from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.schedules import TriggerSchedule
+from taskq.messages.steps import PutSteps, Wait
 from taskq.terms import limit_names
 
-MAKE_TASKS = frozenset({SubmitTask, SubmitTasks, Enqueue, TriggerSchedule, *WITH_TIMINGS})
+MAKE_TASKS = frozenset(
+    {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *WITH_TIMINGS}
+)
 # The members of a batch are plain lists.
 _ID, _QUEUE = SubmitTask._fields.index("id"), SubmitTask._fields.index("queue")
 _NAMED_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
@@ -67,15 +70,19 @@ class Tenants:
         return [pattern for pattern in self._patterns if fnmatchcase(name, pattern)]
 
 
+def members_in(command: Any) -> list[Any]:
+    """The new tasks that a command has as plain lists: those of a batch, or children."""
+    if type(command) in (PutSteps, Wait):
+        return [fields for _, fields in command.children]
+    return list(command.tasks) if type(command) in (SubmitTasks, Enqueue) else []
+
+
 def _ids_in(command: Any) -> list[bytes | None]:
-    if type(command) in (SubmitTasks, Enqueue):
-        return [fields[_ID] for fields in command.tasks]
-    return [getattr(command, "id", None)]
+    return [getattr(command, "id", None), *[fields[_ID] for fields in members_in(command)]]
 
 
 def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
-    if type(command) is Enqueue:
-        members: list[Any] = command.tasks
-        yield from ((fields[_QUEUE], terms_in(fields)) for fields in members)
-    elif type(command) in WITH_TIMINGS:
+    if type(command) in WITH_TIMINGS:
         yield from ((put.queue, put.terms) for put in puts_in(command))
+    elif type(command) is not SubmitTasks:
+        yield from ((fields[_QUEUE], terms_in(fields)) for fields in members_in(command))

@@ -39,6 +39,7 @@ from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.actions import LEVEL, ActOnTasks, StopWorker
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
+from taskq.messages.steps import LoadSteps, PutSteps, Wait
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
@@ -47,7 +48,7 @@ log = structlog.get_logger(__name__)
 
 RETRY_AFTER_MS = 200
 
-_GROWING = (commands.SubmitTask, commands.TaskResult)
+_GROWING = (commands.SubmitTask, commands.TaskResult, PutSteps, Wait)
 _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
@@ -56,7 +57,8 @@ _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
 _LISTINGS.update(*(feature.listings for feature in FEATURES))
 _LISTINGS.add(ActOnTasks)
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
-# It may count the tasks that are before another.
+# The first may count the tasks that are before another; the second may read a page of steps.
+_COSTLY = (commands.DescribeTask, LoadSteps)
 _DESCRIBE_COST = ROUND_COST // 10
 # The members of a batch are plain lists.
 _ID = commands.SubmitTask._fields.index("id")
@@ -113,6 +115,7 @@ class Dispatcher:
         self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
+        self.handlers |= _by_code(dict.fromkeys((PutSteps, Wait), self._put_steps))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
@@ -259,6 +262,13 @@ class Dispatcher:
                 session.deliver(tag, refusal)
                 return
         self._submit_many(session, tag)
+
+    def _put_steps(self, session: Requester, tag: Tag) -> None:
+        for _, fields in tag.request.command.children:
+            if refusal := self._may_not_notify(terms_in(fields)):
+                session.deliver(tag, refusal)
+                return
+        self._command(session, tag)
 
     def _schedule(self, session: Requester, tag: Tag) -> None:
         """The leader checks, because its tables of time zones are those that count."""
@@ -453,7 +463,7 @@ def _cost(request: Request) -> int:
         return ROUND_COST
     if shape is GetKeys:
         return 1 + len(request.command.keys) // 10
-    return _DESCRIBE_COST if shape is commands.DescribeTask else 1
+    return _DESCRIBE_COST if shape in _COSTLY else 1
 
 
 def _by_code(handlers: dict[type, Handler]) -> dict[int, Handler]:

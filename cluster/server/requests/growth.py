@@ -1,7 +1,8 @@
 """While the disk is nearly full: tells which commands make the state grow, and are refused.
 
 Commands that end tasks pass. So do submits of ids that are known already, because they change
-nothing. Each member of a batch is judged by itself (`partial_batch.py`).
+nothing, and small steps, so that workflows can end. Each member of a batch is judged by itself
+(`partial_batch.py`).
 """
 
 from __future__ import annotations
@@ -13,18 +14,23 @@ from taskq.errors import Refusal
 from taskq.limits import KIB
 from taskq.machine.machine import Machine
 from taskq.messages.flow import Enqueue
+from taskq.messages.steps import PutSteps, Wait
 
 # A completion with a smaller result frees more than it adds.
 SMALL_RESULT_SIZE = 4 * KIB
 
 # Positions of fields in the members of batches.
-_ID, _TOKEN, _RESULT = 0, 1, 3
+_ID, _TOKEN, _RESULT, _VALUE = 0, 1, 3, 2
 
 
 def grows(machine: Machine, command: Any) -> bool:
     """Whether a command makes the state grow. Not for batches."""
     if type(command) is SubmitTask:
         return command.id is None or not machine.knows(command.id)
+    if type(command) in (PutSteps, Wait):
+        values = [one[_VALUE] or b"" for one in command.results if len(one) > _VALUE]
+        is_large = bool(command.children) or sum(map(len, values)) > SMALL_RESULT_SIZE
+        return is_large and machine.is_valid(command.token)
     return type(command) is TaskResult and _adds_result(machine, command.token, command.result)
 
 

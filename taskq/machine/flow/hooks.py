@@ -39,6 +39,12 @@ def stopped(state: State, task: Task) -> None:
         waits.run_ended(task.token)
 
 
+def suspended(state: State, task: Task) -> None:
+    """The task gives up its line until it is resumed, and keeps its key."""
+    if task.line:
+        quit_line(state, task)
+
+
 def ended(state: State, task: Task) -> None:
     """The task gives up its line and its key, and its webhook is due."""
     if task.line:

@@ -1,5 +1,5 @@
-"""What a feature adds to the machine: flow control, schedules and maps each have a folder, whose
-`feature.py` fills in this form. `features.py` lists them, and the core imports none."""
+"""What a feature adds to the machine: flow control, schedules, maps and steps each have a folder,
+whose `feature.py` fills in this form. `features.py` lists them, and the core imports none."""
 
 from __future__ import annotations
 
@@ -16,7 +16,17 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 # The fields of `Feature` that `State.tell` calls, and those that `State.ask` calls.
-Move = Literal["submitted", "readied", "started", "stopped", "ended", "erased", "removed"]
+Move = Literal[
+    "submitted",
+    "readied",
+    "started",
+    "stopped",
+    "suspended",
+    "resumed",
+    "ended",
+    "erased",
+    "removed",
+]
 Asked = Literal["redrive", "replaced_by", "paused", "keeps_id", "cause", "deadlocked"]
 
 
@@ -47,7 +57,7 @@ class Tally(Protocol):
         """The next record of one of the feature's families; keys ascend."""
 
     def take_task(self, task: Task) -> None:
-        """A task that has terms or a line."""
+        """A task that has terms, a line or steps."""
 
     def mistakes(self) -> Iterator[str]:
         """What does not add up, when all records were taken."""
@@ -79,6 +89,21 @@ class Lines(NamedTuple):
     awaits_claim: Callable[[State, str], bool]
     # How many runs a limit lets start.
     room_of: Callable[[State, str], int]
+
+
+class Steps(NamedTuple):
+    """Keeps the steps of tasks (`Task.steps`, `Task.parent`). One feature fills it in."""
+
+    # A task with steps moves from one state to another.
+    moved: Callable[[State, Task, int, int], None]
+    # A task with steps or a parent is in a final state; with its result, if that is kept.
+    ended: Callable[[State, Task, bytes | None], None]
+    # A task with steps is deleted. The feature keeps its id known, at least until that time.
+    removed: Callable[[State, Task, int], None]
+    # A task that has begun its steps and not ended is to be cancelled. It saves the task.
+    cancel: Callable[[State, Task], None]
+    # Whether tasks with the name and queue of a new task have had steps.
+    is_workflow: Callable[[State, Task], bool]
 
 
 class Feature(NamedTuple):
@@ -113,11 +138,14 @@ class Feature(NamedTuple):
     watches_all: Callable[[State], bool] | None = None
     # Moves, told before the task is saved. `submitted`: it has no state yet. `started`, `stopped`:
     # a run, which has the task's token. `ended`: it is in a final state. `removed`: it is deleted.
-    # `erased`: before that, if an operator deletes it and it is not dead.
+    # `erased`: before that, if an operator deletes it and it is not dead. `suspended`: it is about
+    # to wait for its steps. `resumed`: that wait is over, and it is about to be ready.
     submitted: Callable[[State, Task], None] | None = None
     readied: Callable[[State, Task], None] | None = None
     started: Callable[[State, Task], None] | None = None
     stopped: Callable[[State, Task], None] | None = None
+    suspended: Callable[[State, Task], None] | None = None
+    resumed: Callable[[State, Task], None] | None = None
     ended: Callable[[State, Task], None] | None = None
     erased: Callable[[State, Task], None] | None = None
     removed: Callable[[State, Task], None] | None = None
@@ -129,8 +157,9 @@ class Feature(NamedTuple):
     paused: Callable[[State, str], None] | None = None
     # The time of an id without a task is over; whether the feature has given it more.
     keeps_id: Callable[[State, bytes], bool] | None = None
-    # Why it holds back a task that is ready, or scheduled without a time; None if it does not.
+    # Why it holds back a task that is ready, suspended, or scheduled without a time.
     cause: Callable[[State, Task], Cause | None] | None = None
     # The ids of those tasks that a run waits for in vain.
     deadlocked: Callable[[State, list[Task]], set[bytes]] | None = None
     lines: Lines | None = None
+    steps: Steps | None = None

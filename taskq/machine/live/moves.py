@@ -11,6 +11,7 @@
     CANCELLED, EXPIRED --redrive, if the payload was kept--> READY.
     READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
     READY --a webhook's delivery is beyond the bound of its receiver--> DEAD.
+    LEASED --waits for its steps--> SCHEDULED.   READY --its steps are being dropped--> SCHEDULED.
     LEASED with a wanted cancellation --any end but completion--> CANCELLED.
 
 `move` is the only way to change a task's state; it keeps the counts true.
@@ -89,6 +90,8 @@ def move(state: State, task: Task, to: int) -> Queue:
         names.moved(task, origin, to, state.wall)
         if origin != NEW and to != LEASED:
             task.moved_wall = state.wall if _WAITING_BITS >> to & 1 else 0
+    if task.steps:
+        state.steps.moved(state, task, origin, to)
     task.state = to
     queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)

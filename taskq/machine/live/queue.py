@@ -39,7 +39,7 @@ class Queue:
 
     __slots__ = (
         *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
-        *("is_changed", "name", "paused", "window", "_ready_high", "_ready_low"),
+        *("is_changed", "name", "paused", "suspended", "window", "_ready_high", "_ready_low"),
     )
 
     def __init__(
@@ -61,10 +61,12 @@ class Queue:
         self.by_state = tasks = StateCounts()
         self._ready_high = self._ready_low = 0  # ready tasks of these tiers
         self.failed = 0
+        self.suspended = 0  # of the scheduled tasks
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
-            self.ageing_ms, self.lease_ms, self.paused, counts, self.low = unpack(record)
+            self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *later = unpack(record)
+            self.suspended = later[0] if later else 0
             self._ready_high, _, self._ready_low = counts[:3]
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
@@ -82,7 +84,8 @@ class Queue:
 
     def encode(self) -> bytes:
         """The queue's record."""
-        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low)
+        later = [self.suspended] if self.suspended else []
+        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low, *later)
 
     @property
     def counts(self) -> list[int]:

@@ -1,6 +1,7 @@
 """Questions: why tasks wait. Each has one cause: a code, and what belongs to it.
 
     scheduled, retrying      its time has not come                (`until_wall_ms`)
+    suspended                it waits for one of its steps        (`note`)
     ready   queue paused     PAUSED
             held back        by a feature: a block, a limit, its lane
             nobody serves it NO_WORKER
@@ -31,6 +32,7 @@ from taskq.machine.store.task import (
     READY,
     RETRYING,
     SCHEDULED,
+    SUSPENDED,
     Task,
 )
 from taskq.results import Cause, Explained, WaitCode
@@ -197,7 +199,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
             error=last_error(state, task)[1],
         )
     if task.state == SCHEDULED:
-        if task.due_clock == NO_DUE:
+        if task.due_clock == NO_DUE or task.steps & SUSPENDED:
             return state.ask("cause", task) or Cause(WaitCode.SCHEDULED.value, task.queue)
         code = WaitCode.SCHEDULED
         if task.token and task.outcome == DID_RELEASE:
@@ -229,7 +231,8 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
         if queue.by_state.scheduled and queue.name in look.unknown_names:
             return look.unknown_names[queue.name]
         later = queue.by_state.scheduled + queue.by_state.retrying
-        return Cause(WaitCode.SCHEDULED.value, queue.name) if later else NOTHING
+        code = WaitCode.SUSPENDED if later == queue.suspended else WaitCode.SCHEDULED
+        return Cause(code.value, queue.name) if later else NOTHING
     cause = look.of_queue(queue)
     prefix = queue.window.prefix
     found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)

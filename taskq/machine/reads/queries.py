@@ -39,7 +39,16 @@ from taskq.machine.reads.name_ranges import asked_queue, covered_names, covers
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
-from taskq.machine.store.task import COMPLETED, DID_COMPLETE, ENDED_STATES, LEASED, Task, no_task
+from taskq.machine.rules.removal import dead_size, finished_size
+from taskq.machine.store.task import (
+    CANCEL_STORED,
+    COMPLETED,
+    DID_COMPLETE,
+    ENDED_STATES,
+    LEASED,
+    Task,
+    no_task,
+)
 from taskq.machine.store.task_index import Kind, Wanted
 from taskq.results import (
     Attempt,
@@ -99,7 +108,8 @@ def describe_task(
     if hidden and terms.unique:  # it may be made of the arguments
         terms = terms._replace(unique="(hidden)")
     view = _view(state, task, None)
-    return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms))
+    links = task.parent or None, task.steps > 0
+    return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms), *links)
 
 
 def shown_payload(state: State, task: Task) -> bytes | None:
@@ -111,6 +121,9 @@ def shown_payload(state: State, task: Task) -> bytes | None:
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:
     due = due_wall_ms(state, task)
+    is_stopping = task.cancel_requested and task.state == LEASED
+    if task.steps & CANCEL_STORED:
+        is_stopping = task.state < COMPLETED
     # In the order of `TaskView`: with keywords a read costs a third more.
     return TaskView(
         task.id,
@@ -130,7 +143,7 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         task.expiries,
         task.worker.hex(),
         task.token,
-        task.cancel_requested and task.state == LEASED,
+        is_stopping,
         task.reason,
         task.result_size >= 0,
         result,
@@ -303,7 +316,8 @@ def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
-        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *queue.counts))
+        counts = *queue.counts, queue.suspended
+        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)
 
@@ -362,16 +376,20 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
     counters = state.counters
     counts = counters.states
     states = {s.name.lower(): counts[s.value] for s in TaskState}
-    sizes = (counters.waiting_size, counters.finished_size, counters.dead_size)
+    steps = state.step_counts
+    sizes = (counters.waiting_size - steps.begun_size, finished_size(state), dead_size(state))
+    totals = counters.totals() | (steps.totals() if steps.is_used else {})
     workers = len(state.workers) - len(state.workers.gateway_ids())
     known = (len(state.queues), workers, state.elapsed, state.wall)
     durations = (list(counters.durations), counters.duration_sum_ms)
-    return Stats(states, counters.totals(), *durations, *sizes, *known, "", "", 0, 0)
+    workflows = steps.suspended, steps.open_size + steps.begun_size
+    return Stats(states, totals, *durations, *sizes, *known, "", "", 0, 0, *workflows)
 
 
 def _stats_of(state: State, limit: Limit) -> Stats:
     names = covered_names(state.queues.names(), "", limit)
-    queues = [state.queues.by_name[name].counts for name in names]
+    covered = [state.queues.by_name[name] for name in names]
+    queues = [queue.counts for queue in covered]
     high, normal, low, scheduled, retrying, leased, dead = map(
         sum, zip([0] * 7, *queues, strict=True)
     )
@@ -385,4 +403,5 @@ def _stats_of(state: State, limit: Limit) -> Stats:
     named = {known.name.lower(): count for known, count in states.items()}
     start, stop = _workers_of(state, limit)
     known = (len(queues), stop - start, state.elapsed, state.wall)
-    return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0)
+    suspended = sum(queue.suspended for queue in covered)
+    return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0, suspended)

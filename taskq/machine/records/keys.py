@@ -28,7 +28,8 @@ A <queue> 00 <name>                counts and run times of a task name (`live/na
 B                                  up to which id older tasks are in those counts
 e                                  who votes: written and read by the replication alone
 
-Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`.
+Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`,
+and C, D, H, V to Y to `steps/`.
 """
 
 from __future__ import annotations
@@ -68,6 +69,7 @@ TIMELINE: Final = b"L"
 TAGGED: Final = b"G"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
+STEP_COUNTS: Final = b"X"
 
 FORMAT: Final = 3  # first element of every record
 

@@ -12,6 +12,7 @@ from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.removal import remove_ended
 from taskq.machine.rules.schedule import end_wait
 from taskq.machine.store.task import (
+    BEGUN,
     CANCELLED,
     COMPLETED,
     DEAD,
@@ -20,6 +21,7 @@ from taskq.machine.store.task import (
     NO_DUE,
     RETRYING,
     SCHEDULED,
+    SUSPENDED,
     Task,
     no_task,
     shown,
@@ -43,7 +45,7 @@ def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
             skipped.append(_skip(task, SkipReason.CHANGED, "has changed since it was selected"))
         elif (skip := act(state, task)) is not None:
             skipped.append(skip)
-        elif task.state == LEASED:
+        elif command.action == Action.CANCEL and task.state < COMPLETED:
             stopping += 1
     count = len(command.task_ids)
     return Acted(count - len(skipped), skipped, count, None, command.as_of_wall_ms, stopping)
@@ -102,6 +104,10 @@ def _redrive(state: State, task: Task) -> SkippedTask | None:
         return _wrong_state(task)
     if task.state != DEAD and not task.keeps_payload:
         return _skip(task, SkipReason.NO_ARGUMENTS, "cannot run again: its arguments were not kept")
+    if task.state != DEAD and task.steps & BEGUN:  # it may have undone steps that it has stored
+        return _skip(
+            task, SkipReason.WRONG_STATE, "is a cancelled workflow: redrive it from a step"
+        )
     refusal = redrive(state, task)
     if refusal is None:
         return None
@@ -126,6 +132,8 @@ def _delete(state: State, task: Task) -> SkippedTask | None:
 def _run_now(state: State, task: Task) -> SkippedTask | None:
     if task.state not in (SCHEDULED, RETRYING):
         return _wrong_state(task)
+    if task.steps & SUSPENDED:
+        return _skip(task, SkipReason.WRONG_STATE, "is suspended: it waits for one of its steps")
     if task.due_clock == NO_DUE:
         return _skip(task, SkipReason.KEY_HELD, "waits for an earlier task with its unique key")
     end_wait(state, task)

@@ -1,4 +1,7 @@
-"""Cancelling: waiting tasks at once, running ones by asking their worker, or by force."""
+"""Cancelling: waiting tasks at once, running ones by asking their worker, or by force.
+
+A task that has begun its steps is only told, and ends by itself, unless it is cancelled by force.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,18 @@ from taskq.machine.live.state import CancelWanted, State
 from taskq.machine.records import keys
 from taskq.machine.rules.ending import cancel_now, cancel_waiting, record_attempt
 from taskq.machine.rules.outcome import end_lease
-from taskq.machine.store.task import LEASED, WAITING_STATES, WAS_TAKEN, Task, no_task
+from taskq.machine.store.task import (
+    BEGUN,
+    COMPLETED,
+    LEASED,
+    WAITING_STATES,
+    WAS_TAKEN,
+    Task,
+    no_task,
+)
 from taskq.results import CancelReply, Purged
+
+BY_FORCE_REASON = "cancelled by force"
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
@@ -22,13 +35,16 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
     if task is None:
         return no_task(command.task_id)
     cancel(state, task, force=command.force)
-    return CancelReply(task.state, task.state == LEASED)
+    return CancelReply(task.state, task.state < COMPLETED)
 
 
 def cancel(state: State, task: Task, *, force: bool) -> None:
     """As `cancel_task`, for a task that was loaded."""
-    if task.state in WAITING_STATES:
-        cancel_waiting(state, task, "cancelled")
+    has_begun = bool(task.steps & BEGUN)
+    if has_begun and not force and task.state < COMPLETED:
+        state.steps.cancel(state, task)
+    elif task.state in WAITING_STATES:
+        cancel_waiting(state, task, BY_FORCE_REASON if has_begun else "cancelled")
     elif task.state == LEASED:
         _cancel_running(state, task, force=force)
 
@@ -39,7 +55,7 @@ def _cancel_running(state: State, task: Task, *, force: bool) -> None:
     if force:
         end_lease(state, task, lease, WAS_TAKEN)
         record_attempt(state, task, "cancelled", "")
-        cancel_now(state, task, "cancelled by force")
+        cancel_now(state, task, BY_FORCE_REASON)
         state.tasks.save(task)
     elif not task.cancel_requested:
         task.cancel_requested = True

@@ -25,8 +25,9 @@ from taskq.machine.live.state import State
 from taskq.machine.live.ttl import stop_ttl
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
-from taskq.machine.store.task import LEASED, READY, Task
+from taskq.machine.store.task import BEGUN, LEASED, READY, Task
 from taskq.machine.store.tasks import Upcoming
+from taskq.messages.steps import STEPS_SUFFIX
 from taskq.results import Claimed, ClaimedTask, Done
 from taskq.terms import Terms
 
@@ -194,9 +195,10 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             continue  # taken away within the same entry
         payload = state.tasks.payload_of(task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
+        name = task.name + STEPS_SUFFIX if task.steps & BEGUN else task.name
         # fmt: off
         fields = (
-            task.id, lease.token, task.queue, task.name, payload, headers, task.priority,
+            task.id, lease.token, task.queue, name, payload, headers, task.priority,
             task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
         )
         # fmt: on

@@ -15,14 +15,15 @@ from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
-from taskq.machine.store.task import CANCELLED, DEAD, EXPIRED, READY, Task, shown
+from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, READY, Task, shown
 
 # Of an error text, what the head keeps; the whole stands with the attempt.
 REASON_SIZE_MAX = 500
 
 
-def finish(state: State, task: Task, to: int, reason: str) -> None:
-    """Moves a task to a final state and indexes it for retention. The caller saves it."""
+def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
+    """Moves a task to a final state and indexes it for retention. The caller saves it, and
+    its `result`."""
     move(state, task, to)
     task.ended_wall, task.ended_ms, task.reason = state.wall, state.elapsed, reason
     if to == DEAD:
@@ -33,6 +34,8 @@ def finish(state: State, task: Task, to: int, reason: str) -> None:
         state.tasks.release_payload(task)
     state.ended.append(task.id)
     state.tell("ended", task)
+    if task.steps or task.parent:
+        state.steps.ended(state, task, result)
 
 
 def cancel_now(state: State, task: Task, reason: str) -> None:
@@ -68,7 +71,9 @@ def expire(state: State, task: Task) -> None:
 def cancel_if_replaced(state: State, task: Task) -> bool:
     """A task would be tried again after a run. Cancels it instead if a later submit of its unique
     key has replaced it meanwhile, and returns whether it did. The caller saves it."""
-    successor: bytes | None = None if task.terms is None else state.ask("replaced_by", task)
+    if task.terms is None or task.steps & BEGUN:  # a workflow is never left half done
+        return False
+    successor: bytes | None = state.ask("replaced_by", task)
     if successor:
         cancel_now(state, task, f"replaced by {shown(successor)}")
     return bool(successor)

@@ -104,13 +104,15 @@ def _complete(
     end_lease(state, task, lease, DID_COMPLETE)
     if task.keep_result:
         task.result_size = size
+    else:
+        result = None
     state.counters.completed += 1
     duration_ms = state.elapsed - task.started_ms
     bucket = state.counters.observe(duration_ms)
     if state.names is not None:
         state.names.completed(task, duration_ms, bucket)
-    finish(state, task, COMPLETED, "")
-    if result is not None and task.keep_result:
+    finish(state, task, COMPLETED, "", result)
+    if result is not None:
         state.tasks.add_result(task, result)
     task.outcome_state = COMPLETED
     state.tasks.save(task)

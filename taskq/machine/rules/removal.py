@@ -35,9 +35,10 @@ def leave_finished(state: State, task: Task) -> None:
 
 
 def _known_until(state: State, task: Task) -> int:
-    """Until when the id of a deleted task is recognised; 0 if that time is over."""
+    """Until when the store recognises the id of a deleted task; 0 if that time is over, or if the
+    id is kept with the task's steps."""
     until = state.window_end(task.ended_ms)
-    return until if until > state.elapsed else 0
+    return until if until > state.elapsed and not task.steps else 0
 
 
 def _count_out(state: State, task: Task) -> None:
@@ -54,6 +55,18 @@ def _count_out(state: State, task: Task) -> None:
     if state.names is not None:
         state.names.removed(task)
     state.tell("removed", task)
+    if task.steps:
+        state.steps.removed(state, task, state.window_end(task.ended_ms))
+
+
+def finished_size(state: State) -> int:
+    """Bytes of completed, cancelled and expired tasks, with their steps."""
+    return state.counters.finished_size + state.step_counts.finished_size
+
+
+def dead_size(state: State) -> int:
+    """Bytes of dead tasks, with their steps."""
+    return state.counters.dead_size + state.step_counts.dead_size
 
 
 def retain(state: State, command: Retain) -> Done:
@@ -75,7 +88,7 @@ def _drop_finished(state: State, limit: int) -> None:
     settings, finished, now = state.settings, state.finished, age.now(state)
     upcoming = finished.upcoming
     # One by one while bytes decide: no more is dropped than has to be.
-    while limit > 0 and (excess := state.counters.finished_size - settings.retention_size_max) > 0:
+    while limit > 0 and (excess := finished_size(state) - settings.retention_size_max) > 0:
         ids = finished.take(now, now, 1)
         if not ids:
             return
@@ -87,9 +100,9 @@ def _drop_finished(state: State, limit: int) -> None:
 
 
 def _drop_dead(state: State, limit: int) -> None:
-    settings, counters, now = state.settings, state.counters, age.now(state)
+    settings, now = state.settings, age.now(state)
     while limit > 0:
-        over = counters.dead_size > settings.dead_size_max
+        over = dead_size(state) > settings.dead_size_max
         until = now if over else now - settings.dead_retention_ms
         due = state.indices[keys.DEAD].take(until, 1 if over else limit) if until >= 0 else []
         _remove(state, [deadline.rest for deadline in due])
@@ -115,8 +128,8 @@ def next_retention(state: State) -> tuple[int, bool]:
     finished = state.finished.next() + settings.retention_ms
     dead = state.indices[keys.DEAD].next() + settings.dead_retention_ms
     due_now = (
-        state.counters.finished_size > settings.retention_size_max
-        or state.counters.dead_size > settings.dead_size_max
+        finished_size(state) > settings.retention_size_max
+        or dead_size(state) > settings.dead_size_max
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
         or state.tasks.is_indexing
         or (state.names is not None and state.names.counted_to is not None)

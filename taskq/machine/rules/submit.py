@@ -46,7 +46,7 @@ def submit(state: State, draft: Draft) -> Refusal | None:
     task = draft.task
     if state.tasks.knows(task.id):
         return None
-    refusal = why_invalid(state, draft) or why_full(state, 1, task.size)
+    refusal = why_invalid(state, draft) or why_no_room(state, task)
     if refusal is not None:
         return refusal
     queue = ensure_queue(state, task.queue)
@@ -88,7 +88,12 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
         return refuse(ErrorCode.INVALID_REQUEST, text)
     if task.queue == WEBHOOK_QUEUE and state.runs(2):  # its tasks are signed when delivered
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
-    settings, size, head_size = state.settings, task.payload_size, task.head_size
+    return why_too_large(state, task.payload_size, task.head_size)
+
+
+def why_too_large(state: State, size: int, head_size: int) -> Refusal | None:
+    """Why a task cannot have a payload of this size, or None."""
+    settings = state.settings
     if size > settings.payload_size_max:
         text = f"payload: {size} bytes; at most {settings.payload_size_max} (payload_size_max)"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
@@ -98,15 +103,38 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
     return None
 
 
+def why_no_room(state: State, task: Task) -> Refusal | None:
+    """Why a new task does not fit just now, or None."""
+    return why_full(state, 1, task.size) or why_held_back(state, task)
+
+
+def why_held_back(state: State, task: Task) -> Refusal | None:
+    """Refuses a new workflow while the cluster has as many as it may."""
+    counts, settings = state.step_counts, state.settings
+    if not counts.is_used:
+        return None
+    size = counts.open_size + counts.begun_size
+    if counts.begun >= settings.suspended_max:
+        text = f"{counts.begun} workflows are suspended or about to go on (suspended_max)"
+    elif size >= settings.steps_size_max:
+        text = f"workflows that have not ended take {size} bytes (steps_max_bytes)"
+    else:
+        return None
+    is_workflow = state.steps.is_workflow(state, task)
+    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS) if is_workflow else None
+
+
 def why_full(state: State, count: int, size: int) -> Refusal | None:
-    """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts."""
-    settings = state.settings
-    excess = state.counters.by_state.waiting + count - settings.queue_depth_threshold
+    """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts.
+    Workflows that have begun do not count: they have limits of their own."""
+    settings, steps = state.settings, state.step_counts
+    excess = state.counters.by_state.waiting - steps.begun + count - settings.queue_depth_threshold
     if excess > 0 and excess > _waiting_deliveries(state):
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    if state.counters.waiting_size + size > settings.queue_bytes_threshold:
-        text = f"{state.counters.waiting_size} bytes are waiting (queue_bytes_threshold)"
+    waiting_size = state.counters.waiting_size - steps.begun_size
+    if waiting_size + size > settings.queue_bytes_threshold:
+        text = f"{waiting_size} bytes are waiting (queue_bytes_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     return None
 

@@ -103,3 +103,57 @@ class Counters:
         assert self.submitted == sum(self.states) + self.removed
         assert min(self.states) >= 0, self.states
         assert min(self.waiting_size, self.finished_size, self.dead_size) >= 0
+
+
+class StepCounts:
+    """Counts of workflows. `steps/` keeps and saves them; limits and retention read them.
+
+    `begun`: waiting tasks that have put a step or waited, `suspended` ones among them. The last
+    three sizes are bytes of steps, by the state of their task. `names`: names of workflows.
+    """
+
+    __slots__ = (
+        *("begun", "begun_size", "suspended", "names", "open_size", "finished_size", "dead_size"),
+        *("steps", "suspensions", "signals", "lows", "is_used", "is_changed"),
+    )
+
+    def __init__(self, record: bytes | None) -> None:
+        present, totals, lows = ([0] * 7, [0] * 3, [0] * 4) if record is None else unpack(record)
+        self.begun: int = present[0]
+        self.begun_size: int = present[1]
+        self.suspended: int = present[2]
+        self.names: int = present[3]
+        self.open_size: int = present[4]
+        self.finished_size: int = present[5]
+        self.dead_size: int = present[6]
+        self.steps: int = totals[0]
+        self.suspensions: int = totals[1]
+        self.signals: int = totals[2]
+        self.lows: list[int] = lows  # of the feature's deadlines
+        self.is_used = record is not None
+        self.is_changed = False  # whether the present entry concerns steps
+
+    @property
+    def present(self) -> list[int]:
+        """The counts of what the state has now."""
+        sizes = [self.open_size, self.finished_size, self.dead_size]
+        return [self.begun, self.begun_size, self.suspended, self.names, *sizes]
+
+    def add_size(self, phase: int, size: int) -> None:
+        """Counts bytes of steps: 0 as open, 1 as finished, 2 as dead, others not at all."""
+        if phase == 0:
+            self.open_size += size
+        elif phase == 1:
+            self.finished_size += size
+        elif phase == 2:
+            self.dead_size += size
+
+    def totals(self) -> dict[str, int]:
+        """Name -> cumulative count."""
+        return {"steps": self.steps, "suspensions": self.suspensions, "signals": self.signals}
+
+    def save(self, view: View) -> None:
+        """Writes the record."""
+        totals = [self.steps, self.suspensions, self.signals]
+        view.put(keys.STEP_COUNTS, pack(self.present, totals, self.lows))
+        self.is_used, self.is_changed = True, False

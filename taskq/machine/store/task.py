@@ -52,6 +52,13 @@ DID_COMPLETE: Final = 1
 DID_FAIL: Final = 2
 DID_RELEASE: Final = 3
 WAS_TAKEN: Final = 4
+DID_WAIT: Final = 5
+
+# The bits of `Task.steps`. A task that has only got signals has just the first.
+HAS_STEPS: Final = 1
+BEGUN: Final = 2  # it has put a step or waited
+SUSPENDED: Final = 4
+CANCEL_STORED: Final = 8
 
 # Which clock `due_ms` belongs to.
 NO_DUE: Final = 0
@@ -62,7 +69,7 @@ NO_TTL: Final = -1
 # Headers are never changed, so tasks may share them.
 _NO_HEADERS: Final[dict[str, str]] = {}
 
-# A head with terms, a line or `moved_wall` has one field more; others are as at feature level 1.
+# A head with any field from `terms` on has one field more; others are as at feature level 1.
 _FIELD_COUNT: Final = 37
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
@@ -88,6 +95,7 @@ class Task:
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
         *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
+        *("steps", "parent"),
     )
 
     state: int
@@ -129,13 +137,15 @@ class Task:
     terms: Terms | None
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
     moved_wall: int  # when it entered its waiting state; 0: at its submit, or before level 3
+    steps: int  # bits, see `HAS_STEPS`; 0: `steps/` has no records of it
+    parent: bytes  # empty unless it is a child
 
     def __init__(self, task_id: bytes) -> None:
         """In no state, with default options. Compiled code need not test attributes set here."""
         self.id = task_id
         self.state, self.terms, self.line, self.headers = NEW, None, 0, _NO_HEADERS
         self.queue = self.name = self.reason = ""
-        self.content = self.place = self.worker = b""
+        self.content = self.place = self.worker = self.parent = b""
         self.keep_result, self.cancel_requested = True, False
         self.result_size, self.ttl_left, self.due_clock, self.outcome = -1, NO_TTL, NO_DUE, RUNNING
         self.priority, self.max_retries = PRIORITY_DEFAULT, MAX_RETRIES_DEFAULT
@@ -144,7 +154,7 @@ class Task:
         self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
         self.submitted_wall = self.started_wall = self.started_ms = 0
-        self.ended_wall = self.ended_ms = self.moved_wall = 0
+        self.ended_wall = self.ended_ms = self.moved_wall = self.steps = 0
 
     @property
     def size(self) -> int:
@@ -184,10 +194,10 @@ class Task:
             self.unknown_releases,
         ))
         # fmt: on
-        if self.terms is not None or self.line or self.moved_wall:
-            more = (self.line, stored_terms(self.terms), self.moved_wall)
-            packed = pack_array(more if self.moved_wall else more[:2])
-            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + packed
+        count = 5 if self.steps or self.parent else 3 if self.moved_wall else 2
+        if count > 2 or self.terms is not None or self.line:
+            more = [self.line, stored_terms(self.terms), self.moved_wall, self.steps, self.parent]
+            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(more[:count])
         return record
 
     @staticmethod
@@ -196,9 +206,11 @@ class Task:
         task = Task(task_id)
         fields: list[Any] = unpack_array(record)
         if len(fields) > _FIELD_COUNT:
-            task.line, terms, *moved = fields.pop()
+            task.line, terms, *later = fields.pop()
             task.terms = None if terms is None else Terms(*terms)
-            task.moved_wall = moved[0] if moved else 0
+            task.moved_wall = later[0] if later else 0
+            if len(later) > 1:
+                task.steps, task.parent = later[1], later[2]
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,

@@ -227,6 +227,10 @@ class TaskStore:
         else:
             self._young.change_head(task)
 
+    def save_progress(self, task: Task) -> None:
+        """Saves what steps change in a running task: `steps`, its counts of failures, its TTL."""
+        self._young.change_running_head(task)
+
     def add_place(self, task: Task, prefix: bytes, ready_count: int) -> None:
         """Gives a ready task its key among so many that begin with `prefix`."""
         self._young.create_place(task, prefix, ready_count)

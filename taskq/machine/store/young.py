@@ -1,4 +1,4 @@
-"""Young tasks: submitted lately, and unchanged since but for a first claim. They are in memory.
+"""Young tasks: submitted lately, and unchanged since but for a first run. They are in memory.
 
     submit --> young, its head held back --the view needs it--> young, its head written
                  \\__________________ its head changes: no longer young ______/
@@ -61,6 +61,19 @@ class YoungTasks:
             self._view.put(keys.TASK + task.id, task.encode())
         else:
             self._view.create(keys.TASK + task.id, task.encode())
+
+    def change_running_head(self, task: Task) -> None:
+        """Writes what the steps of a running task change into its head from before the claim."""
+        if task.id in self.held:
+            return  # `_first_head` has it
+        record = self._view.get(keys.TASK + task.id)
+        assert record is not None, "a lease without a task"
+        head = Task.decode(task.id, record)
+        head.steps, head.retries, head.expiries = task.steps, task.retries, task.expiries
+        head.unknown_releases = task.unknown_releases
+        if task.ttl_left == NO_TTL:
+            head.ttl_left, head.ttl_deadline = NO_TTL, 0
+        self._writes.put(keys.TASK + task.id, head.encode())
 
     def delete_head(self, task: Task) -> None:
         """The head of a task goes into a bundle."""

@@ -27,6 +27,7 @@ from taskq.machine.store.task import (
     RETRYING,
     RUNNING,
     SCHEDULED,
+    SUSPENDED,
     Task,
 )
 from taskq.machine.store.task_index import sets_of
@@ -151,6 +152,7 @@ def _indices_of(task: Task) -> Iterator[tuple[bytes, bytes | None]]:
     """The keys that belong to a task in its state; None: whatever the value is."""
     clock = CLOCK_FAMILIES[task.due_clock]
     may_succeed = task.state == SCHEDULED and task.terms is not None and task.terms.unique
+    may_succeed = may_succeed or (task.state == SCHEDULED and task.steps & SUSPENDED)
     assert may_succeed or (clock is not None) == (task.state in WAITS_FOR_TIME), task.state
     if clock is not None:
         yield clock + keys.u64(task.due_ms) + keys.u64(task.due_sequence), task.id
@@ -333,7 +335,8 @@ def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
     assert set(recount) <= names
     for key, record in families[keys.QUEUE].items():
         name = key[1:].decode()
-        _, _, _, counts, low = unpack(record)
+        _, _, _, counts, low, *suspended = unpack(record)
+        assert sum(suspended) == sum(t.queue == name and t.steps & SUSPENDED > 0 for t in tasks)
         assert len(low) == keys.PLACE_SIZE
         assert counts == recount.get(name, [0] * 7), name
         prefix = keys.ready_prefix(name)

@@ -10,6 +10,9 @@ A submit runs with its own arguments and terms, or joins a task that will still 
     has completed (kept)         joined      refused     a new task           a new task
 
 (*) The running task is cancelled when its run ends, instead of being tried again.
+
+A workflow that has begun counts as running, but is never cancelled for its successor. A child is
+refused in every case.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records.due import NEVER
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import LEASED, NO_TTL, Task
+from taskq.machine.store.task import CANCEL_STORED, LEASED, NO_TTL, Task
 from taskq.terms import Tokens
 
 
@@ -37,6 +40,10 @@ def living_hold(state: State, key: bytes) -> Hold | None:
 
 def will_not_do_it(state: State, hold: Hold, submitter: Tokens) -> bool:
     """Whether the newest task of a key runs, and is being cancelled or makes the submit itself."""
+    if state.step_counts.is_used and not hold.kept_until:
+        task = state.tasks.load(hold.newest)
+        if task is not None and task.steps & CANCEL_STORED:
+            return True
     lease = state.leases.by_task.get(hold.newest)
     if lease is None:
         return False

@@ -14,7 +14,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits.conflicts import delay_ms_of, set_ttl
-from taskq.machine.flow.submits.unique import Hold, newest_waiting, save_hold
+from taskq.machine.flow.submits.unique import Hold, is_waiting, newest_waiting, save_hold
 from taskq.machine.flow.traffic import is_blocked, join_line, line_name, quit_line
 from taskq.machine.live.state import State
 from taskq.machine.rules.ending import cancel_waiting, leave_waiting
@@ -27,7 +27,6 @@ from taskq.machine.store.task import (
     NO_DUE,
     READY,
     SCHEDULED,
-    WAITING_STATES,
     Task,
     shown,
 )
@@ -61,7 +60,10 @@ def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
 
 
 def can_stand_for(task: Task, new: Task) -> bool:
-    """Whether a task can become the one that a submit asks for. It has one name and one webhook."""
+    """Whether a task can become the one that a submit asks for. It has one name and one webhook,
+    and a parent must get the result of the arguments that it gave."""
+    if task.parent:
+        return False
     old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
     is_told = not old.notify or own.notify in ("", old.notify)
     return task.name == new.name and is_told and len(_both_limits(old, own)) <= LIMITS_PER_TASK_MAX
@@ -177,7 +179,7 @@ def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
     """Cancels the holder of a key if it waits for a retry: its successor has newer arguments."""
     holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
-    if holder.state in WAITING_STATES and holder.token and not must_stay(state, holder, successor):
+    if is_waiting(holder) and holder.token and not must_stay(state, holder, successor):
         cancel_waiting(state, holder, f"replaced by {shown(successor.id)}")
 
 

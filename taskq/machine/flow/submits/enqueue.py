@@ -37,7 +37,9 @@ from taskq.machine.rules.submit import (
     add_task,
     count_submitted,
     why_full,
+    why_held_back,
     why_invalid,
+    why_no_room,
 )
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, SCHEDULED, Task, shown
@@ -109,9 +111,11 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     hold: Hold | None = None
     if key:
         hold = living_hold(state, key) if state.runs(3) else find_hold(state, key)
+    if hold is not None and new.parent:
+        return key_is_taken(hold.newest)
     if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
         return answer
-    refusal = why_full(state, 1, new.size)
+    refusal = None if new.parent else why_no_room(state, new)  # its parent has asked for room
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
     refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
     queue = refusal or ensure_queue(state, new.queue)
@@ -201,6 +205,8 @@ def _why_not_all(
                 terms = debounce.why_no_place(state, hold, new) or terms
         if isinstance(terms, Refusal):
             return terms._replace(message=f"tasks[{position}]: {terms.message}")
+        if (refusal := why_held_back(state, new)) is not None:
+            return refusal
         lines += _new_lines(state, new, terms)
         queues.update((new.queue, WEBHOOK_QUEUE) if terms.notify else (new.queue,))
         count, size = count + 1, size + new.size

@@ -18,7 +18,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.schedule import set_due
-from taskq.machine.store.task import COMPLETED, NO_DUE, NO_TTL, WAITING_STATES, Task, shown
+from taskq.machine.store.task import BEGUN, COMPLETED, NO_DUE, NO_TTL, WAITING_STATES, Task, shown
 from taskq.terms import Terms
 
 # Fields of a `Hold` at feature level 2.
@@ -69,7 +69,12 @@ def _read(state: State, key: bytes) -> Hold | None:
 def newest_waiting(state: State, hold: Hold) -> Task | None:
     """The newest task of a key, if it waits."""
     task = None if hold.kept_until else state.tasks.load(hold.newest)
-    return task if task is not None and task.state in WAITING_STATES else None
+    return task if task is not None and is_waiting(task) else None
+
+
+def is_waiting(task: Task) -> bool:
+    """For its key, a workflow counts as running from its first step to its end."""
+    return task.state in WAITING_STATES and not task.steps & BEGUN
 
 
 def _hold_of(state: State, task: Task) -> Hold | None:

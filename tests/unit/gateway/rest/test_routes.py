@@ -15,7 +15,7 @@ from cluster.gateway.rest.documents import read_command, write_reply
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import flow
+from taskq.messages import flow, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask, TaskView
 
@@ -30,6 +30,10 @@ LEFT_OUT = {
     commands.SubmitTasks: "`tasks` in the body of a submit",
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
     flow.NoteWait: "only clients inside a worker's run send it",
+    **dict.fromkeys(
+        (steps.PutSteps, steps.Wait, steps.LoadSteps, steps.Restart),
+        "only the run of a workflow sends it",
+    ),
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,
     commands.ReadBackup: _BACKUP,

@@ -14,7 +14,7 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, flow, maps, schedules, search
+from taskq.messages import actions, flow, maps, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
 
@@ -189,6 +189,23 @@ ROWS = {
     "SkipTokens": lambda w: c.SkipTokens(1),
     "RaiseLevel": lambda w: c.RaiseLevel(w.machine.level),
 }
+# The same for workflows. The task of a row has as many steps as the state has of everything.
+STEP_ROWS = {
+    "ReadSteps": lambda w: steps.ReadSteps(w.suspended(children=True), limit=5),
+    "LoadSteps": lambda w: steps.LoadSteps(*w.workflow()),
+    "FindKey": lambda w: steps.FindKey("lanes", w.new_key("lanes")),
+    "ExplainTasks suspended": lambda w: c.ExplainTasks([w.one("sleeping")]),
+    "PutSteps": lambda w: steps.PutSteps(*w.workflow(), [["new"]], [["child", w.task("children")]]),
+    "Wait": lambda w: steps.Wait(*w.workflow(), 0, 1, timers=[["nap", DAY]]),
+    "Signal": lambda w: steps.Signal(w.take("sleeping"), "go", "1"),
+    "TaskResult child": lambda w: c.TaskResult(*w.last_child(), True),
+    "CancelTask parent": lambda w: c.CancelTask(w.suspended(children=True)),
+    "Advance cancels children": lambda w: c.Advance(),
+    "Restart": lambda w: steps.Restart(*w.workflow()),
+    "RedriveFrom": lambda w: steps.RedriveFrom(w.dead_workflow(), "part"),
+    "DeleteDead workflow": lambda w: c.DeleteDead([w.dead_workflow()]),
+    "Advance deletes steps": lambda w: c.Advance(),
+}
 
 # Constants of the machine that bound a piece of work.
 PIECES = {
@@ -208,6 +225,10 @@ PIECES = {
     "GENERATION_COUNT": 8,
     "ROW_COUNT_MAX": 16,
     "REST_COUNT_MAX": 8,
+    "READ_COUNT": 8,
+    "WORK_MAX": 8,
+    "LOAD_COUNT": 8,
+    "_PARTS_SEEN": 8,
 }
 # Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
 # seven sets that it reads. They end at a sample, so their lengths vary by chance.
@@ -226,7 +247,7 @@ def make_pieces_small(patch):
 def costs(world):
     """Row -> its cost."""
     found = {}
-    for name, row in ROWS.items():
+    for name, row in (ROWS | STEP_ROWS if world.machine.runs(steps.LEVEL) else ROWS).items():
         if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
             continue
         made = row(world)
@@ -280,7 +301,7 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
 
 def test_every_command_and_question_has_a_row():
     wanted = {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)}
-    assert wanted == {name.split()[0] for name in ROWS}, (
+    assert wanted == {name.split()[0] for name in ROWS | STEP_ROWS}, (
         "every message needs its row in ROWS of tests/unit/machine/growth/test_growth.py"
     )
 

@@ -1,0 +1,182 @@
+"""`client.steps`: reads the steps of workflows, signals them, and redrives them from a step."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING
+from uuid import UUID, uuid4
+
+from taskq.client.blocking_methods import blocking
+from taskq.client.calls.moment import Duration, datetime_of
+from taskq.client.forms import PYTHON, converted
+from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
+from taskq.client.submission import as_bytes
+from taskq.limits import KIB
+from taskq.messages.steps import (
+    VALUE_SIZE_MAX,
+    FindKey,
+    ReadSteps,
+    RedriveFrom,
+    Signal,
+    Step,
+    StepKind,
+)
+from taskq.results import TaskState
+
+if TYPE_CHECKING:
+    from taskq.client.asynchronous import AsyncClient
+
+# Signals and the request to cancel may have the name of another step.
+_NAMED_APART = (StepKind.SIGNAL, StepKind.CANCEL)
+
+
+@dataclass(frozen=True, slots=True)
+class StepStatus:
+    """A step of a workflow. A date is None if its moment has not come.
+
+    - `kind`: where its result comes from: `child`, `timer`, `signal`, `cancel`, or a kind that the
+      task's run has given it, such as `step`.
+    - `made`, `number`: when it was made and got its result, in the task's own count. `number` is 0
+      while it is open.
+    - `outcome`: `ok`, `failed`, `cancelled`, `expired`, `refused` or `too_large`; empty while open.
+    - `value`: the beginning of its encoded value of `size` bytes; None if it is hidden.
+    - `due_at`: when an open timer ends.
+    - `dropped`: it has killed the task, and runs again after a redrive.
+    - `child_state`: the child's state now; None if the child is no longer kept.
+    """
+
+    name: str
+    kind: str
+    made: int
+    number: int
+    outcome: str
+    made_at: datetime | None
+    ended_at: datetime | None
+    value: bytes | None
+    size: int
+    error_type: str
+    error: str
+    child_id: UUID | None
+    child_name: str
+    due_at: datetime | None
+    dropped: bool
+    child_state: TaskState | None
+    child_has_steps: bool
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSteps:
+    """The steps of a task, in the order in which they were made.
+
+    - `count`, `size`: how many steps the task has, and their bytes.
+    - `complete`: false if `limit` has left some out.
+    - `hidden`: values are left out, because the task has `hide_args`.
+    - `generation`: grows whenever steps are dropped.
+    - `time`: the cluster's time at the answer.
+    """
+
+    id: UUID
+    state: TaskState
+    parent: UUID | None
+    steps: tuple[StepStatus, ...]
+    count: int
+    size: int
+    complete: bool
+    hidden: bool
+    generation: int
+    time: datetime | None
+
+
+class AsyncSteps:
+    """`Steps` for asyncio code."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+
+    async def read(
+        self,
+        task_id: TaskIdLike,
+        *,
+        limit: int | None = None,
+        value_size: int = KIB,
+        timeout: Duration | None = None,
+    ) -> TaskSteps:
+        """The steps of a task, at most `limit`, with the first `value_size` bytes of each value.
+        `timeout` is for each page. Raises NotFound."""
+        if limit is not None and limit < 1:
+            raise ValueError(f"limit: must be at least 1, not {limit}")
+        first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, VALUE_SIZE_MAX))
+        found: dict[tuple[bool, str], Step] = {}
+        after, seen = 0, None
+        while True:
+            count = first.limit if limit is None else min(first.limit, limit - len(found))
+            page = await self._client.send(first._replace(after=after, limit=count), timeout)
+            if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
+                found, after, seen = {}, 0, None
+                continue
+            found.update(((step.kind in _NAMED_APART, step.name), step) for step in page.steps)
+            if page.after is None or len(found) == limit:
+                break
+            after, seen = page.after, (page.origin, page.generation)
+        in_order = sorted(found.values(), key=lambda step: step.made)
+        return TaskSteps(
+            id=UUID(bytes=first.task_id),
+            state=TaskState(page.state),
+            parent=None if page.parent is None else UUID(bytes=page.parent),
+            steps=tuple(StepStatus(**converted(step, PYTHON)) for step in in_order),
+            count=page.count,
+            size=page.size,
+            complete=page.after is None or len(found) >= page.count,
+            hidden=page.hidden,
+            generation=page.generation,
+            time=datetime_of(page.wall_ms),
+        )
+
+    async def signal(
+        self,
+        task_id: TaskIdLike,
+        name: str,
+        value: bytes = b"",
+        *,
+        key: str | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Sends a signal with an encoded value. Returns False if the task has had one with this
+        name and `key`; without a key each call is a new signal.
+
+        Raises NotFound, RequestRefused (`WRONG_STATE`) if the task has ended, and QueueFull if it
+        has as many signals as it may.
+        """
+        key = uuid4().hex if key is None else key
+        command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
+        return not (await self._client.send(command, timeout)).known
+
+    async def holder(self, queue: str, unique: str, *, timeout: Duration | None = None) -> UUID:
+        """The id of the unfinished task that has a unique key. Raises NotFound. Signal that id, so
+        that a repeat cannot reach the key's next task."""
+        return UUID(bytes=(await self._client.send(FindKey(queue, unique), timeout)).task_id)
+
+    async def redrive(
+        self, task_id: TaskIdLike, *, from_step: str = "", timeout: Duration | None = None
+    ) -> None:
+        """Runs a dead workflow again from a step, by default from its first. That step and all
+        later ones are dropped, and their open children cancelled. Signals are kept.
+
+        Raises NotFound, and RequestRefused (`WRONG_STATE`) unless the task is dead, or cancelled
+        with `keep_args`.
+        """
+        command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
+        await self._client.send(command, timeout)
+
+
+class Steps:
+    """`client.steps`: reads the steps of workflows, signals them, and redrives them from a step."""
+
+    def __init__(self, core: AsyncSteps) -> None:
+        self.core = core
+
+    read = blocking(AsyncSteps.read)
+    signal = blocking(AsyncSteps.signal)
+    holder = blocking(AsyncSteps.holder)
+    redrive = blocking(AsyncSteps.redrive)

@@ -1,0 +1,1 @@
+"""Workflows: steps, children, timers and signals (`docs/internals/steps.md`)."""

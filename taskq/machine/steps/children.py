@@ -1,0 +1,133 @@
+"""Children: ordinary tasks with a `parent`, whose end is the result of one of its steps."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import is_keyed
+from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
+from taskq.machine.flow.submits.enqueue import enqueue_one
+from taskq.machine.live.state import State
+from taskq.machine.records import keys
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.records.record import unpack
+from taskq.machine.rules.ending import cut
+from taskq.machine.steps.memory import ChildEnd, Workflows
+from taskq.machine.steps.records import CHILD, OK, Head, Stored, child_key
+from taskq.machine.steps.waking import wake_if_reached
+from taskq.machine.store.draft import Draft
+from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Task, shown
+from taskq.messages import steps
+from taskq.messages.flow import NewTask
+from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, StepOutcome
+
+_OUTCOMES: Final = {
+    COMPLETED: OK,
+    DEAD: StepOutcome.FAILED.value,
+    CANCELLED: StepOutcome.CANCELLED.value,
+    EXPIRED: StepOutcome.EXPIRED.value,
+}
+# Of the error of a child whose parent has no room left, so many bytes are kept.
+_SHORT_ERROR_SIZE: Final = 200
+
+
+def add_child(state: State, parent: Task, head: Head, name: str, new: NewTask) -> None:
+    """Submits a child and stores its step. If the child is refused, that is the step's result."""
+    step = Stored(name, CHILD, head.last + 1, state.wall, child_id=new.id, child_name=new.name)
+    refusal = _submit(state, parent, head, new)
+    if refusal is not None:
+        step = step._replace(
+            outcome=StepOutcome.REFUSED.value,
+            ended_wall=state.wall,
+            error_type=refusal.code,
+            error=cut(refusal.message, steps.ERROR_SIZE_MAX),
+            child_id=None,
+        )
+        head.ended += 1
+    state.memory(Workflows).add(state, head, step)
+
+
+def _submit(state: State, parent: Task, head: Head, new: NewTask) -> Refusal | None:
+    assert new.id is not None
+    if head.depth >= steps.DEPTH_MAX:
+        text = f"children may be nested at most {steps.DEPTH_MAX} deep"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
+    if is_keyed(new.id):
+        text = "id: ids of this form are reserved for idempotency keys"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
+    # A child that was deleted in this entry may be forgotten already, while its step is open.
+    is_open = head.open_children > 0 and state.view.get(child_key(head.id, new.id)) is not None
+    if is_open or state.tasks.knows(new.id):
+        return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new.id)} already")
+    if SCOPE_HEADER in parent.headers:
+        scoped = _in_scope(new, parent.headers[SCOPE_HEADER])
+        if isinstance(scoped, Refusal):
+            return scoped
+        new = scoped
+    draft = Draft(list(new))
+    draft.task.parent = parent.id
+    draft.task.head_size += ID_SIZE
+    answer = enqueue_one(state, draft, new.terms)
+    return answer if isinstance(answer, Refusal) else None
+
+
+def _in_scope(new: NewTask, scope: str) -> NewTask | Refusal:
+    """A child of a graph from a limited key. `scope` has a line for each pattern that it must
+    match. A graph inside a graph keeps them all."""
+    patterns = scope.split("\n")
+    for pattern in patterns:
+        if not fnmatchcase(new.queue, pattern):
+            text = (
+                f"the graph is limited to the queues {pattern}, which does not include {new.queue}"
+            )
+            return refuse(ErrorCode.PERMISSION_DENIED, text)
+    if not new.name.startswith(GRAPH_NAME):
+        return new
+    if SCOPE_HEADER in new.headers:
+        scope = "\n".join(dict.fromkeys(patterns + new.headers[SCOPE_HEADER].split("\n")))
+    headers = {**new.headers, SCOPE_HEADER: scope}
+    if len(headers) > HEADER_COUNT_MAX or len(scope) > HEADER_SIZE_MAX:
+        return refuse(ErrorCode.INVALID_REQUEST, f"headers: there is no room for {SCOPE_HEADER}")
+    return new._replace(headers=headers)
+
+
+def note_end(state: State, task: Task, result: bytes | None) -> None:
+    """A child has ended. Its parent is told at the end of the entry, because a rule that is under
+    way may hold a copy of it."""
+    error = task.reason
+    if task.state == DEAD and (record := state.view.get(keys.attempt_key(task.id, task.attempt))):
+        error = cut(unpack(record)[-1], steps.ERROR_SIZE_MAX) or error
+    end = ChildEnd(task.parent, task.id, _OUTCOMES[task.state], result, error)
+    state.memory(Workflows).ends.append(end)
+    state.step_counts.is_changed = True
+
+
+def store_ends(state: State) -> None:
+    """Gives the steps of the children that have ended their results, and wakes their parents."""
+    memory = state.memory(Workflows)
+    ends, memory.ends = memory.ends, []
+    for end in ends:
+        found = memory.find(end.parent_id, child_key(end.parent_id, end.child_id))
+        if found is None:
+            continue  # the step was dropped
+        head = memory.find_head(state, end.parent_id)
+        assert head is not None, "a child without the head of its parent"
+        memory.resolve(state, head, found[1], _with_result(state, head, found[1], end))
+        head.ended += 1
+        wake_if_reached(state, head)
+
+
+def _with_result(state: State, head: Head, step: Stored, end: ChildEnd) -> Stored:
+    outcome, value, error = end.outcome, end.value, end.error
+    size, room = len(value or b""), steps.STEPS_SIZE_MAX - head.size
+    if size > steps.VALUE_SIZE_MAX or (size and size > room):
+        why = f"a step may have at most {steps.VALUE_SIZE_MAX}"
+        if size <= steps.VALUE_SIZE_MAX:
+            why = f"the steps of a task may have at most {steps.STEPS_SIZE_MAX} in all"
+        outcome, value = StepOutcome.TOO_LARGE.value, None
+        error = f'the result of step "{step.name}" has {size} bytes, but {why}'
+    elif len(error) > room:
+        error = cut(error, _SHORT_ERROR_SIZE)
+    return step._replace(outcome=outcome, ended_wall=state.wall, value=value, error=error)

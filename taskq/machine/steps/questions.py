@@ -1,0 +1,146 @@
+"""Questions about steps: for a run, for people, and why a suspended task waits."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
+from taskq.machine.flow.submits.unique import find_hold, key_in
+from taskq.machine.live.feature import Limit
+from taskq.machine.live.state import State
+from taskq.machine.reads.causes import due_wall_ms
+from taskq.machine.reads.name_ranges import covers
+from taskq.machine.rules.outcome import stale
+from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import TIMER, Head, Stored
+from taskq.machine.steps.runs import retries_left
+from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
+from taskq.messages.steps import FindKey, KeyHolder, LoadSteps, ReadSteps, Step, StepPage
+from taskq.results import Cause, WaitCode
+
+# Steps in a page for a run.
+LOAD_COUNT = LIST_LIMIT_MAX
+# A page ends with the step that exceeds this.
+_PAGE_SIZE: Final = 2 * MIB
+
+
+def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPage | Refusal:
+    """Refused: NOT_FOUND, STALE_TOKEN."""
+    lease = state.leases.valid(question.task_id, question.token)
+    if lease is None:
+        return stale(state, question.task_id)
+    task = state.leases.task_of(lease)
+    if not covers(limit, task.queue):
+        return no_task(task.id)
+    head = _head_of(state, task)
+    is_same = (question.origin, question.generation) == (head.origin, head.generation)
+    return _page(state, task, head, question.after if is_same else 0, LOAD_COUNT)
+
+
+def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPage | Refusal:
+    """Refused: NOT_FOUND."""
+    task = state.tasks.load(question.task_id)
+    if task is None or not covers(limit, task.queue):
+        return no_task(question.task_id)
+    page = _page(state, task, _head_of(state, task), question.after, question.limit)
+    hidden = HIDE_ARGS_HEADER in task.headers
+    shown = []
+    for step in page.steps:
+        value = None if hidden or step.value is None else step.value[: question.value_size_max]
+        child = None if step.child_id is None else state.tasks.load(step.child_id)
+        if child is None or child.parent != task.id or not covers(limit, child.queue):
+            shown.append(step._replace(value=value))
+        else:
+            has_steps = bool(child.steps & BEGUN)
+            shown.append(
+                step._replace(value=value, child_state=child.state, child_has_steps=has_steps)
+            )
+    return page._replace(steps=shown, hidden=hidden)
+
+
+def _head_of(state: State, task: Task) -> Head:
+    head = state.memory(Workflows).read_head(task.id) if task.steps else None
+    return head or Head(task.id, False, 0, 0)
+
+
+def _page(state: State, task: Task, head: Head, after: int, count_max: int) -> StepPage:
+    found: list[Step] = []
+    room, more = _PAGE_SIZE, None
+    for position, step in state.memory(Workflows).steps_after(head, after):
+        found.append(_view(state, head, position, step))
+        room -= len(step.value or b"") + len(step.error)
+        if position < head.last and (len(found) == count_max or room < 0):
+            more = position
+            break
+    return StepPage(
+        steps=found,
+        after=more,
+        ended=head.ended,
+        told=head.told,
+        last=head.last,
+        generation=head.generation,
+        cancel=head.cancel,
+        retries_left=retries_left(task),
+        state=task.state,
+        parent=task.parent or None,
+        count=head.count,
+        size=head.size,
+        hidden=False,
+        wall_ms=state.wall,
+        origin=head.origin,
+    )
+
+
+def _view(state: State, head: Head, position: int, step: Stored) -> Step:
+    # In the order of `Step`: with keywords a page costs a third more.
+    return Step(
+        step.name,
+        step.kind,
+        step.made,
+        position if step.outcome else 0,
+        step.outcome,
+        step.made_wall,
+        step.ended_wall,
+        step.value,
+        len(step.value or b""),
+        step.error_type,
+        step.error,
+        step.child_id,
+        step.child_name,
+        _due_wall_ms(state, step),
+        head.is_dropped(step),
+    )
+
+
+def _due_wall_ms(state: State, step: Stored | None) -> int:
+    if step is None or step.outcome or step.kind != TIMER:
+        return 0
+    if step.due_clock == BY_WALL:
+        return step.due_ms
+    return min(state.wall + max(step.due_ms - state.elapsed, 0), WALL_MS_MAX)
+
+
+def find_key(state: State, question: FindKey, limit: Limit | None) -> KeyHolder | Refusal:
+    """Refused: NOT_FOUND."""
+    hold = find_hold(state, key_in(question.queue, question.unique))
+    if hold is None or hold.kept_until or not covers(limit, question.queue):
+        text = f"queue {question.queue} has no unfinished task with this unique key"
+        return refuse(ErrorCode.NOT_FOUND, text)
+    return KeyHolder(hold.holder)
+
+
+def why_suspended(state: State, task: Task) -> Cause | None:
+    """What a suspended task waits for; None for any other."""
+    if not task.steps & SUSPENDED:
+        return None
+    head = _head_of(state, task)
+    timer = state.memory(Workflows).step_at(task.id, head.until) if head.until else None
+    return Cause(
+        WaitCode.SUSPENDED.value,
+        task.queue,
+        since_wall_ms=task.moved_wall,
+        until_wall_ms=due_wall_ms(state, task) or _due_wall_ms(state, timer),
+        used=head.open_children,
+        note=head.note,
+    )

@@ -1,0 +1,301 @@
+"""What a run does with its task's steps: it stores them, and it waits."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.live.state import State
+from taskq.machine.records.record import pack
+from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
+from taskq.machine.rules.outcome import end_lease, repeated, stale
+from taskq.machine.rules.submit import why_full
+from taskq.machine.steps.children import add_child
+from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import (
+    CANCEL,
+    CHILD,
+    OK,
+    SIGNAL,
+    SPARING,
+    STEP_SIZE,
+    TIMER,
+    Head,
+    Stored,
+    name_key,
+    step_key,
+    timer_rest,
+    workflow_key,
+)
+from taskq.machine.steps.waking import is_reached, store_cancel, suspend
+from taskq.machine.store.leases import Lease
+from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, Task
+from taskq.messages import steps
+from taskq.messages.flow import NewTask
+from taskq.messages.steps import (
+    Child,
+    PutSteps,
+    StepKind,
+    StepOutcome,
+    StepResult,
+    StepsStored,
+    Timer,
+    Wait,
+)
+from taskq.results import OutcomeReply
+
+_MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
+# Names of workflows that are stored. Further ones are not held back at the cluster's limits.
+NAME_COUNT_MAX: Final = 10_000
+
+
+class _Wanted:
+    """The steps of a command. Those whose names the task has already are left out."""
+
+    def __init__(self, state: State, task: Task, command: PutSteps | Wait) -> None:
+        self._memory = memory = state.memory(Workflows)
+        self.head = memory.read_head(task.id) if task.steps else None
+        # Name -> the number of its result, 0 if it is open. New results get theirs later.
+        self.numbers: dict[str, int] = {}
+        # Dropped steps whose names are used again.
+        self.replaced: list[tuple[int, Stored]] = []
+        lists: Any = command  # its records are lists, as they came
+        self.results = [StepResult(*one) for one in lists.results if self._is_new(one[0])]
+        self.children = [
+            Child(name, NewTask(*new)) for name, new in lists.children if self._is_new(name)
+        ]
+        self.timers = [Timer(*one) for one in lists.timers if self._is_new(one[0])]
+
+    def _is_new(self, name: str) -> bool:
+        if name in self.numbers:
+            return False
+        self.numbers[name] = 0
+        head = self.head
+        found = None if head is None else self._memory.find(head.id, name_key(head.id, name))
+        if head is None or found is None:
+            return True
+        if head.is_dropped(found[1]):
+            self.replaced.append(found)
+            return True
+        self.numbers[name] = found[0] if found[1].outcome else 0
+        return False
+
+
+def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
+    """Refused: NOT_FOUND, STALE_TOKEN, INVALID_REQUEST, RESULT_TOO_LARGE, QUEUE_FULL."""
+    lease = state.leases.valid(command.task_id, command.token)
+    if lease is None:
+        return stale(state, command.task_id)
+    task = state.leases.task_of(lease)
+    wanted = _Wanted(state, task, command)
+    refusal = _why_refused(state, task, wanted, count_in(command))
+    if refusal is not None:
+        return refusal
+    is_first = not task.steps & BEGUN
+    head = _store(state, task, wanted)
+    if (bool(wanted.results) and _reset_failures(task)) or is_first:
+        state.tasks.save_progress(task)
+    for name in command.drops:
+        _mark(state, head, name, command.token)
+    numbers = [wanted.numbers[one[0]] for one in command.results]
+    left = retries_left(task)
+    return StepsStored(
+        head.ended, head.told, head.last, head.generation, head.cancel, left, numbers
+    )
+
+
+def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
+    """Refused: as `put_steps`."""
+    lease = state.leases.valid(command.task_id, command.token)
+    if lease is None:
+        return repeated(state, command.task_id, command.token, DID_WAIT)
+    task = state.leases.task_of(lease)
+    wanted = _Wanted(state, task, command)
+    refusal = _why_refused(state, task, wanted, count_in(command))
+    if refusal is not None:
+        return refusal
+    head = _store(state, task, wanted)
+    end_run(state, task, lease)
+    head.wanted_ended, head.wanted_told = command.ended, command.told
+    if command.cancelled:
+        task.attempt += 1  # this run has ended the task
+        record_attempt(state, task, "cancelled", "")
+        cancel_now(state, task, "cancelled")
+        head.sweep = min(head.sweep, SPARING)
+    elif is_reached(head):
+        head.wanted_told = 0
+        return_to_place(state, task)
+    else:
+        memory = state.memory(Workflows)
+        head.note = command.note
+        head.until = memory.position_at(name_key(task.id, command.until)) if command.until else 0
+        state.step_counts.suspensions += 1
+        suspend(state, task, command.pause_ms)
+    task.outcome_state = task.state
+    state.tasks.save(task)
+    return OutcomeReply(task.state)
+
+
+def count_in(command: PutSteps | Wait) -> int:
+    """How many steps a command names."""
+    drops = len(command.drops) if isinstance(command, PutSteps) else 0
+    return len(command.results) + len(command.children) + len(command.timers) + drops
+
+
+def retries_left(task: Task) -> int:
+    """How often a task would be retried if its run failed now."""
+    return max(task.max_retries - task.retries, 0)
+
+
+def end_run(state: State, task: Task, lease: Lease) -> None:
+    """Ends a run that is no attempt. The caller moves the task, and saves it."""
+    end_lease(state, task, lease, DID_WAIT)
+    task.attempt -= 1
+    _reset_failures(task)
+
+
+def _reset_failures(task: Task) -> bool:
+    """A task has made progress. Returns whether anything was counted against it."""
+    had_any = task.retries + task.expiries + task.unknown_releases > 0
+    task.retries = task.expiries = task.unknown_releases = 0
+    return had_any
+
+
+def why_no_workflow(task: Task) -> Refusal | None:
+    """Why a task can have no steps, or None."""
+    if len(task.name) <= steps.WORKFLOW_NAME_SIZE_MAX:
+        return None
+    text = (
+        f"the name of a task with steps may have at most {steps.WORKFLOW_NAME_SIZE_MAX} characters"
+    )
+    return refuse(ErrorCode.INVALID_REQUEST, text)
+
+
+def _why_refused(state: State, task: Task, wanted: _Wanted, count: int) -> Refusal | None:
+    refusal = why_no_workflow(task) or _why_invalid(wanted, count) or _why_too_large(wanted)
+    # Producers are refused one task earlier, so children get the room that becomes free.
+    return refusal or (why_full(state, 0, 0) if wanted.children else None)
+
+
+def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
+    text = ""
+    if count > steps.COMMAND_COUNT_MAX:
+        text = f"a command may name at most {steps.COMMAND_COUNT_MAX} steps, not {count}"
+    elif any(one.kind in _MACHINE_KINDS for one in wanted.results):
+        text = "results: the kinds child, timer, signal and cancel are reserved"
+    elif any(one.task.id is None for one in wanted.children):
+        text = "children: each task must have an id"
+    elif any(one.delay_ms and one.at_wall_ms is not None for one in wanted.timers):
+        text = "timers: delay_ms and at_wall_ms cannot be combined"
+    return refuse(ErrorCode.INVALID_REQUEST, text) if text else None
+
+
+def _why_too_large(wanted: _Wanted) -> Refusal | None:
+    names = [one.name for one in wanted.results] + [one.name for one in wanted.children]
+    names += [one.name for one in wanted.timers]
+    if not names:
+        return None
+    texts = names + [one.task.name for one in wanted.children]
+    count, size = len(names), STEP_SIZE * len(names)
+    for one in wanted.results:
+        if (own := len(one.value or b"")) > steps.VALUE_SIZE_MAX:
+            text = (
+                f'step "{one.name}": {own} bytes; a value may have at most {steps.VALUE_SIZE_MAX}'
+            )
+            return refuse(ErrorCode.RESULT_TOO_LARGE, text)
+        size += own
+        texts += (one.error_type, cut(one.error, steps.ERROR_SIZE_MAX))
+    size += len("".join(texts).encode())
+    if wanted.head is not None:
+        count += wanted.head.count - len(wanted.replaced)
+        size += wanted.head.size - sum([step.size for _, step in wanted.replaced])
+    if count > steps.STEP_COUNT_MAX:
+        text = f"a task may have at most {steps.STEP_COUNT_MAX} steps, children and signals"
+    elif size > steps.STEPS_SIZE_MAX:
+        text = f"the steps of a task may have at most {steps.STEPS_SIZE_MAX} bytes in all"
+    else:
+        return None
+    text = f'step "{names[0]}": {text}. Restart the workflow, or split it into children'
+    return refuse(ErrorCode.RESULT_TOO_LARGE, text)
+
+
+def begin(state: State, task: Task) -> Head:
+    """The head of a running task that is a workflow from now on. The caller saves the task."""
+    memory = state.memory(Workflows)
+    head = memory.head_of(state, task)
+    if task.steps & BEGUN:
+        return head
+    task.steps |= BEGUN
+    task.ttl_left = NO_TTL
+    key, counts = workflow_key(task.queue, task.name), state.step_counts
+    if key not in memory.names and counts.names < NAME_COUNT_MAX:
+        memory.names.add(key)
+        if state.view.get(key) is None:
+            state.view.create(key, pack())
+            counts.names += 1
+    if task.cancel_requested:
+        task.cancel_requested = False
+        state.tasks.save(task)
+        store_cancel(state, task)
+    return head
+
+
+def _store(state: State, task: Task, wanted: _Wanted) -> Head:
+    memory, head = state.memory(Workflows), begin(state, task)
+    for position, step in wanted.replaced:
+        memory.remove(state, head, position, step)
+    for result in wanted.results:
+        wanted.numbers[result.name] = _add_result(state, head, result)
+    for child in wanted.children:
+        add_child(state, task, head, child.name, child.task)
+    for timer in wanted.timers:
+        _add_timer(state, head, timer)
+    if wanted.children and head.cancel and not head.cancel_point:
+        memory.add_sweep(state, head, SPARING)
+    state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
+    return head
+
+
+def _add_result(state: State, head: Head, result: StepResult) -> int:
+    """Returns its number."""
+    memory, number = state.memory(Workflows), head.last + 1
+    step = Stored(
+        result.name,
+        result.kind,
+        number,
+        max(state.wall - result.duration_ms, 0),
+        StepOutcome.FAILED.value if result.error_type else OK,
+        state.wall,
+        result.value,
+        result.error_type,
+        cut(result.error, steps.ERROR_SIZE_MAX),
+    )
+    memory.add(state, head, step)
+    if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
+        head.cancel_point = number
+    found = memory.find(head.id, name_key(head.id, result.timer)) if result.timer else None
+    if found is not None and (timer := found[1]).kind == TIMER and not timer.outcome:
+        memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+        stopped = timer._replace(outcome=StepOutcome.CANCELLED.value, ended_wall=state.wall)
+        memory.resolve(state, head, timer, stopped)
+    return number
+
+
+def _add_timer(state: State, head: Head, timer: Timer) -> None:
+    clock, now, due = BY_ELAPSED, state.elapsed, state.elapsed + timer.delay_ms
+    if timer.at_wall_ms is not None:
+        clock, now, due = BY_WALL, state.wall, timer.at_wall_ms
+    step = Stored(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
+    if due <= now:
+        step = step._replace(outcome=OK, ended_wall=state.wall)
+        head.told += 1
+    state.memory(Workflows).add(state, head, step)
+
+
+def _mark(state: State, head: Head, name: str, token: int) -> None:
+    """The step is dropped if this run kills the task (`hooks.py`). So both happen in one entry,
+    however many steps were marked."""
+    found = state.memory(Workflows).find(head.id, name_key(head.id, name))
+    if found is not None and found[1].outcome and not head.is_dropped(found[1]):
+        state.view.put(step_key(head.id, found[0]), pack(*found[1]._replace(marked_by=token)))
+        head.marked_by = token

@@ -1,0 +1,166 @@
+"""Suspending a task, and what wakes it: signals, timers and the request to cancel it.
+
+LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> READY, in its place
+"""
+
+from __future__ import annotations
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import keyed_id
+from taskq.machine.live.state import State
+from taskq.machine.records import keys
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.rules.schedule import end_wait, wait_until
+from taskq.machine.rules.submit import RETRY_AFTER_MS
+from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import CANCEL, OK, SIGNAL, SPARING, Head, Stored, name_key
+from taskq.machine.store.task import (
+    BY_ELAPSED,
+    BY_WALL,
+    CANCEL_STORED,
+    COMPLETED,
+    LEASED,
+    NO_DUE,
+    RETRYING,
+    SCHEDULED,
+    SUSPENDED,
+    Task,
+    no_task,
+    shown,
+)
+from taskq.messages import steps
+from taskq.messages.steps import SEPARATOR, Signal, Signalled
+from taskq.results import TaskState
+
+
+def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
+    """A task that neither runs nor is ready any more is suspended. The caller saves it."""
+    state.tell("suspended", task)
+    task.steps |= SUSPENDED
+    wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
+
+
+def is_reached(head: Head) -> bool:
+    """Whether the task waits for a count that is reached."""
+    if not head.wanted_told:
+        return False
+    return head.told >= head.wanted_told or 0 < head.wanted_ended <= head.ended
+
+
+def wake_if_reached(state: State, head: Head) -> None:
+    """A count has grown."""
+    if is_reached(head):
+        wake(state, head)
+
+
+def wake(state: State, head: Head) -> None:
+    """Makes a task ready if it is suspended. The caller must not hold a copy of the task."""
+    head.wanted_told = 0
+    task = state.tasks.load(head.id)
+    if task is not None and task.steps & SUSPENDED:
+        end_wait(state, task)
+
+
+def save_task(state: State, task: Task) -> None:
+    """Saves a task whose `steps` have changed, whether it runs or not."""
+    if task.state == LEASED:
+        state.tasks.save_progress(task)
+    else:
+        state.tasks.save(task)
+
+
+def signal(state: State, command: Signal) -> Signalled | Refusal:
+    """Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
+    if SEPARATOR in command.name:
+        return refuse(ErrorCode.INVALID_REQUEST, f'name: must not contain "{SEPARATOR}"')
+    task = state.tasks.load(command.task_id)
+    if task is None:
+        return no_task(command.task_id)
+    memory, name = state.memory(Workflows), command.name + SEPARATOR + command.key
+    head = memory.read_head(task.id) if task.steps else None
+    if head is not None and _knows_signal(state, head, name):
+        return Signalled(task.id, known=True)
+    made = 1 if head is None else head.last + 1
+    step = Stored(name, SIGNAL, made, state.wall, OK, state.wall, command.value)
+    if (refusal := _why_no_signal(task, head, step)) is not None:
+        return refusal
+    is_first = head is None
+    head = memory.head_of(state, task)
+    if is_first:
+        save_task(state, task)
+    memory.add(state, head, step)
+    head.told += 1
+    state.step_counts.signals += 1
+    wake_if_reached(state, head)
+    return Signalled(task.id, known=False)
+
+
+def _knows_signal(state: State, head: Head, name: str) -> bool:
+    if state.view.get(name_key(head.id, name, SIGNAL)) is not None:
+        return True
+    return head.generation > 0 and state.tasks.forgotten_ids.has(_signal_id(head, name))
+
+
+def remember_signal(state: State, head: Head, name: str) -> None:
+    """A signal is dropped. A repeat of it is recognised for the repeat window."""
+    signal_id = _signal_id(head, name)
+    if not state.tasks.knows(signal_id):
+        state.tasks.forgotten_ids.add(signal_id, state.window_end(state.elapsed), b"")
+
+
+def _signal_id(head: Head, name: str) -> bytes:
+    return keyed_id(name, head.id + keys.u64(head.origin))
+
+
+def _why_no_signal(task: Task, head: Head | None, step: Stored) -> Refusal | None:
+    if task.state >= COMPLETED:
+        text = f"task {shown(task.id)} is {TaskState(task.state).name.lower()}: it takes no signals"
+        return refuse(ErrorCode.WRONG_STATE, text)
+    if (size := len(step.value or b"")) > steps.VALUE_SIZE_MAX:
+        text = f"value: {size} bytes; a signal may have at most {steps.VALUE_SIZE_MAX}"
+        return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
+    if head is None:
+        return None
+    count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX
+    if head.signal_count >= count_max // 2 or head.signal_size + step.size > size_max // 2:
+        text = f"a task may keep {count_max // 2} signals of {size_max // 2} bytes in all"
+    elif head.count >= count_max or head.size + step.size > size_max:
+        text = f"a task may have {count_max} steps and signals of {size_max} bytes in all"
+    else:
+        return None
+    text = f"task {shown(task.id)} has no room for this signal until it restarts: {text}"
+    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+
+
+def store_cancel(state: State, task: Task) -> None:
+    """Tells a task with steps, and its open children, that it is to be cancelled. Saves it."""
+    if task.steps & CANCEL_STORED:
+        return
+    memory = state.memory(Workflows)
+    head = memory.head_of(state, task)
+    memory.add(state, head, Stored("", CANCEL, head.last + 1, state.wall, OK, state.wall))
+    head.cancel, head.wanted_told = head.last, 0
+    head.told += 1
+    memory.add_sweep(state, head, SPARING)
+    task.steps |= CANCEL_STORED
+    if task.state in (SCHEDULED, RETRYING) and not head.drop_from:
+        end_wait(state, task)
+    else:
+        save_task(state, task)
+
+
+def fire_timers(state: State, limit: int) -> int:
+    """Gives at most `limit` due timers their results; returns how many it were."""
+    memory, count = state.memory(Workflows), 0
+    for clock, now in ((BY_ELAPSED, state.elapsed), (BY_WALL, state.wall)):
+        index = memory.timers[clock]
+        for due in index.take(now, limit - count) if index.next() <= now else ():
+            head = memory.find_head(state, due.rest[:ID_SIZE])
+            assert head is not None, "a timer without a task"
+            step = memory.step_at(head.id, keys.from_u64(due.rest[ID_SIZE:]))
+            assert step is not None, "a timer without its step"
+            memory.resolve(state, head, step, step._replace(outcome=OK, ended_wall=state.wall))
+            head.told += 1
+            wake_if_reached(state, head)
+            count += 1
+    return count
