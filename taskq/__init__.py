@@ -31,6 +31,8 @@ from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.operations.actions import ActionResult, Actions, AsyncActions
 from taskq.client.operations.search import FoundTask, TaskCount
 from taskq.client.operations.task_names import TaskNames, TaskNameStatus
+from taskq.client.pipeline.block import Pipeline, PipelineFailed
+from taskq.client.pipeline.sender import FailedSubmit
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
     CancelStatus,
@@ -93,6 +95,7 @@ __all__ = [
     "Client",
     "ConnectionFailed",
     "ErrorCode",
+    "FailedSubmit",
     "Failure",
     "Failures",
     "FoundTask",
@@ -113,6 +116,8 @@ __all__ = [
     "Pause",
     "PendingSubmit",
     "PermissionDenied",
+    "Pipeline",
+    "PipelineFailed",
     "ProtocolError",
     "QueueFull",
     "QueueStatus",

@@ -41,6 +41,7 @@ from taskq.client.features.schedules import Schedules
 from taskq.client.handle import BaseHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import documents, takes
+from taskq.client.pipeline.block import Pipeline
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
@@ -48,6 +49,7 @@ from taskq.functions.codec import CODECS, Codec
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.failure import describe
 from taskq.functions.function import raw
+from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
 from taskq.functions.hooks.forms import around_hook, called_with, plain_hook
 from taskq.functions.hooks.hooks import Hooks
@@ -320,13 +322,21 @@ class App:
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
         """What `Task.submit` does."""
         client = self.client
-        return self._handle(Handle, client, client.submit_spec(spec), arguments.result)
+        made = client.submit_spec(spec)
+        if any(map(is_coroutine, self.hooks.around_submit)):
+            made._identity()  # such a hook runs on the client's loop, where it cannot wait for that
+        return self._handle(Handle, client, made, arguments.result)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
         made = await on_client_loop(client, client.core.submit_spec(spec))
         return self._handle(AsyncHandle, client, made, arguments.result)
+
+    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
+        """`with app.pipeline():` makes the submits of the app's tasks in the block return at once.
+        All are on disk when the block ends; see `Client.pipeline`."""
+        return self.client.pipeline(timeout=timeout, retry_full=retry_full)
 
     def submit_many(
         self,
@@ -357,7 +367,7 @@ class App:
     def _handle(
         self, kind: type[H], client: Client, made: BaseHandle[Any], decode: Decode | None = None
     ) -> H:
-        return kind(client, made._id, decode, self, made._joined)
+        return kind(client, made._task, decode, self, made._joined)
 
     def _handles(self, kind: type[H], client: Client, outcomes: list[Any]) -> list[H | TaskqError]:
         return [

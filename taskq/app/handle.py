@@ -10,6 +10,8 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
 from taskq.client.handle import BaseHandle
+from taskq.client.pipeline.block import wait_for_pipeline_async
+from taskq.client.pipeline.sender import Pipelined
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
 from taskq.client.views import CancelStatus, TaskStatus
@@ -38,7 +40,8 @@ async def on_client_loop(
     it on the caller's. `timeout`: the deadline of the call, if it is not the client's."""
     try:
         stall = call_stall_timeout(client.core.channel.timeout, timeout)
-    except (TypeError, ValueError):
+        await wait_for_pipeline_async(client.core.channel)
+    except BaseException:
         coroutine.close()
         raise
     return await loop_thread().run_async(coroutine, stall)
@@ -52,12 +55,12 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
     def __init__(
         self,
         client: Client,
-        task_id: bytes,
+        task_id: bytes | Pipelined,
         decode: Decode | None,
         app: App | None = None,
         joined: bool = False,
     ) -> None:
-        self._client, self._id, self._joined = client, task_id, joined
+        self._client, self._task, self._joined = client, task_id, joined
         self._app = app  # kept: an app that nothing refers to closes its client
         self._decode = decode
 
@@ -82,6 +85,8 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
 
     async def _result(self, timeout: Duration | None) -> Result:
         stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
+        if isinstance(self._task, Pipelined):
+            await self._task.wait_async()
         read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), stall)
         return read()
 
@@ -89,7 +94,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         return self._result(None).__await__()
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _AppHandle) and self._id == other._id
+        return isinstance(other, _AppHandle) and self._identity()[0] == other._identity()[0]
 
     __hash__ = BaseHandle.__hash__
 

@@ -62,6 +62,7 @@ CHAPTERS = {
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
+    "Pipelines": ["Pipeline", "PipelineFailed", "FailedSubmit"],
     "Search and actions": ["FoundTask", "TaskCount", "Actions", "ActionResult"],
     "Schedules": ["Schedules", "Schedule", "ScheduleStatus", "ScheduledRun"],
     "Maps": ["Maps", "Map", "Pair", "MapView"],

@@ -22,8 +22,9 @@ from taskq.app.handle import AsyncHandle, Handle, Result
 from taskq.app.keys import Keys
 from taskq.app.options import CallOptions
 from taskq.app.tags import tags_of_call
-from taskq.client.blocking_methods import run_for
 from taskq.client.keywords import takes
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import TaskSpec
 from taskq.functions.codec import Codec
 from taskq.functions.function import is_raw
@@ -143,7 +144,7 @@ class Submission(Generic[P, Result]):
 
     def _hook_loop(self) -> asyncio.AbstractEventLoop:
         """The loop for async hooks. Raises ConnectionFailed if it has stalled."""
-        run_for(self._app.client.core, asyncio.sleep(0))
+        loop_thread().run(asyncio.sleep(0), StallTimeout(self._app.client.core.channel.timeout))
         return client_loop()
 
     def _send(self, pending: PendingSubmit) -> Handle:

@@ -33,6 +33,7 @@ from taskq.client.operations.actions import Actions, purge_queue, stop_worker
 from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import streamed, waited
 from taskq.client.operations.task_names import task_names
+from taskq.client.pipeline.block import Pipeline, current_pipeline, wait_for_pipeline
 from taskq.client.request import request
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
@@ -121,6 +122,7 @@ class Client:
 
     def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
+        wait_for_pipeline(self.core.channel)
         link = self.core.channel.end()
         if link is None:
             return
@@ -156,7 +158,10 @@ class Client:
 
     def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
         channel = self.core.channel
-        seconds = channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        given = None if timeout is None else seconds_of(timeout, "timeout")
+        if (pipeline := current_pipeline(channel)) is not None:
+            return TaskHandle(self, pipeline._put(command, given, bool(retry_full)))
+        seconds = channel.timeout if given is None else given
         if type(command) is NewTask and current_run.get(None) is not None:
             submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
             return _handle(self, loop_thread().run(submitting, StallTimeout(seconds)))
@@ -168,9 +173,22 @@ class Client:
                 raise with_upgrade_hint(error) from None
         return TaskHandle(self, *task_in(reply))
 
+    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
+        """`with client.pipeline():` makes this thread's submits in the block return at once. They
+        are sent in batches, in order, and all are on disk when the block ends. If any has failed,
+        it raises PipelineFailed.
+
+        `timeout` is the deadline of each batch. With `retry_full`, submits wait for room until no
+        task has found any for that long.
+        """
+        seconds = self.core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        return Pipeline(self.core, seconds, retry_full=bool(retry_full))
+
     @documented_as(AsyncClient.result)
     def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
-        channel, task, began = self.core.channel, task_id_bytes(task_id), time.monotonic()
+        channel, task = self.core.channel, task_id_bytes(task_id)
+        wait_for_pipeline(channel)
+        began = time.monotonic()
         stall = result_stall_timeout(channel.timeout, timeout)
         if timeout is None or seconds_of(timeout, "timeout"):
             view = channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)

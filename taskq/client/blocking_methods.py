@@ -7,6 +7,8 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from taskq.client.network.channel import Channel
+from taskq.client.pipeline.block import wait_for_pipeline
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout, call_stall_timeout
 
@@ -31,7 +33,9 @@ def blocking(
     @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Reply:
         waiting = (kwargs["wait"],) if "wait" in kwargs else ()
-        allowed = stall(_client_timeout(self.core), timeout_of(args, kwargs), *waiting)
+        channel = _channel_of(self.core)
+        allowed = stall(channel.timeout, timeout_of(args, kwargs), *waiting)
+        wait_for_pipeline(channel)
         return loop_thread().run(method(self.core, *args, **kwargs), allowed)
 
     return waits
@@ -49,12 +53,19 @@ def documented_as(twin: Callable[..., Any]) -> Callable[[Method], Method]:
 
 def run_for(core: Any, coroutine: Coroutine[Any, Any, Reply]) -> Reply:
     """Runs a coroutine of `core` that takes no `timeout`, and waits."""
-    return loop_thread().run(coroutine, StallTimeout(_client_timeout(core)))
+    channel = _channel_of(core)
+    try:
+        wait_for_pipeline(channel)
+    except BaseException:
+        coroutine.close()
+        raise
+    return loop_thread().run(coroutine, StallTimeout(channel.timeout))
 
 
-def _client_timeout(core: Any) -> float:
-    """The default deadline of an `AsyncClient`, or of the one that `core` sends through."""
-    return float(getattr(core, "_client", core).channel.timeout)
+def _channel_of(core: Any) -> Channel:
+    """That of an `AsyncClient`, or of the one that `core` sends through."""
+    channel: Channel = getattr(core, "_client", core).channel
+    return channel
 
 
 def _timeout_reader(method: Callable[..., Any]) -> Callable[[Any, Any], Any]:
@@ -98,7 +109,9 @@ def iterating(
     @functools.wraps(method)
     def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Reply]:
         source = method(self.core, *args, **kwargs)
-        allowed = call_stall_timeout(_client_timeout(self.core), timeout_of(args, kwargs))
+        channel = _channel_of(self.core)
+        allowed = call_stall_timeout(channel.timeout, timeout_of(args, kwargs))
+        wait_for_pipeline(channel)
         while piece := loop_thread().run(_piece(source), allowed):
             yield from piece
 

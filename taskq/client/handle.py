@@ -12,6 +12,7 @@ from taskq.client.views import CancelStatus, TaskStatus
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient  # noqa: F401  # named in a base class
     from taskq.client.blocking import Client  # noqa: F401
+    from taskq.client.pipeline.sender import Pipelined
 
 
 AnyClient = TypeVar("AnyClient")
@@ -20,31 +21,42 @@ AnyClient = TypeVar("AnyClient")
 class BaseHandle(Generic[AnyClient]):
     """What the handles of clients and of apps share: a task's id, and a client to ask about it."""
 
-    __slots__ = ("_client", "_id", "_joined")
+    __slots__ = ("_client", "_joined", "_task")
 
-    def __init__(self, client: AnyClient, task_id: bytes, joined: bool = False) -> None:
+    def __init__(self, client: AnyClient, task_id: bytes | Pipelined, joined: bool = False) -> None:
         self._client = client
-        self._id = task_id
+        self._task = task_id
         self._joined = joined
+
+    @property
+    def _id(self) -> bytes:
+        """The id, for a request. Waits for a submit in a pipeline, and raises its error."""
+        return self._task if isinstance(self._task, bytes) else self._task.task()[0]
+
+    def _identity(self) -> tuple[bytes, bool]:
+        task = self._task
+        return (task, self._joined) if isinstance(task, bytes) else task.identity()
 
     @property
     def joined(self) -> bool:
         """Whether the submit made no task, because this earlier one has the same unique key."""
-        return self._joined
+        return self._identity()[1]
 
     @property
     def id(self) -> UUID:
         """The task's id. `app.handle(id)` and `client.task(id)` give a handle in any process."""
-        return UUID(bytes=self._id)
+        return UUID(bytes=self._identity()[0])
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, type(self)) and self._id == other._id
+        return isinstance(other, type(self)) and self._identity()[0] == other._identity()[0]
 
     def __hash__(self) -> int:
-        return hash(self._id)
+        return hash(self._identity()[0])
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id}>"
+        task = self._task
+        is_open = not isinstance(task, bytes) and task.may_join and task.answer is None
+        return f"<{type(self).__name__} {'of an unanswered submit' if is_open else self.id}>"
 
 
 class AsyncTaskHandle(BaseHandle["AsyncClient"]):

@@ -80,6 +80,20 @@ def sending(commands: list[Any], client_id: str) -> Sent:
     return GuardedSend(commands, lambda: RecordedSend(commands, client_id))
 
 
+def traced(command: Value) -> Value:
+    """A submit that is sent later: its headers get the context of the caller's span now."""
+    if is_configured():
+        from opentelemetry import trace
+
+        from taskq.telemetry.guard import harmless
+        from taskq.telemetry.spans import headers_of
+        from taskq.telemetry.trace_context import carrying
+
+        with harmless():
+            command = carrying(command, headers_of(trace.get_current_span()))
+    return command
+
+
 def receiving(queues: Sequence[str], client_id: str) -> Told:
     """Tasks are claimed. The outcome is the list of them."""
     if not is_configured():

@@ -112,9 +112,16 @@ class LoopThread:
     def _watch(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout, on_end: Callable[[], None]
     ) -> Watch[Reply]:
+        return Watch(self._loop_for_call(), coroutine, stall, on_end)
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        """Calls it on the loop. Without a thread that happens during the next call."""
+        self._loop_for_call().call_soon_threadsafe(callback)
+
+    def _loop_for_call(self) -> asyncio.AbstractEventLoop:
         if not self._has_thread.locked() and not _uwsgi_will_fork():
             self._start()
-        return Watch(self._made_loop(), coroutine, stall, on_end)
+        return self._made_loop()
 
     def _start(self) -> None:
         if self._has_thread.acquire(blocking=False):

@@ -19,7 +19,7 @@ COMMAND = re.search(r"^\$ taskq worker (.*)$", PAGE, re.MULTILINE)
 @pytest.mark.slow
 def test_the_page_runs(shop: Shop) -> None:
     module, *programs = SNIPPETS
-    assert len(programs) == 4
+    assert len(programs) == 5
     (shop.folder / "shop.py").write_text(module)
     assert COMMAND is not None
     target, *options = COMMAND[1].split()
@@ -43,5 +43,5 @@ def test_the_page_runs(shop: Shop) -> None:
     assert outputs[1] == [
         "shop.send_mail: argument lines[0]['sent'] is a set, which json cannot carry"
     ]
-    assert outputs[2] == ["1000 0 8"]
-    assert outputs[3] == ["fetched https://example.org", "1", "42"]
+    assert outputs[2:4] == [["8"], ["1000 0 8"]]
+    assert outputs[4] == ["fetched https://example.org", "1", "42"]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import taskq
 from tests.integration.app.conftest import Shop, until
 from tests.integration.serving import whole_cluster
 
@@ -36,3 +37,17 @@ def test_tasks_survive_a_killed_leader(tmp_path: Path, executor: str) -> None:
             assert Counter(path.read_text().split()) == {str(n): 1 for n in range(COUNT)}
         finally:
             shop.close()
+
+
+@pytest.mark.slow
+def test_a_pipeline_keeps_its_order_through_a_killed_leader(tmp_path: Path) -> None:
+    with whole_cluster(tmp_path) as cluster, taskq.Client(cluster.url) as client:
+        leader = asyncio.run(cluster.leader())
+        with client.pipeline():
+            handles = [client.submit("q") for _ in range(1_500)]
+            cluster.kill(leader)
+            handles += [client.submit("q") for _ in range(500)]
+        session, claimed = client.worker(concurrency=2_000), []
+        while tasks := session.claim(["q"], 10):
+            claimed += [task.task_id for task in tasks]
+        assert claimed == [handle.id.bytes for handle in handles]

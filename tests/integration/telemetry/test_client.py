@@ -44,3 +44,18 @@ def test_a_batch_is_one_span() -> None:
     context = span.get_span_context()
     assert context is not None
     assert f"{context.span_id:016x}" in task.headers["traceparent"]
+
+
+def test_each_task_of_a_pipeline_continues_the_trace_of_its_submit() -> None:
+    requests = []
+    with Broker() as broker, recording() as recorded:
+        client = broker.client()
+        with client.pipeline():
+            for _ in range(3):
+                with PROVIDER.get_tracer("test").start_as_current_span("request") as request:
+                    requests.append(request.get_span_context())
+                    client.submit("a")
+        tasks = client.worker().claim(["a"], 3)
+    for task, context in zip(tasks, requests, strict=True):
+        assert f"{context.span_id:016x}" in task.headers["traceparent"]
+    assert sum(len(span.links) for span in recorded.spans("send a")) == 3

@@ -166,6 +166,13 @@ def test_a_task_waits_for_all_commits():
         assert exists(tasks.break_the_connection.enqueue())
 
 
+def test_a_pipeline_takes_the_submits_of_a_commit():
+    with backend.client.pipeline(), transaction.atomic():
+        results = [unserved.enqueue() for _ in range(20)]
+        assert not exists(results[0])
+    assert all(map(exists, results))
+
+
 def test_in_a_test_case_the_callbacks_of_one_database_submit():
     class Case(TestCase):
         databases = frozenset({"default", "other"})

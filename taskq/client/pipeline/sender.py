@@ -1,0 +1,263 @@
+"""Sends the submits of a pipeline in the background, on the clients' event loop.
+
+One batch is under way at a time, because the cluster keeps no order between requests. What is
+submitted meanwhile goes into the next one. The caller's thread only appends to `_waiting`; all else
+happens on the loop, so the two share no lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import Callable
+from contextvars import copy_context
+from copy import copy
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from uuid import UUID
+
+from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
+from taskq.client.features.terms import with_upgrade_hint
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.runtime.watch import StallTimeout
+from taskq.errors import ConnectionFailed, OutcomeUnknown, QueueFull, TaskqError, Unavailable
+from taskq.limits import BATCH_COUNT_MAX, MIB
+from taskq.messages.flow import NewTask, Submit
+from taskq.telemetry.points import sending
+
+if TYPE_CHECKING:
+    from taskq.client.asynchronous import AsyncClient
+
+# A submit blocks while so many others, or so many bytes, wait to be sent.
+WAITING_COUNT_MAX = 10_000
+WAITING_SIZE_MAX = 16 * MIB
+# Each failure is kept until the end of the block. After so many, nothing more is sent.
+FAILURE_COUNT_MAX = 10_000
+
+# After these nothing more is sent either: each further batch would wait for its whole time-out.
+_OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
+
+
+class FailedSubmit(NamedTuple):
+    """A submit of a pipeline that failed, or whose outcome is unknown."""
+
+    position: Annotated[int, "which submit of the block it was, from 0"]
+    id: Annotated[UUID, "the id that it had; submit again with this `task_id`"]
+    queue: Annotated[str, "the task's queue"]
+    name: Annotated[str, "the task's name"]
+    error: Annotated[TaskqError, "what a submit outside of a pipeline would have raised"]
+
+
+class Pipelined:
+    """One submit. `answer`: its task's id and whether that is an earlier task, or the error."""
+
+    __slots__ = ("answer", "command", "how", "id", "may_join", "position", "sender", "size")
+
+    def __init__(self, sender: Sender, command: Submit, seconds: float, retry_full: bool) -> None:
+        assert command.id is not None
+        terms = command.terms if type(command) is NewTask else {}
+        self.sender = sender
+        self.command: Any = command  # until it is answered
+        self.id = command.id
+        self.may_join = "unique" in terms
+        # Submits share a batch only if this is equal. A node refuses a whole request for a URL that
+        # may not be notified.
+        self.how = seconds, retry_full, terms.get("notify")
+        self.position = sender.count
+        self.size = len(command.payload) + sum(map(len, command.headers.values()))
+        self.answer: tuple[bytes, bool] | TaskqError | None = None
+
+    def _is_answered(self) -> bool:
+        return self.answer is not None
+
+    async def wait_async(self) -> None:
+        """Waits for the answer, on any event loop."""
+        await self.sender.wait_async(self._is_answered)
+
+    def task(self) -> tuple[bytes, bool]:
+        """Waits for the answer, and returns it. Raises the error of a submit that failed."""
+        self.sender.wait(self._is_answered)
+        if isinstance(self.answer, tuple):
+            return self.answer
+        if self.answer is None:
+            raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
+        raise copy(self.answer)
+
+    def identity(self) -> tuple[bytes, bool]:
+        """As `task`, but it waits only for a submit with a unique key. One that has failed keeps
+        the id that it was sent with."""
+        if self.may_join:
+            self.sender.wait(self._is_answered)
+            if not isinstance(self.answer, TaskqError):
+                return self.task()
+        return self.id, False
+
+
+class Sender:
+    """See the module. It sends in the context in which it was made."""
+
+    def __init__(self, core: AsyncClient) -> None:
+        self.count = 0
+        self.failures: list[FailedSubmit] = []
+        self.stop_reason = ""  # why nothing more is sent
+        self.pid = os.getpid()
+        self._core = core
+        self._stall = StallTimeout(core.channel.timeout, is_deadline=False)
+        self._context = copy_context()
+        self._waiting: deque[Pipelined] = deque()
+        self._batch: list[Pipelined] = []
+        self._put_size = self._taken_size = 0
+        self._is_awake = False  # the loop will look at `_waiting` by itself
+        self._task: asyncio.Task[None] | None = None
+        self._changed = asyncio.Event()
+
+    # --- for callers ------------------------------------------------------------------------------
+
+    def put(self, command: Submit, seconds: float, retry_full: bool) -> Pipelined:
+        """Takes a submit. Blocks while too many wait."""
+        if not self._has_room():
+            self.wait(self._has_room)
+        one = Pipelined(self, command, seconds, retry_full)
+        self.count += 1
+        self._put_size += one.size
+        self._waiting.append(one)
+        if not self._is_awake:
+            self._is_awake = True
+            loop_thread().call_soon(self._start)
+        return one
+
+    def _has_room(self) -> bool:
+        size = self._put_size - self._taken_size
+        count = len(self._waiting)
+        return not count or (count < WAITING_COUNT_MAX and size < WAITING_SIZE_MAX)
+
+    def is_done(self) -> bool:
+        """Whether every submit has its answer."""
+        return not self._waiting and self._task is None
+
+    def wait(self, done: Callable[[], bool]) -> None:
+        """Blocks until `done()`. Returns at once in a forked child, where nothing is sent."""
+        if not done() and self.pid == os.getpid():
+            loop_thread().run(self._until(done), self._stall)
+
+    async def wait_async(self, done: Callable[[], bool]) -> None:
+        """The same for a caller on an event loop."""
+        if not done() and self.pid == os.getpid():
+            await loop_thread().run_async(self._until(done), self._stall)
+
+    def abandon(self, grace_seconds: float) -> None:
+        """Goes on sending for at most so long. Then the submits that are left fail."""
+        try:
+            loop_thread().run(self._abandon(grace_seconds), StallTimeout(grace_seconds))
+        except (ConnectionFailed, OutcomeUnknown):
+            pass  # the loop has stalled
+        finally:
+            self.stop_reason = self.stop_reason or "the pipeline was interrupted"
+
+    # --- on the loop ------------------------------------------------------------------------------
+
+    async def _until(self, done: Callable[[], bool]) -> None:
+        self._start()  # `put` may have been interrupted before it could ask for that
+        while not done():
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def _abandon(self, grace_seconds: float) -> None:
+        try:
+            async with asyncio.timeout(grace_seconds):
+                await self._until(self.is_done)
+        except TimeoutError:
+            self.stop_reason = self.stop_reason or "the pipeline was interrupted"
+            if self._task is not None:
+                self._task.cancel()
+            await self._until(self.is_done)
+
+    def _start(self) -> None:
+        if self._task is None and self._waiting:
+            loop = asyncio.get_running_loop()
+            self._task = loop.create_task(self._send_all(), context=self._context)
+            self._task.add_done_callback(self._ended)
+
+    async def _send_all(self) -> None:
+        while self._waiting and not self.stop_reason:
+            self._take_batch()
+            self._changed.set()
+            await self._send_batch()
+            if len(self.failures) >= FAILURE_COUNT_MAX:
+                self.stop_reason = f"{len(self.failures)} earlier submits have failed"
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        if task.cancelled() or error is not None:
+            self.stop_reason = self.stop_reason or f"sending failed: {error!r}"
+            unknown = OutcomeUnknown(f"it may have been submitted: {self.stop_reason}")
+            for one in self._batch:
+                if one.answer is None:
+                    self._settle(one, unknown)
+        if self.stop_reason:
+            unsent = ConnectionFailed(f"not sent: {self.stop_reason}")
+            while self._waiting:
+                self._settle(self._waiting.popleft(), unsent)
+        self._batch, self._task, self._is_awake = [], None, False
+        self._start()
+        self._changed.set()
+
+    def _take_batch(self) -> None:
+        """The next submits that fit into one frame."""
+        batch = self._batch = [self._waiting.popleft()]
+        while self._waiting and self._waiting[0].how == batch[0].how:
+            if len(batch) == BATCH_COUNT_MAX:
+                break
+            batch.append(self._waiting.popleft())
+        count = len(in_frames([one.command for one in batch])[0])
+        self._waiting.extendleft(reversed(batch[count:]))
+        del batch[count:]
+        self._taken_size += sum(one.size for one in batch)
+
+    async def _send_batch(self) -> None:
+        """With `retry_full`, the time-out begins again whenever a task has found room."""
+        now = asyncio.get_running_loop().time
+        seconds, retry_full, _ = self._batch[0].how
+        # A refusal is unknown if the answer to an earlier attempt was lost.
+        passing = (QueueFull, OutcomeUnknown) if retry_full else ()
+        rest: dict[Pipelined, Any] = dict.fromkeys(self._batch)  # with the last refusal
+        deadline = now() + seconds
+        while True:
+            answers = await self._request([one.command for one in rest], seconds)
+            for (one, before), answer in zip(list(rest.items()), answers, strict=True):
+                is_doubted = isinstance(before, OutcomeUnknown) and isinstance(answer, TaskqError)
+                rest[one] = before if is_doubted else answer
+                if not isinstance(answer, passing):
+                    self._settle(one, rest.pop(one))
+                    deadline = now() + seconds
+            if not rest or self.stop_reason:
+                break
+            pause = max(RETRY_SECONDS, *(getattr(one, "retry_after", 0.0) for one in answers))
+            if now() + pause >= deadline:
+                break
+            self._changed.set()
+            await asyncio.sleep(pause)
+        for one, refusal in rest.items():
+            self._settle(one, refusal)
+            self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
+
+    async def _request(self, commands: list[Any], seconds: float) -> list[Any]:
+        send = self._core._send_submits
+        with sending(commands, self._core.channel.name) as sent:
+            try:
+                return sent(await submit_all(sent.commands, send, seconds, retry_full=False))
+            except ConnectionFailed as error:  # the client is closed
+                return sent([error] * len(commands))
+
+    def _settle(self, one: Pipelined, answer: Any) -> None:
+        command, one.command = one.command, None
+        if not isinstance(answer, TaskqError):
+            one.answer = answer[0], one.may_join and answer[1]
+            return
+        one.answer = error = with_upgrade_hint(answer)
+        task_id = UUID(bytes=one.id)
+        self.failures.append(
+            FailedSubmit(one.position, task_id, command.queue, command.name, error)
+        )
+        if isinstance(error, _OUTAGES) and not self.stop_reason:
+            self.stop_reason = f"an earlier submit has failed: {error}"
