@@ -30,6 +30,14 @@ broker:
   # Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL.
   # Allowed: a size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
   #queue_bytes_threshold: 1GiB
+  # Maximum number of workflows that are suspended or about to go on. They do not count as
+  # waiting tasks. Further submits of workflows are refused with QUEUE_FULL. Allowed: an
+  # integer from 1 to 1000000000.
+  #suspended_max: 2000000
+  # Maximum total size of the steps and arguments of workflows that have begun and not
+  # ended. Further submits of workflows are refused with QUEUE_FULL. Allowed: a size from
+  # 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  #steps_max_bytes: 2GiB
   # Default lease duration, used if neither the queue nor the claim sets one. Allowed: a
   # number from 1 to 86400 (seconds).
   #worker_lease_timeout_secs: 30

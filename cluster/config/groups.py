@@ -120,6 +120,20 @@ class Broker(Group):
         64 * KIB,
         1024 * TIB,
     )
+    suspended_max: Whole = count(
+        2_000_000,
+        "Maximum number of workflows that are suspended or about to go on. They do not count as"
+        " waiting tasks. Further submits of workflows are refused with QUEUE_FULL.",
+        1,
+        1_000_000_000,
+    )
+    steps_max_bytes: Size = size(
+        2 * GIB,
+        "Maximum total size of the steps and arguments of workflows that have begun and not ended."
+        " Further submits of workflows are refused with QUEUE_FULL.",
+        64 * KIB,
+        1024 * TIB,
+    )
     worker_lease_timeout_secs: Number = span(
         30,
         "Default lease duration, used if neither the queue nor the claim sets one.",

@@ -64,6 +64,7 @@ class Replica:
         self._space = space
         space.owed = self._owed_bytes
         self._settings = settings
+        self._configured_level = 0  # the feature level at which they were last proposed
         self._group = group
         self.shared_secrets = None if group is None else group.trust.secrets
         self._environment = environment or Environment()
@@ -224,6 +225,8 @@ class Replica:
     def _look(self, watch: LeaderWatch, now: float) -> None:
         watch.look(self._leader, now)
         self.level.look(now)
+        if self.is_leader() and self.machine.level > self._configured_level:
+            self._configure(lambda: None)  # a feature level may bring settings
         self._keeper.look(now)
 
     def _start_failed(self, error: BaseException) -> bool:
@@ -236,12 +239,20 @@ class Replica:
         core = self._core
         noop_index = core.raft.noop_index if leads and core is not None else 0
         self.level.leads(noop_index, asyncio.get_running_loop().time())
-        if leads and core is not None and core.applier.machine.settings != self._settings:
+        if leads and core is not None:
             # The node is ready after that: the first Hello must not tell the earlier limits.
-            self.propose(Configure(self._settings.as_map()), Configured(self._is_ready), None)
+            self._configure(self._is_ready)
         elif leads:
             self._is_ready()
         self._leadership.tell(leads)
+
+    def _configure(self, done: Callable[[], None]) -> None:
+        """Puts this leader's settings in force."""
+        self._configured_level = self.machine.level
+        if self.machine.settings == self._settings:
+            done()
+        else:
+            self.propose(Configure(self._settings.as_map()), Configured(done), None)
 
     def _is_ready(self) -> None:
         if self._ready is not None and not self._ready.done():

@@ -51,6 +51,8 @@ DEFAULTS = {
     "broker.max_connections": 1000,
     "broker.queue_depth_threshold": 100_000,
     "broker.queue_bytes_threshold": 2**30,
+    "broker.suspended_max": 2_000_000,
+    "broker.steps_max_bytes": 2**31,
     "broker.worker_lease_timeout_secs": 30,
     "broker.max_batch_claim": 10,
     "broker.max_lease_expiries": 5,

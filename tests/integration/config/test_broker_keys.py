@@ -14,6 +14,7 @@ from taskq import QueueFull, RequestRefused
 from taskq.commands import ClaimTask, Ping
 from taskq.errors import ErrorCode, Refusal
 from taskq.limits import KIB, LEASE_MS_MIN
+from taskq.messages.steps import Wait
 from taskq.results import TaskState
 from tests.integration.config.live_node import Link, hello, running, until
 from tests.integration.config.tested_keys import acts
@@ -135,6 +136,18 @@ async def test_a_byte_too_many_is_refused(tmp_path: Path) -> None:
         await node.client.submit("q", bytes(60 * KIB))
         with pytest.raises(QueueFull):
             await node.client.submit("q", bytes(60 * KIB))
+
+
+@acts("broker.suspended_max", "broker.steps_max_bytes")
+@pytest.mark.parametrize(("key", "value"), [("suspended_max", 1), ("steps_max_bytes", "64KiB")])
+async def test_a_workflow_too_many_is_refused(tmp_path: Path, key: str, value: object) -> None:
+    async with running(tmp_path, {f"broker.{key}": value}) as node:
+        await node.client.submit("q", bytes(64 * KIB), name="flow")
+        (run,) = await node.worker().claim(["q"])
+        await node.client.call(Wait(run.task_id, run.token, 0, 1))
+        with pytest.raises(QueueFull, match=key):
+            await node.client.submit("q", name="flow")
+        await node.client.submit("q", name="plain")
 
 
 @acts("broker.worker_lease_timeout_secs")

@@ -50,7 +50,7 @@ class World:
 
     def __init__(self, count, make_id, level):
         self._make_id, self._level, self._chance = make_id, level, random.Random(1)
-        self._count = count
+        self._count = max(count // 4, 20)  # of the steps of a workflow, and of sleepers
         self._number = self._index = self._elapsed = self._claims = 0
         self.disk = CountingDisk()
         self.things = {}
@@ -162,7 +162,7 @@ class World:
         return claimed[:2]
 
     def workflow(self, *, children=False):
-        """Id and token of a running task with as many steps as the state has of everything."""
+        """Id and token of a running task with many steps."""
         self.finish_chores()
         run = self.lease(self.new_name())
         names = [f"part/{number}" for number in range(self._count)]
@@ -241,7 +241,7 @@ class World:
         self.do(*[maps.SetKey("big", one, b"1", DAY, None, True) for one in names["key"]])
         self.do(*[maps.SetKey(one, "k", b"1", DAY) for one in names["map"]])
         if self._level >= steps.LEVEL:
-            self._submit("sleeping", [self.task("sleeping") for _ in range(count)])
+            self._submit("sleeping", [self.task("sleeping") for _ in range(self._count)])
             while tasks := self.do(self.claim("sleeping", 500))[0].tasks:
                 self.do(*[steps.Wait(*one[:2], 0, 1, timers=[["nap", DAY]]) for one in tasks])
         # What a limited key sees comes after all that it does not.

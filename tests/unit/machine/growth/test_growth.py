@@ -189,7 +189,7 @@ ROWS = {
     "SkipTokens": lambda w: c.SkipTokens(1),
     "RaiseLevel": lambda w: c.RaiseLevel(w.machine.level),
 }
-# The same for workflows. The task of a row has as many steps as the state has of everything.
+# The same for workflows. In the large state, the task of a row has 25 times as many steps.
 STEP_ROWS = {
     "ReadSteps": lambda w: steps.ReadSteps(w.suspended(children=True), limit=5),
     "LoadSteps": lambda w: steps.LoadSteps(*w.workflow()),
