@@ -243,6 +243,9 @@ class Attempt(NamedTuple):
     error: Annotated[Words, "error message; at most 64 KiB are kept"]
 
 
+Suspended = Annotated[Flag, "true: it is a scheduled workflow that waits for a result"]
+
+
 class TaskView(NamedTuple):
     """All that is known of a task. A time is 0 if the moment has not come."""
 
@@ -268,6 +271,7 @@ class TaskView(NamedTuple):
     has_result: Annotated[Flag, "true: a result is kept"]
     result: Annotated[MaybeData, "result of the task; nil: it has none, or it was not requested"]
     attempts: Annotated[list[Attempt], ListOf(Record(Attempt), 100), "the last runs, oldest first"]
+    suspended: Suspended = False
 
 
 class WaitCode(StrEnum):

@@ -8,6 +8,7 @@ from typing import Any
 
 from taskq.client.identifier import new_task_id
 from taskq.fields import Id, core_of, kinds_of, record_in
+from taskq.messages.steps import Signal
 
 
 @cache
@@ -17,8 +18,15 @@ def id_field_of(shape: Any) -> str | None:
     return next((name for name, kind in kinds if isinstance(kind, Id) and kind.repeatable), None)
 
 
+def is_repeatable(shape: Any) -> bool:
+    """Whether the cluster can recognise a repeat of such a command: by an id, or a signal's key."""
+    return shape is Signal or id_field_of(shape) is not None
+
+
 def with_ids(command: Any) -> Any:
     """The command with an id; a batch of tasks with one for each."""
+    if type(command) is Signal:
+        return command if command.key else command._replace(key=new_task_id().hex())
     if (batch := _batch_field_of(command.__class__)) is not None:
         return command._replace(**{batch: [with_ids(one) for one in getattr(command, batch)]})
     name = id_field_of(command.__class__)

@@ -42,6 +42,7 @@ class TaskStatus:
     - `terms`: its unique key, lane, limits and so on, as texts. Empty in listings.
     - `parent`: the workflow whose child it is. None in listings.
     - `has_steps`: it has steps or signals (`Client.steps`). False in listings.
+    - `suspended`: it is a workflow that waits for a result. Its state is SCHEDULED.
     """
 
     id: UUID
@@ -72,6 +73,7 @@ class TaskStatus:
     terms: Mapping[str, str] = field(default_factory=dict)
     parent: UUID | None = None
     has_steps: bool = False
+    suspended: bool = False
 
     @property
     def args(self) -> str | None:

@@ -20,6 +20,7 @@ from taskq.results import (
     QueueName,
     Short,
     State,
+    Suspended,
     TaskId,
     TaskName,
     WallMs,
@@ -95,6 +96,7 @@ class TaskRow(NamedTuple):
     reason: Annotated[Words, "why a task is retrying, dead, cancelled or expired; else empty"]
     payload: Annotated[MaybeData, "its beginning; nil: not requested, hidden, or not kept"]
     payload_hidden: Annotated[Flag, "true: it has the header `taskq-hide-args`"]
+    suspended: Suspended = False
 
 
 class SearchPage(NamedTuple):

@@ -168,6 +168,8 @@ class Step(NamedTuple):
         int | None, Maybe(STATE), "in ReadSteps, the child's state now; nil: it is not kept"
     ] = None
     child_has_steps: Annotated[Flag, "in ReadSteps, true: the child has steps itself"] = False
+    child_suspended: Annotated[Flag, "in ReadSteps, true: the child is suspended"] = False
+    content_type: Annotated[Words, "in ReadSteps, the encoding of `value`; empty: JSON"] = ""
 
 
 class StepPage(NamedTuple):
@@ -189,6 +191,8 @@ class StepPage(NamedTuple):
     hidden: Annotated[Flag, "true: values are left out, because of `taskq-hide-args`"]
     wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
     origin: Origin = 0
+    waited_for: Annotated[Words, "in LoadSteps of the first run after a wait, its note"] = ""
+    waited_wall_ms: Annotated[WallMs, "when that wait began; 0: there was none"] = 0
 
 
 class Signalled(NamedTuple):
@@ -256,8 +260,10 @@ class Signal(NamedTuple):
 
     task_id: TaskId
     name: Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
-    key: Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
-    value: Annotated[Data, "at most 1 MiB"] = b""
+    key: Annotated[
+        str, Text(NAME_SIZE_MAX), "tells a repeat from a further signal; REST and gRPC can make one"
+    ] = ""
+    value: Annotated[Data, "JSON of at most 1 MiB; empty: null"] = b""
 
 
 @route("GET /v1/tasks/{task_id}/steps", "List the steps of a workflow")

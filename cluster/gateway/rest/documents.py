@@ -14,6 +14,7 @@ from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest import terms
 from cluster.gateway.rest.contents import content_text, read_content, read_payload
 from cluster.gateway.rest.fields import Field, fields_of
+from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.client.forms import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
@@ -28,7 +29,9 @@ from taskq.fields import (
     kinds_of,
     record_in,
 )
+from taskq.functions.codec import CONTENT_TYPE_HEADER
 from taskq.messages.flow import PutLimit
+from taskq.messages.steps import Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
@@ -66,9 +69,7 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[byte
     for name, kind in _special(reply.__class__):
         value = document.pop(name)
         if isinstance(kind, Content):
-            task = reply.tasks[0] if type(reply) is TaskDetails else reply
-            headers = getattr(task, "headers", {})
-            shown, text = yield from content_text(name, value, headers, as_bytes=as_bytes)
+            shown, text = yield from content_text(name, value, _headers(reply), as_bytes=as_bytes)
             document[shown] = msgspec.Raw(text)
         elif isinstance(kind, Record):
             document[name] = []
@@ -82,6 +83,16 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[byte
     if type(reply) is ClaimedTask:
         document["claim"] = f"{document['task_id']}.{reply.token}"
     return msgspec.json.encode(document | more)
+
+
+def _headers(reply: Any) -> Mapping[str, str]:
+    """The headers that say how the contents of a reply are encoded."""
+    if type(reply) is Step:
+        # The beginning of a value may be another value.
+        is_cut = len(reply.value or b"") < reply.size
+        content_type = CONTENT_TYPE_BYTES if is_cut else reply.content_type
+        return {CONTENT_TYPE_HEADER: content_type} if content_type else {}
+    return getattr(reply.tasks[0] if type(reply) is TaskDetails else reply, "headers", {})
 
 
 def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from cluster.gateway.broker import GATEWAY, Broker
 from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.ids import id_field_of, with_ids
+from cluster.gateway.ids import id_field_of, is_repeatable, with_ids
 from cluster.gateway.rest.json_text import is_short
 from taskq.client.forms import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
@@ -25,6 +25,7 @@ from taskq.errors import ErrorCode, NotFound
 from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
 from taskq.limits import KIB
 from taskq.messages.flow import NewTask
+from taskq.messages.steps import Signal
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 
 KEY_SIZE_MAX = 255
@@ -54,13 +55,14 @@ def id_of_key(place: str, key: str) -> bytes:
 
 def repeatable(request: Request, place: str, command: Any) -> Any:
     """The command with its id, if it has such a field: from the header, or a new one."""
-    name = id_field_of(command.__class__)
-    key = None if name is None else key_of(request)
-    if name is None or key is None:
+    key = key_of(request) if is_repeatable(command.__class__) else None
+    if key is None:
         return with_ids(command)
-    if getattr(command, name) is not None:
+    name = id_field_of(command.__class__) or "key"
+    if getattr(command, name):
         raise ValueError(f"{name_in(REST, type(command), name)}: {KEY_AND_ID}")
-    return command._replace(**{name: id_of_key(place, key)})
+    made = id_of_key(place, key)
+    return command._replace(**{name: made.hex() if type(command) is Signal else made})
 
 
 def with_key(task: NewTask, key: str) -> Steps[NewTask]:

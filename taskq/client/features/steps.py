@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 from uuid import UUID, uuid4
 
 from taskq.client.blocking_methods import blocking
 from taskq.client.calls.moment import Duration, datetime_of
 from taskq.client.forms import PYTHON, converted
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
+from taskq.client.operations.steps import explained
 from taskq.client.submission import as_bytes
+from taskq.errors import InvalidRequest
 from taskq.limits import KIB
 from taskq.messages.steps import (
     VALUE_SIZE_MAX,
@@ -21,6 +25,7 @@ from taskq.messages.steps import (
     Signal,
     Step,
     StepKind,
+    StepPage,
 )
 from taskq.results import TaskState
 
@@ -44,6 +49,7 @@ class StepStatus:
     - `due_at`: when an open timer ends.
     - `dropped`: it has killed the task, and runs again after a redrive.
     - `child_state`: the child's state now; None if the child is no longer kept.
+    - `content_type`: the encoding of `value`; empty for JSON.
     """
 
     name: str
@@ -63,6 +69,8 @@ class StepStatus:
     dropped: bool
     child_state: TaskState | None
     child_has_steps: bool
+    child_suspended: bool
+    content_type: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,11 +96,48 @@ class TaskSteps:
     time: datetime | None
 
 
+async def read_pages(
+    ask: Callable[[ReadSteps], Awaitable[StepPage]], first: ReadSteps, limit: int | None = None
+) -> TaskSteps:
+    """Asks the question `first`, and then for the following pages."""
+    found: dict[tuple[bool, str], Step] = {}
+    after, seen = 0, None
+    while True:
+        count = first.limit if limit is None else min(first.limit, limit - len(found))
+        page = await ask(first._replace(after=after, limit=count))
+        if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
+            found, after, seen = {}, 0, None
+            continue
+        found.update(((step.kind in _NAMED_APART, step.name), step) for step in page.steps)
+        if page.after is None or len(found) == limit:
+            break
+        after, seen = page.after, (page.origin, page.generation)
+    in_order = sorted(found.values(), key=lambda step: step.made)
+    return TaskSteps(
+        id=UUID(bytes=first.task_id),
+        state=TaskState(page.state),
+        parent=None if page.parent is None else UUID(bytes=page.parent),
+        steps=tuple(StepStatus(**converted(step, PYTHON)) for step in in_order),
+        count=page.count,
+        size=page.size,
+        complete=page.after is None or len(found) >= page.count,
+        hidden=page.hidden,
+        generation=page.generation,
+        time=datetime_of(page.wall_ms),
+    )
+
+
 class AsyncSteps:
     """`Steps` for asyncio code."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
+
+    async def _send(self, command: Any, timeout: Duration | None) -> Any:
+        try:
+            return await self._client.send(command, timeout)
+        except InvalidRequest as error:
+            raise explained(error) from None
 
     async def read(
         self,
@@ -107,31 +152,7 @@ class AsyncSteps:
         if limit is not None and limit < 1:
             raise ValueError(f"limit: must be at least 1, not {limit}")
         first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, VALUE_SIZE_MAX))
-        found: dict[tuple[bool, str], Step] = {}
-        after, seen = 0, None
-        while True:
-            count = first.limit if limit is None else min(first.limit, limit - len(found))
-            page = await self._client.send(first._replace(after=after, limit=count), timeout)
-            if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
-                found, after, seen = {}, 0, None
-                continue
-            found.update(((step.kind in _NAMED_APART, step.name), step) for step in page.steps)
-            if page.after is None or len(found) == limit:
-                break
-            after, seen = page.after, (page.origin, page.generation)
-        in_order = sorted(found.values(), key=lambda step: step.made)
-        return TaskSteps(
-            id=UUID(bytes=first.task_id),
-            state=TaskState(page.state),
-            parent=None if page.parent is None else UUID(bytes=page.parent),
-            steps=tuple(StepStatus(**converted(step, PYTHON)) for step in in_order),
-            count=page.count,
-            size=page.size,
-            complete=page.after is None or len(found) >= page.count,
-            hidden=page.hidden,
-            generation=page.generation,
-            time=datetime_of(page.wall_ms),
-        )
+        return await read_pages(partial(self._send, timeout=timeout), first, limit)
 
     async def signal(
         self,
@@ -150,12 +171,12 @@ class AsyncSteps:
         """
         key = uuid4().hex if key is None else key
         command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
-        return not (await self._client.send(command, timeout)).known
+        return not (await self._send(command, timeout)).known
 
     async def holder(self, queue: str, unique: str, *, timeout: Duration | None = None) -> UUID:
         """The id of the unfinished task that has a unique key. Raises NotFound. Signal that id, so
         that a repeat cannot reach the key's next task."""
-        return UUID(bytes=(await self._client.send(FindKey(queue, unique), timeout)).task_id)
+        return UUID(bytes=(await self._send(FindKey(queue, unique), timeout)).task_id)
 
     async def redrive(
         self, task_id: TaskIdLike, *, from_step: str = "", timeout: Duration | None = None
@@ -167,7 +188,7 @@ class AsyncSteps:
         with `keep_args`.
         """
         command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
-        await self._client.send(command, timeout)
+        await self._send(command, timeout)
 
 
 class Steps:

@@ -86,6 +86,7 @@ class FoundTask:
     reason: str
     payload: bytes | None
     payload_hidden: bool
+    suspended: bool = False
 
     @property
     def args(self) -> str | None:

@@ -113,17 +113,17 @@ def _call(owner: Any, request: Request) -> Any:
     try:
         return getattr(owner, "_client", owner).call(*request)
     except InvalidRequest as error:
-        raise _explained(error) from None
+        raise explained(error) from None
 
 
 async def _call_async(owner: Any, request: Request) -> Any:
     try:
         return await getattr(owner, "_client", owner).call(*request)
     except InvalidRequest as error:
-        raise _explained(error) from None
+        raise explained(error) from None
 
 
-def _explained(error: InvalidRequest) -> InvalidRequest:
+def explained(error: InvalidRequest) -> InvalidRequest:
     """A node of an older version names only the number of a message that it does not know."""
     if error.code != ErrorCode.UNKNOWN_MESSAGE or "taskq cluster upgrade" in str(error):
         return error

@@ -46,6 +46,7 @@ from taskq.machine.store.task import (
     DID_COMPLETE,
     ENDED_STATES,
     LEASED,
+    SUSPENDED,
     Task,
     no_task,
 )
@@ -121,9 +122,6 @@ def shown_payload(state: State, task: Task) -> bytes | None:
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:
     due = due_wall_ms(state, task)
-    is_stopping = task.cancel_requested and task.state == LEASED
-    if task.steps & CANCEL_STORED:
-        is_stopping = task.state < COMPLETED
     # In the order of `TaskView`: with keywords a read costs a third more.
     return TaskView(
         task.id,
@@ -143,12 +141,20 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         task.expiries,
         task.worker.hex(),
         task.token,
-        is_stopping,
+        is_stopping(task),
         task.reason,
         task.result_size >= 0,
         result,
         _attempts(state, task),
+        bool(task.steps & SUSPENDED),
     )
+
+
+def is_stopping(task: Task) -> bool:
+    """Whether a task that has not ended was asked to stop."""
+    if task.steps & CANCEL_STORED:
+        return task.state < COMPLETED
+    return task.cancel_requested and task.state == LEASED
 
 
 def ended_attempts(state: State, task: Task) -> list[Attempt]:

@@ -23,6 +23,8 @@ from taskq.results import Cause, WaitCode
 LOAD_COUNT = LIST_LIMIT_MAX
 # A page ends with the step that exceeds this.
 _PAGE_SIZE: Final = 2 * MIB
+# The values of these kinds are encoded as their task's payload is. Those of all others are JSON.
+_OF_FUNCTIONS: Final = ("step", "child")
 
 
 def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPage | Refusal:
@@ -35,7 +37,10 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
         return no_task(task.id)
     head = _head_of(state, task)
     is_same = (question.origin, question.generation) == (head.origin, head.generation)
-    return _page(state, task, head, question.after if is_same else 0, LOAD_COUNT)
+    page = _page(state, task, head, question.after if is_same else 0, LOAD_COUNT)
+    if head.note and task.attempt == head.waited_attempt + 1:
+        return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
+    return page
 
 
 def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPage | Refusal:
@@ -50,13 +55,24 @@ def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPa
         value = None if hidden or step.value is None else step.value[: question.value_size_max]
         child = None if step.child_id is None else state.tasks.load(step.child_id)
         if child is None or child.parent != task.id or not covers(limit, child.queue):
-            shown.append(step._replace(value=value))
+            # Of a child that is gone, the encoding is taken to be its parent's.
+            encoding = _content_type(task) if step.kind.endswith(_OF_FUNCTIONS) else ""
+            shown.append(step._replace(value=value, content_type=encoding))
         else:
-            has_steps = bool(child.steps & BEGUN)
             shown.append(
-                step._replace(value=value, child_state=child.state, child_has_steps=has_steps)
+                step._replace(
+                    value=value,
+                    child_state=child.state,
+                    child_has_steps=bool(child.steps & BEGUN),
+                    child_suspended=bool(child.steps & SUSPENDED),
+                    content_type=_content_type(child),
+                )
             )
     return page._replace(steps=shown, hidden=hidden)
+
+
+def _content_type(task: Task) -> str:
+    return task.headers.get("content-type", "")
 
 
 def _head_of(state: State, task: Task) -> Head:

@@ -111,6 +111,9 @@ class Head:
     drop_from: int = 0
     read_signals: list[int] | None = None  # not None: the drop is that of a restart
     change_id: bytes | None = None  # of the last `RedriveFrom`
+    # For traces: when the last wait began, or 0 if it was over at once; and `attempt` then.
+    waited_wall: int = 0
+    waited_attempt: int = 0
 
     def encode(self) -> bytes:
         """The record."""

@@ -117,6 +117,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     head = _store(state, task, wanted)
     end_run(state, task, lease)
     head.wanted_ended, head.wanted_told = command.ended, command.told
+    head.waited_wall = 0
     if command.cancelled:
         task.attempt += 1  # this run has ended the task
         record_attempt(state, task, "cancelled", "")
@@ -127,7 +128,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
         return_to_place(state, task)
     else:
         memory = state.memory(Workflows)
-        head.note = command.note
+        head.note, head.waited_wall, head.waited_attempt = command.note, state.wall, task.attempt
         head.until = memory.position_at(name_key(task.id, command.until)) if command.until else 0
         state.step_counts.suspensions += 1
         suspend(state, task, command.pause_ms)

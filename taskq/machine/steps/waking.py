@@ -73,6 +73,8 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
     """Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
     if SEPARATOR in command.name:
         return refuse(ErrorCode.INVALID_REQUEST, f'name: must not contain "{SEPARATOR}"')
+    if not command.key:
+        return refuse(ErrorCode.INVALID_REQUEST, "key: is required")
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)

@@ -34,6 +34,7 @@ SHARED = {
     "has_result": True,
     "started_at": "2026-01-01T12:00:00.250Z",
     "ended_at": None,
+    "suspended": False,
 }
 SHARED_RUN = {"number": 1, "worker": "ab", "outcome": "failed", "error": RUN.error}
 
@@ -61,6 +62,8 @@ def test_on_the_command_line() -> None:
         "args": None,
         "args_hidden": False,
         "tags": (),
+        "parent": None,
+        "has_steps": False,
     }
 
 

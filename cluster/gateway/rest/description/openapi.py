@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from cluster.gateway.http.problem import PROBLEM_TYPE
-from cluster.gateway.ids import id_field_of
+from cluster.gateway.ids import is_repeatable
 from cluster.gateway.rest.dead_letters import PLACE_SIZE
 from cluster.gateway.rest.description.schemas import (
     about_of,
@@ -156,7 +156,7 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         about = "`base64`: payloads and results as bytes, whatever they hold"
         schema: Schema = {"type": "string", "enum": ["base64"]}
         parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
-    if id_field_of(route.command):
+    if is_repeatable(route.command):
         about = "A repeated request with the same key is carried out only once"
         schema = {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}
         header = {"name": "Idempotency-Key", "in": "header", "schema": schema}

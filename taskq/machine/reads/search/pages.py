@@ -9,8 +9,9 @@ from taskq.limits import HIDE_ARGS_HEADER, MIB
 from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import due_wall_ms
+from taskq.machine.reads.queries import is_stopping
 from taskq.machine.reads.search.walk import Walk, tags_of
-from taskq.machine.store.task import LEASED, Task
+from taskq.machine.store.task import SUSPENDED, Task
 from taskq.messages.search import (
     CountPage,
     CountTasks,
@@ -100,8 +101,9 @@ def _row(state: State, walk: Walk, task: Task, payload_size_max: int) -> TaskRow
         task.retries,
         task.max_retries,
         task.worker.hex(),
-        task.cancel_requested and task.state == LEASED,
+        is_stopping(task),
         walk.reason_of(task),
         payload and payload[:payload_size_max],
         HIDE_ARGS_HEADER in task.headers,
+        bool(task.steps & SUSPENDED),
     )

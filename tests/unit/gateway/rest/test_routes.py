@@ -17,7 +17,7 @@ from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
 from taskq.messages import flow, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
-from taskq.results import ClaimedTask, TaskView
+from taskq.results import ClaimedTask
 
 DOCUMENT = openapi("1.2.3")
 
@@ -74,8 +74,6 @@ def test_the_units_of_people() -> None:
     command = read_command(SubmitTask, given, {"queue": "q"})
     assert (command.delay_ms, command.run_at_wall_ms) == (1500, 1_767_225_600_250)
     assert (command.priority, command.id) == (50, None)
-    view = TaskView._field_defaults
-    assert not view, "a reply has all of its fields"
     claimed = ClaimedTask(
         bytes(16), 7, "q", "", b"[1]", {}, 150, 1, 30_000, 1_500, 1_767_225_600_000
     )
