@@ -71,6 +71,10 @@ from taskq.functions.target import WorkerError
 from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.worker import Worker
+from taskq.workflows.children import first, first_async, gather, gather_async
+from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
+from taskq.workflows.signals import Signal
+from taskq.workflows.steps import now, restart, sleep, sleep_async, step, step_async, uuid
 
 __all__ = [
     "ActionResult",
@@ -90,6 +94,7 @@ __all__ = [
     "AsyncWorkerSession",
     "BlockStatus",
     "Blocks",
+    "CancelRequested",
     "CancelStatus",
     "ClaimedTask",
     "Client",
@@ -129,10 +134,13 @@ __all__ = [
     "ScheduleStatus",
     "ScheduledRun",
     "Schedules",
+    "Signal",
     "SoftTimeout",
     "StaleToken",
     "Stats",
+    "StepFailed",
     "Submission",
+    "Suspended",
     "Task",
     "TaskAttempt",
     "TaskCancelled",
@@ -156,5 +164,16 @@ __all__ = [
     "WorkerSession",
     "WorkerStatus",
     "current_task",
+    "first",
+    "first_async",
+    "gather",
+    "gather_async",
+    "now",
     "raw",
+    "restart",
+    "sleep",
+    "sleep_async",
+    "step",
+    "step_async",
+    "uuid",
 ]

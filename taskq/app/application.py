@@ -31,6 +31,7 @@ from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
 from taskq.app.options import BatchOptions, DecoratorOptions, decorator_options, run_rules
 from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
+from taskq.app.workflow import Workflow
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration
@@ -40,7 +41,7 @@ from taskq.client.features.limits import Limits
 from taskq.client.features.schedules import Schedules
 from taskq.client.handle import BaseHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import documents, takes
+from taskq.client.keywords import documents, takes, unexpected
 from taskq.client.pipeline.block import Pipeline
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
@@ -58,10 +59,13 @@ from taskq.functions.rules import Rules
 from taskq.functions.target import WorkerError
 from taskq.limits import TASK_NAME_SIZE_MAX
 from taskq.messages.schedules import Declared, DeclareRelease
+from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
 from taskq.primitives.exact import exact
 from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
 from taskq.worker.worker import Worker
+from taskq.workflows.apps import APPS
+from taskq.workflows.blocking import refuse_in_workflow
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -128,6 +132,7 @@ class App:
         # The module that makes the app: pool processes of a worker find it there.
         self.home: str | None = sys._getframe(1).f_globals.get("__name__")
         self._periodic = Periodic(name, version, self.home)
+        APPS[self] = None
 
     def __repr__(self) -> str:
         return f"<App of {len(self._tasks)} tasks>"
@@ -223,7 +228,32 @@ class App:
         Defining a function again, as a notebook does, replaces its task. Raises ValueError or
         TypeError, naming the task and the argument, also if another function has the name.
         """
+        return self._decorate(Task, function, options)
 
+    @overload
+    def workflow(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+    @overload
+    @takes(DecoratorOptions)
+    def workflow(self, /) -> MakesTask: ...
+
+    @documents(DecoratorOptions)
+    def workflow(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
+        """Makes a function a [workflow](workflows.md): a task that may make steps and children,
+        sleep, and wait for signals. It takes the options of `task`, except for `batch`.
+
+        Each step has the task's retries, and `timeout` limits one run, not the waits between runs.
+        """
+        for name in options.keys() & {"batch", "batch_wait"}:
+            raise unexpected("App.workflow", name)
+        return self._decorate(Workflow, function, options)
+
+    def _decorate(
+        self,
+        kind: type[Task[..., Any]],
+        function: Callable[..., Any] | None,
+        options: Mapping[str, Any],
+    ) -> Any:
         def make(function: Callable[..., Any]) -> Task[..., Any]:
             name = exact(options.get("name")) or _name_of(function)
             try:
@@ -235,12 +265,13 @@ class App:
             except (TypeError, ValueError) as error:
                 title = name if isinstance(name, str) else _name_of(function)
                 raise type(error)(f"{title}: {error}") from None
-            return self._register(function, name, codec, settings, rules, is_raw=given["raw"])
+            return self._register(kind, function, name, codec, settings, rules, is_raw=given["raw"])
 
         return make if function is None else make(function)
 
     def _register(
         self,
+        kind: type[Task[..., Any]],
         function: Callable[..., Any],
         name: str,
         codec: Codec,
@@ -255,8 +286,9 @@ class App:
             raise TypeError(
                 f"{name}: a generator would never run; return a list in place of `yield`"
             )
-        if len(name.encode()) > TASK_NAME_SIZE_MAX:
-            raise ValueError(f"name: must have at most {TASK_NAME_SIZE_MAX} bytes, not {name!r}")
+        size_max = TASK_NAME_SIZE_MAX if kind is Task else WORKFLOW_NAME_SIZE_MAX
+        if len(name.encode()) > size_max:
+            raise ValueError(f"name: must have at most {size_max} bytes, not {name!r}")
         known = self._tasks.get(name)
         if known is not None and _place_of(known.function) != _place_of(function):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
@@ -267,7 +299,7 @@ class App:
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
             raise TypeError(f"{name}: with batch, the function must take one argument, the list")
         rules = rules._replace(types=types)
-        made = Task(self, name, raw(function) if is_raw else function, codec, settings, rules)
+        made = kind(self, name, raw(function) if is_raw else function, codec, settings, rules)
         self._tasks[name] = made
         return made
 
@@ -336,6 +368,7 @@ class App:
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with app.pipeline():` makes the submits of the app's tasks in the block return at once.
         All are on disk when the block ends; see `Client.pipeline`."""
+        refuse_in_workflow("pipeline")
         return self.client.pipeline(timeout=timeout, retry_full=retry_full)
 
     def submit_many(
@@ -348,6 +381,7 @@ class App:
         """Submits many tasks, made by `Task.spec`, in few frames; for each, in order, its handle or
         what went wrong. `timeout` (default: the app's) is for all of them together; `retry_full`
         waits for room within it instead of giving QueueFull for those that found none."""
+        refuse_in_workflow("submit_many")
         client = self.client
         outcomes = client.submit_many(specs, timeout=timeout, retry_full=retry_full)
         return self._handles(Handle, client, outcomes)
@@ -360,6 +394,7 @@ class App:
         retry_full: bool = False,
     ) -> list[AsyncHandle | TaskqError]:
         """`submit_many` for asyncio code."""
+        refuse_in_workflow("submit_many_async")
         client = self.client
         submitting = client.core.submit_many(list(specs), timeout=timeout, retry_full=retry_full)
         return self._handles(AsyncHandle, client, await on_client_loop(client, submitting, timeout))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from inspect import Parameter
 from typing import Any
 
@@ -11,6 +12,7 @@ from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types, is_plain
 from taskq.typed.untyped import UNTYPED
+from taskq.workflows.values import Form, form_of_task
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
@@ -165,6 +167,11 @@ class Arguments:
                 f"{option}: the function has no argument {name!r} (it has {known}); a fixed value "
                 f"goes into .options({option}=...)"
             )
+
+    @cached_property
+    def form(self) -> Form:
+        """How a workflow reads the result."""
+        return Form(None) if self.raw else form_of_task(self.codec, self._types)
 
     def result(self, data: bytes) -> Any:
         """What the function has returned."""

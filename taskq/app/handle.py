@@ -14,18 +14,12 @@ from taskq.client.pipeline.block import wait_for_pipeline_async
 from taskq.client.pipeline.sender import Pipelined
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
+from taskq.client.submission import Result
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 
 if TYPE_CHECKING:
-    import typing_extensions
-
     from taskq.app.application import App
-
-    # With a default, so that `Handle` alone is a whole annotation.
-    Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # noqa: PLC0105
-else:
-    Result = TypeVar("Result", covariant=True)  # noqa: PLC0105
 
 Reply = TypeVar("Reply")
 

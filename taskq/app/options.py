@@ -60,6 +60,10 @@ class CallOptions(AppOptions, SubmitOptions):
     """
 
     queue: str = option("The queue of the task. By default that of the app.", default="")
+    step: str | None = option(
+        "In a workflow, the name of the step that a submit makes; by default that of the task.",
+        default=None,
+    )
 
 
 @keywords

@@ -60,6 +60,11 @@ a task with any of these options, except for `delay`, `run_at` and `task_id`. Th
 CHAPTERS = {
     "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle"],
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
+    "Workflows": [
+        *("step", "step_async", "now", "uuid", "sleep", "sleep_async", "Signal"),
+        *("gather", "gather_async", "first", "first_async", "restart"),
+        *("StepFailed", "CancelRequested", "Suspended"),
+    ],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
     "Pipelines": ["Pipeline", "PipelineFailed", "FailedSubmit"],
@@ -102,6 +107,7 @@ INSIDE = {
     "Worker.run_given_back",
     "Worker.room_made",
     "Worker.extend",
+    "Worker.ask",
     "AsyncClient.send",
     "AsyncClient.pages",
     "TaskSpec.command",
@@ -151,7 +157,8 @@ def _entry(name: str) -> str:
     thing = getattr(taskq, name)
     parts = [f"### {name}\n"]
     if not isinstance(thing, type):
-        parts.append(_code(_signature(name, thing)))
+        begin = "async " if inspect.iscoroutinefunction(thing) else ""
+        parts.append(_code(begin + _signature(name, thing)))
         parts.append(_prose(thing, name))
     elif issubclass(thing, Enum):
         parts.append(_prose(thing, name))
@@ -227,7 +234,8 @@ def _returned(member: Any) -> str:
 
 def _is_made_by_callers(thing: type) -> bool:
     """Whether a program calls the class; all others come out of the library."""
-    return thing in (taskq.App, taskq.Client, taskq.AsyncClient, taskq.Worker, taskq.TaskSpec)
+    clients = taskq.App, taskq.Client, taskq.AsyncClient
+    return thing in (*clients, taskq.Worker, taskq.TaskSpec, taskq.Signal)
 
 
 def _member(title: str, key: str, member: Any) -> str:

@@ -17,20 +17,23 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
 from taskq.app.arguments import Arguments
+from taskq.app.child import AsyncChildHandle, ChildHandle, ChildSubmit, outside_workflow
 from taskq.app.given_options import UNCHANGED, GivenOptions
-from taskq.app.handle import AsyncHandle, Handle, Result
+from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.keys import Keys
 from taskq.app.options import CallOptions
 from taskq.app.tags import tags_of_call
 from taskq.client.keywords import takes
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import Result, TaskSpec
 from taskq.functions.codec import Codec
+from taskq.functions.context import current_workflow
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop
 from taskq.functions.rules import Rules
+from taskq.workflows.conductor import conductor_of
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -52,20 +55,34 @@ class Submission(Generic[P, Result]):
     if not TYPE_CHECKING:  # the type of the result may be left out
         __class_getitem__ = classmethod(GenericAlias)
 
-    def __init__(self, app: App, name: str, arguments: Arguments, settings: GivenOptions) -> None:
+    def __init__(
+        self,
+        app: App,
+        name: str,
+        arguments: Arguments,
+        settings: GivenOptions,
+        step: str | None = None,
+    ) -> None:
         self._app = app
         self._name = name
         self._arguments = arguments
         self._settings = settings
+        self._step = step
 
     def __repr__(self) -> str:
         return f"<Submission of {self._name}>"
 
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Submission[P, Result]:
-        settings = self._settings.changed(options, self._name)
-        settings.check(self._name, self._arguments)
-        return Submission(self._app, self._name, self._arguments, settings)
+        step, settings = options.pop("step", UNCHANGED), self._settings
+        if step is UNCHANGED:
+            step = self._step
+        elif not (step is None or isinstance(step, str)):
+            raise TypeError(f"{self._name}: step: must be a string, not {type(step).__name__}")
+        if options:  # a workflow names its children again in each run, so that must be quick
+            settings = settings.changed(options, self._name)
+            settings.check(self._name, self._arguments)
+        return Submission(self._app, self._name, self._arguments, settings, step)
 
     @overload
     def submit(
@@ -76,13 +93,20 @@ class Submission(Generic[P, Result]):
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[Result]: ...
 
     def submit(self, /, *args: Any, **kwargs: Any) -> Handle:
-        """Submits the task; returns once the cluster has it on disk.
+        """Submits the task; returns once the cluster has it on disk. In the code of a
+        [workflow](workflows.md) it makes a child.
 
         Raises TypeError, naming the argument, for what the function does not take or the codec
         cannot carry, and what `Client.submit` raises.
         """
-        pending = PendingSubmit(self, args, kwargs)
-        handle: Handle = around(self._app.hooks.around_submit, pending, self._send, self._hook_loop)
+        handle: Handle
+        hooks = self._app.hooks.around_submit
+        if (run := current_workflow.get(None)) is None:
+            handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
+        elif (handle := (child := ChildSubmit(run, self, ChildHandle)).handle) is None:
+            with outside_workflow(run):
+                send = functools.partial(self._send_child, child)
+                handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
         return handle
 
     @overload
@@ -96,11 +120,30 @@ class Submission(Generic[P, Result]):
     async def submit_async(self, /, *args: Any, **kwargs: Any) -> AsyncHandle:
         """`submit` for asyncio code."""
         hooks, pending = self._app.hooks.around_submit, PendingSubmit(self, args, kwargs)
-        handle: AsyncHandle = await around_async(hooks, pending, self._send_async)
+        handle: AsyncHandle
+        if (run := current_workflow.get(None)) is None:
+            handle = await around_async(hooks, pending, self._send_async)
+            return handle
+        await conductor_of("submit_async").check()
+        if (handle := (child := ChildSubmit(run, self, AsyncChildHandle)).handle) is None:
+
+            async def send(changed: PendingSubmit) -> Any:
+                return self._send_child(child, changed)
+
+            with outside_workflow(run):
+                handle = await around_async(hooks, pending, send)
         return handle
 
-    def spec(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
-        """The task as `App.submit_many` takes it. Raises TypeError as `submit` does."""
+    @overload
+    def spec(
+        self: Submission[P, Coroutine[Any, Any, Awaited]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> TaskSpec[Awaited]: ...
+
+    @overload
+    def spec(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec[Result]: ...
+
+    def spec(self, /, *args: Any, **kwargs: Any) -> TaskSpec:
+        """The task as `App.submit_many` and `gather` take it. Raises TypeError as `submit` does."""
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         return spec
@@ -149,6 +192,9 @@ class Submission(Generic[P, Result]):
 
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)
+
+    def _send_child(self, child: ChildSubmit, pending: PendingSubmit) -> Any:
+        return child.send(self, self._spec(pending))
 
     async def _send_async(self, pending: PendingSubmit) -> AsyncHandle:
         return await self._app.submit_spec_async(self._spec(pending), self._arguments)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from taskq.client.calls.moment import Duration
 from taskq.client.features.terms import with_terms
@@ -17,6 +18,14 @@ from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.primitives.exact import all_exact
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Submitted
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # With a default, so that `TaskSpec` or `Handle` alone is a whole annotation.
+    Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # noqa: PLC0105
+else:
+    Result = TypeVar("Result", covariant=True)  # noqa: PLC0105
 
 _row = MESSAGE_OF[SubmitTask]
 # The very objects of the defaults, which need no check. The first four fields are not options.
@@ -59,9 +68,13 @@ class SubmitArguments(SubmitOptions, _Content):
 
 
 @dataclass(slots=True, kw_only=True)
-class TaskSpec(SubmitOptions, _Content):
+class TaskSpec(SubmitOptions, _Content, Generic[Result]):
     """A task to submit with `submit_many`. Its fields are the arguments of `Client.submit`, except
-    for `timeout` and `retry_full`, which belong to the request."""
+    for `timeout` and `retry_full`, which belong to the request. `Task.spec` gives it the type of
+    the task's result."""
+
+    if not TYPE_CHECKING:  # calling the alias would set an attribute
+        __class_getitem__ = classmethod(GenericAlias)
 
     def command(self) -> Submit:
         """The command, with an id. Raises what `make_command` raises."""

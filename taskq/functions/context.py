@@ -16,13 +16,18 @@ import concurrent.futures
 import logging
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_run
 from taskq.errors import TaskqError
 from taskq.functions.rules import NoRetry
+
+if TYPE_CHECKING:
+    from taskq.workflows.host import Host
+    from taskq.workflows.run import Run
 
 _log = logging.getLogger("taskq.worker")
 
@@ -30,6 +35,24 @@ _log = logging.getLogger("taskq.worker")
 Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
 # Says that the run with this token begins (True) or ends to wait for another task.
 Waits = Callable[[int, bool], None]
+
+
+class RunningStep(NamedTuple):
+    """The step whose function runs now."""
+
+    name: str
+    generation: int
+    run: Run
+
+    @property
+    def key(self) -> str:
+        """See `TaskContext.step_key`."""
+        return str(uuid.uuid5(self.run.context.id, f"{self.generation} {self.name}"))
+
+
+# Set in the code of a workflow, but not inside its steps.
+current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
+current_step: ContextVar[RunningStep | None] = ContextVar("taskq_current_step")
 
 
 class TaskContext:
@@ -45,6 +68,7 @@ class TaskContext:
     __slots__ = (
         "_deadline_wall",
         "_extend",
+        "_host",
         "_id",
         "_waits",
         "args",
@@ -70,11 +94,13 @@ class TaskContext:
         deadline_wall: float | None = None,
         extend: Extend | None = None,
         waits: Waits | None = None,
+        host: Host | None = None,
     ) -> None:
         self._id = task_id
         self._deadline_wall = deadline_wall
         self._extend = extend
         self._waits = waits
+        self._host = host
         # Why the run should stop; empty as long as it need not.
         self.stop_reason = ""
         # Set by the worker while all its runs wait for other tasks.
@@ -95,6 +121,20 @@ class TaskContext:
     def id(self) -> uuid.UUID:
         """The task's id; the same in every attempt."""
         return uuid.UUID(bytes=self._id)
+
+    @property
+    def step_key(self) -> str:
+        """A UUID as text that is the same in every attempt of the running step, and differs from
+        that of all other steps. Hand it to another system as an idempotency key. A step that is
+        redriven gets a new one.
+
+        In a task that is no workflow it is the task's id. Raises RuntimeError in a workflow's code
+        outside of its steps.
+        """
+        if current_workflow.get(None) is not None:
+            raise RuntimeError("step_key works only inside the function of a step")
+        step = current_step.get(None)
+        return str(self.id) if step is None else step.key
 
     @property
     def deadline(self) -> datetime | None:
@@ -182,6 +222,9 @@ def _granted(lease_ms: int) -> timedelta:
 
 def current_task() -> TaskContext:
     """The task of the caller. Raises LookupError outside a worker's function."""
+    run = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
+    if run is not None and run.is_direct:
+        return cast("TaskContext", current_run.get(run.context))
     try:
         return cast("TaskContext", current_run.get())
     except LookupError:

@@ -24,7 +24,9 @@ from types import TracebackType
 from taskq.limits import ERROR_SIZE_MAX
 
 # Frames of these folders say nothing about the user's function.
-_OURS = tuple(str(Path(__file__).parents[1] / name) for name in ("functions", "worker"))
+_OURS = tuple(
+    str(Path(__file__).parents[1] / name) for name in ("functions", "worker", "workflows")
+)
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
 _TRACEBACK = "Traceback (most recent call last):"
 _MARK = b"\n[...]\n"

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -66,6 +66,8 @@ class Ended(NamedTuple):
     limit: str = ""
     # The time until the retry, in place of the backoff.
     retry_ms: int | None = None
+    # The code and the fields of the command that ends the run of a workflow which goes on.
+    report: Sequence[Any] | None = None
 
 
 def raw(function: Function) -> Function:

@@ -106,6 +106,8 @@ class Rules(NamedTuple):
     metered_in: str = ""
     types: Types = Types(None)
     hooks: ProcessHooks = ProcessHooks(Hooks())
+    # The `Definition` of a workflow; None for other tasks.
+    workflow: Any = None
 
     def retries(self, error: BaseException) -> bool:
         """Whether a run that ended with this exception may be tried again."""

@@ -8,12 +8,14 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Self
 
+from taskq.app.application import App
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.calls.moment import Duration, datetime_of, duration_ms, wall_ms
 from taskq.machine.live.state import CancelWanted
 from taskq.testing.engine import Engine
 from taskq.testing.port import LoopbackPort
+from taskq.testing.runner import Runner
 from taskq.testing.session import MemorySession
 from taskq.testing.transport import BrokerEnd, MemoryAsyncClient, MemoryClient
 
@@ -41,6 +43,7 @@ class Broker:
         self._engine = Engine(start_ms, settings or {}, self._cancel)
         self._sessions: dict[MemorySession, None] = {}
         self._clients: list[Client] = []
+        self._runners: dict[App, Runner] = {}
         self._port: LoopbackPort | None = None
         self._closed = False
 
@@ -52,6 +55,8 @@ class Broker:
 
     def close(self) -> None:
         """Closes the blocking clients and all connections. A second close does nothing."""
+        while self._runners:
+            self._runners.popitem()[1].close()
         self._closed = True
         clients, self._clients = self._clients, []
         for client in clients:
@@ -114,6 +119,17 @@ class Broker:
         ms = duration_ms(duration, "duration")
         with self._lock:
             self._engine.advance(ms)
+
+    def run(self, app: App, *, replay: bool = False) -> int:
+        """Runs the app's tasks until none is ready, one at a time, and returns the number of runs.
+        Time stands still, so sleeps, delays and retries wait for `advance`.
+
+        With `replay`, a workflow starts again from the top after each step. That shows code which
+        works only in its first run. The app must use this broker: see `url`.
+        """
+        if app not in self._runners:
+            self._runners[app] = Runner(self, app)
+        return self._runners[app].run(replay=replay)
 
     def check(self) -> None:
         """Asserts that no task is missing: submitted = sum over all states + removed."""

@@ -14,6 +14,8 @@ from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
 from taskq.limits import LIMITS_HEADER
 from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.messages.steps import Restart, Wait
+from taskq.registry import MESSAGES
 from taskq.results import ClaimedTask, TaskState
 from taskq.telemetry import points as telemetry
 from taskq.terms import limit_names
@@ -23,6 +25,10 @@ _log = logging.getLogger("taskq.worker")
 
 def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
     """What the cluster is told of a run that took `secs`."""
+    if ended.report is not None:
+        code, fields = ended.report
+        report: Report = MESSAGES[code].shape(*fields)
+        return report
     if ended.again_ms is not None:
         return _postponed(task, ended, ended.again_ms)
     telemetry.run_ended(task, ended, secs)
@@ -63,6 +69,12 @@ def answered(
             _log.error("Task %s failed permanently after %.3f s: %s", *about)
         else:
             _log.warning("Task %s failed after %.3f s and will be retried: %s", *about)
+    elif isinstance(report, Restart):
+        _log.info("Task %s starts anew.", _title(holding.task))
+    elif isinstance(report, Wait) and report.cancelled:
+        _log.warning("Task %s was cancelled.", _title(holding.task))
+    elif isinstance(report, Wait) and _log.isEnabledFor(logging.INFO):
+        _log.info("Task %s waits for %s.", _title(holding.task), report.note)
     return None
 
 
@@ -77,6 +89,11 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
     if isinstance(report, RetryAfter):
         _log.warning("Task %s: the delay of its retry was refused: %s", title, error)
         return TaskResult(task_id, token, ok=False, error=report.error)
+    if isinstance(report, Wait | Restart):
+        if isinstance(error, StaleToken | NotFound):
+            return None  # a repeat finds the task in its next run
+        text = f"The steps of the workflow were refused: {error}"
+        return TaskResult(task_id, token, ok=False, error=text, retry=False)
     if report.ok and not isinstance(error, StaleToken | NotFound | PermissionDenied):
         # Too large, most likely. Left alone, the lease would expire and the same happen again.
         _log.warning("Task %s: its result was refused: %s", title, error)

@@ -28,18 +28,19 @@ from typing import Any
 from uuid import UUID
 
 from taskq.client import AsyncClient
+from taskq.client.leases.contact import FAILURES
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.held import Phase
 from taskq.client.leases.holder import Holder
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, WorkerLink
 from taskq.commands import Nack, Ping
-from taskq.errors import ErrorCode, StaleToken, TaskqError
+from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.results import ClaimedTask
-from taskq.worker import signals
+from taskq.worker import signals, step_requests
 from taskq.worker.declaration import declare
 from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
@@ -53,6 +54,7 @@ from taskq.worker.logs.off_loop import OffLoop, replay
 from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.unknown import unknown_release
+from taskq.workflows.host import Done
 
 _log = logging.getLogger("taskq.worker")
 
@@ -289,10 +291,13 @@ class Worker:
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
         now = self._now()
-        for task in tasks:
-            if self._workload.find(task.name) is None:
-                self._keeper.report(unknown_release(task, self._workload.names))
+        cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
+        for claimed in tasks:
+            if (task := self._workload.accept(claimed, cluster_id)) is None:
+                self._keeper.report(unknown_release(claimed, self._workload.names))
                 continue
+            if task is not claimed:
+                self._keeper.held[task.token].task = task
             if self._metering.must_start(task, now) and not self._executor.claimable():
                 self.run_given_back(task.token)
                 continue
@@ -326,7 +331,19 @@ class Worker:
             _log.warning(
                 "The lease of task %s was lost; stopping its run.", UUID(bytes=task.task_id)
             )
+        elif self._workload.is_workflow(task.name):
+            self._keeper.spawn(self._stop_if_forced(task))
+            return
         self._executor.stop(task.token)
+
+    async def _stop_if_forced(self, task: ClaimedTask) -> None:
+        """A workflow hears of a cancel through its steps. Only a forced one ends its lease."""
+        try:
+            await self._link.extend(task, None)
+        except (StaleToken, NotFound):
+            self._executor.stop(task.token)
+        except FAILURES:
+            pass  # the next heartbeat tells
 
     # --- what the executor says -------------------------------------------------------------------
 
@@ -372,9 +389,12 @@ class Worker:
         """See `Runs`."""
         holding = self._keeper.held.get(token)
         if holding is None or holding.phase is not Phase.OPEN or self._is_killing:
-            text = "the lease is lost: the task may have another owner"
-            raise StaleToken(ErrorCode.STALE_TOKEN.value, text)
+            raise step_requests.lease_lost()
         return await self._link.extend(holding.task, lease_ms)
+
+    def ask(self, command: Any, done: Done) -> None:
+        """See `Runs`."""
+        step_requests.ask(self._link, self._keeper.held, command, done)
 
     # --- the end ----------------------------------------------------------------------------------
 

@@ -56,6 +56,7 @@ CLOSED = {
 WORKER_USERS = (
     *("taskq/worker/", "taskq/__init__.py", "taskq/app/", "taskq/cli/"),
     *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
+    "taskq/testing/runner.py",
 )
 # Code that runs a task's function is used by the worker and the app, and knows neither.
 FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")

@@ -6,13 +6,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from taskq.client.leases.held import Holding
-from taskq.commands import Nack, TaskResult
+from taskq.client.leases.link import Release
+from taskq.commands import TaskResult
 from taskq.errors import TaskqError
-from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.messages.flow import RetryAfter
 from taskq.results import ClaimedTask, TaskState
 
 # What ends a lease: an outcome, or a release.
-Report = TaskResult | RetryAfter | Nack | PauseRun
+Report = TaskResult | RetryAfter | Release
 Answer = TaskState | TaskqError
 
 

@@ -9,13 +9,27 @@ from typing import Any, Protocol
 from taskq.client.calls.batch import state_of, states_in
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult, TaskResults
-from taskq.errors import TaskqError
+from taskq.errors import QueueFull, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.messages.steps import Restart, Wait
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
 # Nearly as long as the cluster recognises repeats. Until then the client repeats a claim under its
 # number, and so gets the tasks of an answer that was lost with the leader.
 CLAIM_TIMEOUT_SECS = 500.0
+# How long a workflow is suspended if the cluster has no room for its children.
+FULL_PAUSE_MS = 1_000
+
+# Ends a lease without an outcome.
+Release = Nack | PauseRun | Wait | Restart
+
+
+def without_children(wait: Wait) -> Wait:
+    """What to send after QueueFull. The next run makes the children again."""
+    note = "room for its children"
+    return wait._replace(
+        ended=0, children=[], timers=[], until="", note=note, pause_ms=FULL_PAUSE_MS
+    )
 
 
 class WorkerLink(Protocol):
@@ -49,11 +63,14 @@ class WorkerLink(Protocol):
     async def retry_after(self, failure: RetryAfter) -> TaskState:
         """Reports a failure with the delay of its retry. Returns the task's state."""
 
-    async def release(self, releases: Sequence[Nack | PauseRun]) -> list[TaskState] | None:
+    async def release(self, releases: Sequence[Release]) -> list[TaskState] | None:
         """Releases tasks. Returns their states, if it knows them."""
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:
         """Extends a lease, by default by its usual length. Returns the milliseconds granted."""
+
+    def request(self, command: Any) -> asyncio.Future[Any]:
+        """Sends a request of a workflow's run. Only workers with workflows call it."""
 
     async def deregister(self) -> None:
         """Removes the worker, which releases the tasks that it still holds."""
@@ -133,8 +150,19 @@ class SessionLink:
     async def retry_after(self, failure: RetryAfter) -> TaskState:
         return state_of((await self._client.send(failure)).state)
 
-    async def release(self, releases: Sequence[Nack | PauseRun]) -> list[TaskState]:
-        return [state_of((await self._client.send(release)).state) for release in releases]
+    async def release(self, releases: Sequence[Release]) -> list[TaskState]:
+        return [await self._release(release) for release in releases]
+
+    async def _release(self, release: Release) -> TaskState:
+        try:
+            return state_of((await self._client.send(release)).state)
+        except QueueFull:
+            if not (isinstance(release, Wait) and release.children):
+                raise
+            return await self._release(without_children(release))
+
+    def request(self, command: Any) -> asyncio.Future[Any]:
+        return self._client.send(command)
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:
         reply = await self._client.send(ExtendLease(task.task_id, task.token, lease_ms))

@@ -17,8 +17,8 @@ from taskq.client.calls.batch import outcome_batches
 from taskq.client.leases.contact import FAILURES, Contact, is_temporary
 from taskq.client.leases.held import Held, Phase
 from taskq.client.leases.holder import Answer, Holder, Report
-from taskq.client.leases.link import WorkerLink
-from taskq.commands import Nack, TaskResult
+from taskq.client.leases.link import Release, WorkerLink
+from taskq.commands import TaskResult
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import PauseRun, RetryAfter
@@ -87,7 +87,7 @@ class Reports:
             answers = [error] * len(batch)
         await self._take_answers(batch, answers)
 
-    async def _send_alone(self, report: RetryAfter | Nack | PauseRun) -> None:
+    async def _send_alone(self, report: RetryAfter | Release) -> None:
         answer: Any
         try:
             if isinstance(report, RetryAfter):

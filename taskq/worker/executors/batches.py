@@ -16,6 +16,7 @@ import asyncio
 import itertools
 import math
 from dataclasses import dataclass, field
+from typing import Any
 
 from taskq.functions.function import Ended
 from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
@@ -23,6 +24,7 @@ from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Ru
 from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.functions.batch import as_one, outcomes_of
 from taskq.worker.functions.workload import Workload
+from taskq.workflows.host import Done
 
 # Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.
 HELD_MAX = LEASES_PER_WORKER_MAX // 2
@@ -202,6 +204,10 @@ class Batches:
         """See `Runs`."""
         asked = [self._runs.extend(member, lease_ms) for member in self._tokens(token)]
         return min(await asyncio.gather(*asked))
+
+    def ask(self, command: Any, done: Done) -> None:
+        """See `Runs`."""
+        self._runs.ask(command, done)
 
     def _tokens(self, token: int) -> list[int]:
         """The tasks that a run stands for."""

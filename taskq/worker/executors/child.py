@@ -14,8 +14,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib
+import itertools
 import logging
 import os
+import select
 import signal
 import sys
 import threading
@@ -34,12 +36,15 @@ from taskq.functions.function import Ended, failed
 from taskq.functions.hooks import sentry
 from taskq.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruption
 from taskq.functions.target import Target, WorkerError
+from taskq.protocol.revive import revive
+from taskq.registry import MESSAGE_OF
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
 from taskq.worker.logs.to_parent import send_records
+from taskq.workflows.host import Done, Host
 
 _log = logging.getLogger("taskq.worker")
 
@@ -51,6 +56,8 @@ _IGNORED = [
 _OURS = [*_IGNORED, INTERRUPT_SIGNAL, *([signal.SIGPIPE] if hasattr(signal, "SIGPIPE") else [])]
 # The functions of `signal` turn each answer into an Enum, which takes longer than a short run.
 _signal: Any = importlib.import_module("_signal")
+# A pipe takes so many bytes whole or not at all.
+_WHOLE_SIZE_MAX = getattr(select, "PIPE_BUF", 512)
 
 
 def main(parent_pid: int, path: list[str]) -> None:
@@ -144,10 +151,17 @@ class Parent:
     def send(self, value: list[Any]) -> None:
         """Sends one value whole."""
         packed = pipe.pack(value)
+        # A longer value may take several writes, and RunStopped must not come between them.
+        is_long = len(packed) > _WHOLE_SIZE_MAX and sys.platform != "win32"
         with self._lock:
-            left = memoryview(packed)
-            while left:
-                left = left[os.write(self._answers, left) :]
+            before = is_long and _signal.pthread_sigmask(signal.SIG_BLOCK, [INTERRUPT_SIGNAL])
+            try:
+                left = memoryview(packed)
+                while left:
+                    left = left[os.write(self._answers, left) :]
+            finally:
+                if is_long:
+                    _signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
     def receive(self) -> list[list[Any]]:
         """The next values, all that are there; empty at the end. Blocks."""
@@ -175,6 +189,9 @@ class PoolChild:
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
         self._extensions: dict[int, Future[int]] = {}
+        self._host = Host(self._ask)
+        self._numbers = itertools.count()
+        self._asked: dict[int, tuple[Any, Done]] = {}  # each with the shape of its reply
         self._shared = shared
 
     def serve(self, first: list[list[Any]]) -> None:
@@ -216,6 +233,7 @@ class PoolChild:
             deadline_wall,
             self._extend,
             self._waits,
+            self._host,
         )
         interruption = self._signals.interruption
         self._current = context
@@ -283,6 +301,8 @@ class PoolChild:
         if verb == pipe.RUN:
             self._line.append(command[1:])
             self._tickets.put(True)
+        elif verb == pipe.ANSWER:
+            self._answered(*command[1:])
         elif verb == pipe.RECALL:
             self._give_back()
         elif verb == pipe.CANCEL:
@@ -325,6 +345,17 @@ class PoolChild:
         context = self._current
         if context is not None and context.token == token:
             context.is_stuck = stuck
+
+    # --- the steps of workflows -----------------------------------------------------------------
+
+    def _ask(self, command: Any, done: Done) -> None:
+        number, message = next(self._numbers), MESSAGE_OF[type(command)]
+        self._asked[number] = message.reply, done
+        self._parent.send([pipe.ASK, number, message.code, command])
+
+    def _answered(self, number: int, reply: list[Any] | None, code: str, text: str) -> None:
+        shape, done = self._asked.pop(number)
+        done(as_exception(Refusal(code, text)) if reply is None else revive(shape, reply))
 
     # --- longer leases --------------------------------------------------------------------------
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
 from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.results import ClaimedTask
+from taskq.workflows.host import Done, Host
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
 
@@ -31,7 +32,9 @@ class Run(NamedTuple):
     # When its time is over, by the wall clock; None without a limit.
     deadline_wall: float | None
 
-    def context(self, extend: Extend | None, waits: Waits | None = None) -> TaskContext:
+    def context(
+        self, extend: Extend | None, waits: Waits | None = None, host: Host | None = None
+    ) -> TaskContext:
         """What the function may ask."""
         task = self.task
         return TaskContext(
@@ -44,6 +47,7 @@ class Run(NamedTuple):
             deadline_wall=self.deadline_wall,
             extend=extend,
             waits=waits,
+            host=host,
         )
 
 
@@ -61,6 +65,9 @@ class Runs(Protocol):
 
     async def extend(self, token: int, lease_ms: int | None) -> int:
         """Asks the cluster for a longer lease; what it granted. Raises TaskqError."""
+
+    def ask(self, command: Any, done: Done) -> None:
+        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError."""
 
 
 class Executor(Protocol):
@@ -104,3 +111,12 @@ def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
         return asyncio.run_coroutine_threadsafe(runs.extend(token, lease_ms), loop)
 
     return extend
+
+
+def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
+    """What workflows in this process reach the cluster with, from any thread."""
+
+    def send(command: Any, done: Done) -> None:
+        loop.call_soon_threadsafe(runs.ask, command, done)
+
+    return Host(send)

@@ -19,6 +19,7 @@ from taskq.worker.executors.executor import (
     Run,
     Runs,
     extender,
+    host_of,
 )
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.waits import Waits
@@ -40,6 +41,7 @@ class Line:
         self._waits = waits
         self._on_stop = on_stop
         self._extend: Extend = extender(runs, self._loop)
+        self._host = host_of(runs, self._loop)
         self._lock = threading.Lock()
         self._waiting: deque[Run] = deque()
         self._running: dict[int, TaskContext] = {}
@@ -110,7 +112,8 @@ class Line:
             if not self._waiting:
                 return None
             run = self._waiting.popleft()
-            context = self._running[run.task.token] = run.context(self._extend, self._waits.changed)
+            context = run.context(self._extend, self._waits.changed, self._host)
+            self._running[run.task.token] = context
         self._progress_at = self._loop.time()
         return run, context
 

@@ -7,6 +7,7 @@
                       [STUCK, token, stuck]                  whether its wait for a task can end
                       [RECALL]                               give back what has not been started
                       [EXTENDED, token, lease ms or None, code, text]
+                      [ANSWER, number, reply or None, code, text]
     child -> parent   [READY, reports] or [BROKEN, text]     the answer to LOAD. `reports`: it tells
                                                              Sentry of failed runs by itself
                       [ENDED, token, secs, stopped, ...]     then the fields of Ended. `stopped`:
@@ -14,6 +15,7 @@
                       [BACK, tokens]                         the answer to RECALL
                       [EXTEND, token, lease ms or None]
                       [WAITS, token, begins]                 begins or ends to wait for a task
+                      [ASK, number, type, fields]            a request of a workflow's run
                       [LOG, fields]                          a log record
 
 Runs are sent ahead only while they are short; a child takes them in order. Each outcome is sent
@@ -29,8 +31,10 @@ from typing import Any
 
 import msgpack
 
-LOAD, RUN, CANCEL, RECALL, EXTENDED, STOP, STUCK = range(7)
-READY, BROKEN, ENDED, BACK, EXTEND, WAITS, LOG = range(7)
+from taskq.errors import ErrorCode, RequestRefused
+
+LOAD, RUN, CANCEL, RECALL, EXTENDED, STOP, STUCK, ANSWER = range(8)
+READY, BROKEN, ENDED, BACK, EXTEND, WAITS, LOG, ASK = range(8)
 
 # How much one read takes at most; a busy parent gets many outcomes at once.
 READ_SIZE = 256 * 1024
@@ -43,6 +47,13 @@ def pack(value: list[Any]) -> bytes:
     """The bytes of one value."""
     packed: bytes = _packer.pack(value)
     return packed
+
+
+def refusal_of(error: Exception) -> list[str]:
+    """The code and the text by which a pool process gets an error."""
+    if isinstance(error, RequestRefused):
+        return [str(error.code), error.message]
+    return [ErrorCode.UNAVAILABLE.value, str(error)]
 
 
 def unpacker() -> Any:

@@ -47,6 +47,7 @@ class Owner(Protocol):
     def logged(self, fields: dict[str, Any]) -> None: ...
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
     def extension_wanted(self, process: PoolProcess, token: int, lease_ms: int | None) -> None: ...
+    def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None: ...
     def gone(self, process: PoolProcess) -> None: ...
 
 
@@ -202,6 +203,8 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 count = len(self.line)
                 self.expected_secs = self.expected_secs * count / (count + 1) if count else 0.0
                 self._owner.ended(self, run, secs, Ended(*ended))
+            elif kind == pipe.ASK:
+                self._owner.asked(self, *fields)
             elif kind == pipe.BACK:
                 self.recalled = False
                 self._owner.came_back(self, fields[0])

@@ -13,11 +13,12 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NamedTuple
 
-from taskq.errors import ErrorCode, RequestRefused, TaskqError
+from taskq.errors import TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.hooks import sentry
 from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 from taskq.functions.target import Target, WorkerError
+from taskq.registry import MESSAGES
 from taskq.telemetry.points import process_died
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import (
@@ -367,15 +368,24 @@ class ProcessPool:
         self._do(self._extend(process, token, lease_ms))
 
     async def _extend(self, process: PoolProcess, token: int, lease_ms: int | None) -> None:
-        answer: list[object] = [None, ErrorCode.UNAVAILABLE.value, ""]
+        answer: list[object]
         try:
             answer = [await self._runs.extend(token, lease_ms), "", ""]
-        except RequestRefused as error:
-            answer[1:] = [str(error.code), error.message]
         except TaskqError as error:
-            answer[2] = str(error)
+            answer = [None, *pipe.refusal_of(error)]
         process.send([pipe.EXTENDED, token, *answer])
         process.flush()
+
+    def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None:
+        """The run of a workflow has a request for the cluster."""
+
+        def done(reply: Any) -> None:
+            is_error = isinstance(reply, Exception)
+            answer = [None, *pipe.refusal_of(reply)] if is_error else [reply, "", ""]
+            process.send([pipe.ANSWER, number, *answer])
+            process.flush()
+
+        self._runs.ask(MESSAGES[code].shape(*fields), done)
 
     def gone(self, process: PoolProcess) -> None:
         """It ended: so does the run that it was at; what waited behind goes to others."""

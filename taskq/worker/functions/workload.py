@@ -24,9 +24,13 @@ from taskq.functions.target import (
     target_of_object,
 )
 from taskq.messages.schedules import DeclareRelease
+from taskq.messages.steps import STEPS_SUFFIX
+from taskq.results import ClaimedTask
 from taskq.typed.signature import Types
 from taskq.worker.functions.batch import BatchCall
 from taskq.worker.functions.clean_context import CleanContext
+from taskq.workflows.call import WorkflowCall
+from taskq.workflows.host import resumed
 
 
 @runtime_checkable
@@ -94,13 +98,12 @@ class Workload:
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
         self.hooks = ProcessHooks(Hooks())
         if self._source is not None:
-            functions = self._source.worker_functions()
-            self.queues, self.url = self._source.worker_queues(), self._source.worker_url()
             self.hooks = ProcessHooks(self._source.worker_hooks())
-            for name, function in functions.items():
-                self._add(self._source, name, function)
-            if not functions and self._discover is None:
+            self.reload()
+            if not self._by_name and self._discover is None:
                 raise WorkerError(f"{title} has no tasks; does it include the modules with them?")
+        elif callable(thing) and getattr(getattr(thing, "rules", None), "workflow", None) is thing:
+            raise WorkerError(f"Cannot load {title}: it is a workflow; name its app instead.")
         elif callable(thing):
             self._only = Runnable(thing, is_coroutine(thing), Rules(types=Types(thing)))
         else:
@@ -109,9 +112,16 @@ class Workload:
         self._former = _former_names(self._by_name)
         self.clean = CleanContext()
 
+    def reload(self) -> None:
+        """Takes the functions that the app has now."""
+        assert self._source is not None, "only an app has several functions"
+        for name, function in self._source.worker_functions().items():
+            self._add(self._source, name, function)
+        self.queues, self.url = self._source.worker_queues(), self._source.worker_url()
+
     def _add(self, source: TaskSource, name: str, function: Callable[..., Any]) -> Runnable:
         rules = source.worker_rules(name)._replace(hooks=self.hooks)
-        kind = BatchCall if rules.batch else Call
+        kind = BatchCall if rules.batch else WorkflowCall if rules.workflow else Call
         self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
         return self._by_name[name]
 
@@ -134,6 +144,19 @@ class Workload:
         if found is None and self._source is not None and self._discover and self._discover(name):
             return self._add(self._source, name, self._source.worker_functions()[name])
         return found
+
+    def accept(self, task: ClaimedTask, cluster_id: str = "") -> ClaimedTask | None:
+        """A claimed task as its function is to get it; None if there is no such function. Only a
+        workflow runs a task that has steps."""
+        if not task.name.endswith(STEPS_SUFFIX) or task.name in self._by_name:
+            return None if self.find(task.name) is None else task
+        task = resumed(task, cluster_id)
+        return task if self.is_workflow(task.name) else None
+
+    def is_workflow(self, name: str) -> bool:
+        """Whether tasks of this name run as workflows."""
+        found = self.find(name)
+        return found is not None and found.rules.workflow is not None
 
     def schedules(self) -> DeclareRelease | None:
         """What the worker declares; None without an app."""

@@ -1,0 +1,126 @@
+"""Runs the tasks of an app for `Broker.run`: one at a time, in the thread of the test."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from concurrent.futures import Future
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from taskq.client.leases.held import Holding, Phase
+from taskq.client.leases.holder import Report
+from taskq.client.leases.link import without_children
+from taskq.commands import ExtendLease
+from taskq.errors import QueueFull, TaskqError
+from taskq.functions.context import Extend, TaskContext, enter
+from taskq.functions.function import Ended
+from taskq.limits import CLAIM_QUEUE_COUNT_MAX
+from taskq.messages.steps import Wait
+from taskq.results import ClaimedTask, TaskState
+from taskq.worker.executors.executor import Run
+from taskq.worker.executors.shared_loop import SharedLoop
+from taskq.worker.functions.batch import as_one, outcomes_of
+from taskq.worker.functions.workload import Runnable, Workload
+from taskq.worker.outcomes import answered, report_of
+from taskq.worker.unknown import unknown_release
+from taskq.workflows.host import Done, Host
+
+if TYPE_CHECKING:
+    from taskq.app.application import App
+    from taskq.testing.broker import Broker
+
+
+class Runner:
+    """A worker for one app. Its process hooks run when it is made and closed."""
+
+    def __init__(self, broker: Broker, app: App) -> None:
+        self._broker, self._app = broker, app
+        self._client = broker.client()
+        self._shared = SharedLoop()
+        self._host = Host(self._send, now=lambda: broker.now)
+        self._workload = Workload(app, repr(app))
+        self._workload.start(self._shared.loop)
+
+    def close(self) -> None:
+        """Ends what the app's tasks have left in the background."""
+        self._workload.stop()
+        self._shared.close()
+
+    def run(self, *, replay: bool) -> int:
+        """See `Broker.run`."""
+        self._workload.reload()
+        host = replace(self._host, replays=replay)
+        session = self._client.worker(name="Broker.run")
+        session.register()
+        count, queues = 0, self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
+        try:
+            while True:
+                if not (tasks := session.claim(queues)):
+                    self._broker.advance(0)
+                    queues = self._queues_with_work()
+                    if not (tasks := session.claim(queues)):
+                        return count
+                count += self._run(tasks[0], host)
+        finally:
+            session.deregister()
+
+    def _queues_with_work(self) -> list[str]:
+        """`options(queue=...)` may put a task into a queue that the app does not name."""
+        ready = self._client.tasks(state=TaskState.READY)
+        own, find = self._workload.queues, self._workload.find
+        others = [task.queue for task in ready if find(task.name)]
+        return list(dict.fromkeys(others + own))[:CLAIM_QUEUE_COUNT_MAX]
+
+    def _run(self, claimed: ClaimedTask, host: Host) -> int:
+        """Runs a task and reports its end. Returns how many runs that were."""
+        task = self._workload.accept(claimed)
+        if task is None:
+            self._report(claimed, unknown_release(claimed, self._workload.names))
+            return 0
+        found = self._workload.find(task.name)
+        assert found is not None, "an accepted task has a function"
+        one = as_one([task]) if found.rules.batch else task
+        context = Run(one, 0.0, None).context(self._extend(task), None, host)
+        context.is_stuck = True  # no other task runs while this one waits
+        ended = self._workload.clean.run(self._call, found, context, one.payload)
+        if ended.error.startswith(KeyboardInterrupt.__name__):
+            raise KeyboardInterrupt
+        (ended,) = outcomes_of(ended, 1) if found.rules.batch else [ended]
+        self._report(task, report_of(task, ended, 0.0))
+        return 1
+
+    def _call(self, found: Runnable, context: TaskContext, payload: bytes) -> Ended:
+        enter(context)
+        if not found.is_async:
+            return found.run(payload, context.headers, None)
+        running = found.run_async(payload, context.headers, lambda: context.stop_reason)
+        return asyncio.run_coroutine_threadsafe(running, self._shared.loop()).result()
+
+    def _report(self, task: ClaimedTask, report: Report | None) -> None:
+        while report is not None:
+            reply = self._ask(report)
+            if isinstance(reply, QueueFull) and isinstance(report, Wait) and report.children:
+                report = without_children(report)
+                continue
+            answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
+            report = answered(Counter(), Holding(task, Phase.SENDING, None), report, answer)
+
+    def _extend(self, task: ClaimedTask) -> Extend:
+        def extend(token: int, lease_ms: int | None) -> Future[int]:
+            future: Future[int] = Future()
+            future.set_result(
+                self._client.call(ExtendLease(task.task_id, token, lease_ms)).lease_ms
+            )
+            return future
+
+        return extend
+
+    def _send(self, command: Any, done: Done) -> None:
+        done(self._ask(command))
+
+    def _ask(self, command: Any) -> Any:
+        try:
+            return self._client.call(command)
+        except TaskqError as error:
+            return error

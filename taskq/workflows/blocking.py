@@ -1,0 +1,120 @@
+"""Drives the run of a plain function, in that function's thread."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import CoroutineType
+from typing import Any
+
+from taskq.client.runtime.bell import Bell
+from taskq.functions.context import current_step, current_workflow
+from taskq.functions.returned_coroutine import LOOK_SECS
+from taskq.workflows.errors import Suspended
+from taskq.workflows.run import Run
+from taskq.workflows.waits import Need
+
+
+def workflow_run(caller: str) -> Run:
+    """The run whose code calls `caller`. Raises RuntimeError outside of such code."""
+    run: Run | None = current_workflow.get(None)
+    if run is not None:
+        return run
+    step = current_step.get(None)
+    if step is None:
+        raise RuntimeError(f"{caller}() works only in a function with @app.workflow")
+    text = f"{caller}() cannot be called inside the step {step.name!r}; call it in the workflow"
+    raise step.run.final(RuntimeError(text))
+
+
+def blocking_run(caller: str, instead: str = "") -> Run:
+    """The same, for a `caller` that would block an event loop."""
+    run: Run | None = current_workflow.get(None)
+    if run is not None and run.conductor is None:
+        return run
+    text = f"{caller}() would block a coroutine; await {instead or f'{caller}_async(...)'}"
+    raise workflow_run(caller).final(RuntimeError(text))
+
+
+def refuse_in_workflow(caller: str) -> None:
+    """Raises RuntimeError in the code of a workflow, where `caller` would submit at each wake."""
+    if (run := current_workflow.get(None)) is not None:
+        text = f"{caller}() would submit again in each run of a workflow; use gather, or a step"
+        raise run.final(RuntimeError(text))
+
+
+def drive(run: Run, function: Callable[[], Any]) -> Any:
+    """Calls the function of a workflow. Returns what it has returned, or raises what `outcome`
+    raises. If that is a coroutine, it returns one that goes on with the run."""
+    value, error = None, None
+    token = current_workflow.set(run)
+    try:
+        exchange(run)
+        value = function()
+    except BaseException as raised:  # noqa: BLE001 - raised again, unless the run has halted
+        error = raised
+    finally:
+        current_workflow.reset(token)
+    if type(value) is CoroutineType:
+        from taskq.workflows.conductor import Conductor
+
+        return Conductor(run).drive(lambda: value)
+    run.conclude(error)
+    _send_all(run)
+    return outcome(run, value, error)
+
+
+def outcome(run: Run, value: Any, error: BaseException | None) -> Any:
+    """Returns or raises what the hooks around a concluded run get."""
+    report = run.last_command()
+    if run.failure is not None:
+        raise run.failure
+    if report is not None and not getattr(report, "cancelled", False):
+        raise Suspended
+    if error is not None:
+        raise error
+    return value
+
+
+def exchange(run: Run) -> None:
+    """Sends what the run requests. Raises Suspended if it has halted."""
+    _send_all(run)
+    if run.is_halted:
+        raise Suspended
+
+
+def _send_all(run: Run) -> None:
+    while (command := run.request()) is not None:
+        try:
+            reply = _ask(run, command)
+        except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
+            reply = error
+        run.answered(command, reply)
+
+
+def _ask(run: Run, command: Any) -> Any:
+    replies: list[Any] = []
+    bell = Bell()
+
+    def done(reply: Any) -> None:
+        replies.append(reply)
+        bell.ring()
+
+    run.host.send(command, done)
+    while not replies:
+        bell.wait(LOOK_SECS)
+    return replies[0]
+
+
+def wait(run: Run, need: Need) -> Any:
+    """What a wait returns or raises. Suspends the run if it has no result yet."""
+    if run.is_halted:
+        raise Suspended
+    while not need.number(run):
+        if run.is_behind:
+            run.wants_read = True
+        elif run.turn(need):
+            break
+        else:
+            run.suspend([need])
+        exchange(run)
+    return run.take(need)

@@ -1,0 +1,104 @@
+"""The asyncio tasks of a workflow's run, and what each of them waits for.
+
+asyncio cannot tell which tasks a coroutine has made. So the loop gets a task factory, which wraps
+the coroutines of tasks that are made in the code of a workflow. Other tasks stay as they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Container, Coroutine, Generator
+from typing import Any
+from weakref import WeakSet
+
+from taskq.functions.context import current_workflow
+
+# Code that waits here is woken by another task: modules of asyncio, and functions of its `tasks`.
+_BETWEEN_TASKS = frozenset({"asyncio.locks", "asyncio.queues", "asyncio.taskgroups"})
+_FOR_TASKS = frozenset({"_wait", "wait_for", "_cancel_and_wait"})
+
+_watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
+
+
+class Branch(Coroutine[Any, Any, Any]):
+    """A coroutine that calls `moved` whenever it has run, and knows the future that it awaits."""
+
+    def __init__(self, coroutine: Any, moved: Callable[[], None]) -> None:
+        self._coroutine = coroutine
+        self._moved = moved
+        self._awaited: Any = None
+
+    def send(self, value: Any) -> Any:
+        return self._resume(self._coroutine.send, value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._resume(self._coroutine.throw, *error)
+
+    def _resume(self, how: Callable[..., Any], *arguments: Any) -> Any:
+        self._awaited = None
+        try:
+            self._awaited = how(*arguments)
+            return self._awaited
+        finally:
+            self._moved()
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __next__(self) -> Any:
+        return self.send(None)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        """For tracebacks and debuggers: `cr_frame`, `__qualname__` and the like."""
+        return getattr(self._coroutine, name)
+
+    def is_idle(self, known: Container[Any]) -> bool:
+        """Whether it waits for one of these futures and tasks, or for another task's doing."""
+        awaited = self._awaited
+        if awaited is None or awaited.done():
+            return False
+        return _is_among(awaited, known) or _is_woken_by_task(self._coroutine)
+
+
+def _is_among(future: Any, known: Container[Any]) -> bool:
+    if future in known:
+        return True
+    if (members := getattr(future, "_children", None)) is not None:  # of `asyncio.gather`
+        left = [one for one in members if not one.done()]
+        return bool(left) and all(_is_among(one, known) for one in left)
+    callbacks = getattr(future, "_callbacks", None) or ()
+    return any(getattr(one, "__qualname__", "").startswith("shield.") for one, _ in callbacks)
+
+
+def _is_woken_by_task(coroutine: Any) -> bool:
+    frame = None
+    while getattr(coroutine, "cr_frame", None) is not None:
+        frame, coroutine = coroutine.cr_frame, coroutine.cr_await
+    if frame is None:
+        return False
+    module = frame.f_globals.get("__name__")
+    is_for_tasks = module == "asyncio.tasks" and frame.f_code.co_name in _FOR_TASKS
+    return is_for_tasks or module in _BETWEEN_TASKS
+
+
+def watch(loop: asyncio.AbstractEventLoop) -> None:
+    """From now on, runs hear of the tasks that their code makes on this loop."""
+    if loop in _watched:
+        return
+    _watched.add(loop)
+    make: Any = loop.get_task_factory() or _new_task
+
+    def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
+        run = current_workflow.get(None)
+        if run is None or run.conductor is None:
+            return make(own, coroutine, **options)
+        return run.conductor.branch(coroutine, lambda branch: make(own, branch, **options))
+
+    loop.set_task_factory(factory)
+
+
+def _new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+    return asyncio.Task(coroutine, loop=loop, **options)

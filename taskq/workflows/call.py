@@ -1,0 +1,82 @@
+"""The run of a workflow in a worker: from a claimed task to the command that ends the run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from taskq.functions.context import TaskContext
+from taskq.functions.function import Call, Ended, is_raw, raw
+from taskq.functions.hooks.around import is_coroutine
+from taskq.functions.rules import NoRetry, Rules
+from taskq.registry import MESSAGE_OF
+from taskq.workflows.blocking import drive
+from taskq.workflows.conductor import Conductor
+from taskq.workflows.errors import Suspended
+from taskq.workflows.history import History
+from taskq.workflows.host import RESUMED_HEADER
+from taskq.workflows.run import Run
+
+
+class WorkflowCall(Call):
+    """Hooks see a suspension as the exception Suspended. Whatever they make of it, it counts."""
+
+    __slots__ = ("_key", "_last", "_own")
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        payload: bytes,
+        headers: Mapping[str, str],
+        rules: Rules,
+        run: TaskContext | None = None,
+    ) -> None:
+        driven = partial(self._drive_async if is_coroutine(function) else self._drive)
+        super().__init__(raw(driven) if is_raw(function) else driven, payload, headers, rules, run)
+        self._own = function
+        self._last: Run | None = None
+        self._key = None
+        if RESUMED_HEADER in headers:
+            self._key = self.run._id, headers[RESUMED_HEADER]
+            self.run.headers = {key: one for key, one in headers.items() if key != RESUMED_HEADER}
+
+    def _drive(self, /, *args: Any, **kwargs: Any) -> Any:
+        return drive(self._begin(), partial(self._own, *args, **kwargs))
+
+    async def _drive_async(self, /, *args: Any, **kwargs: Any) -> Any:
+        return await Conductor(self._begin()).drive(partial(self._own, *args, **kwargs))
+
+    def _begin(self) -> Run:
+        host = self.run._host
+        if host is None:
+            raise NoRetry("This worker cannot run workflows.")
+        history: History | None = None
+        if self._last is not None:  # a hook calls the function once more
+            if self._last.report is not None:
+                raise Suspended
+            history = self._last.history
+        elif self._key is not None:
+            history = host.histories.take(self._key)
+        self._last = Run(self.run, self.rules.workflow, self._codec, host, history)
+        return self._last
+
+    def returned(self, value: Any) -> Ended:
+        """See `Call`."""
+        return self._reported() or super().returned(value)
+
+    def raised(self, error: BaseException) -> Ended:
+        """See `Call`."""
+        if reported := self._reported():
+            return reported
+        ended = super().raised(error)
+        is_final = self._last is not None and self._last.is_final(error)
+        return ended._replace(retry=False) if is_final else ended
+
+    def _reported(self) -> Ended | None:
+        run = self._last
+        if run is None or run.report is None:
+            return None
+        if self._key is not None:
+            run.host.histories.keep(self._key, run.history)
+        return Ended(ok=True, report=(MESSAGE_OF[type(run.report)].code, run.report))

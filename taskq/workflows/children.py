@@ -1,0 +1,256 @@
+"""Children: tasks whose ends are steps of a workflow. `gather` and `first` wait for several."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from uuid import UUID
+from zlib import crc32
+
+from taskq.client.calls.moment import Duration
+from taskq.client.identifier import new_task_id
+from taskq.client.submission import TaskSpec
+from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
+from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.messages.flow import NewTask
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
+from taskq.telemetry.points import sending
+from taskq.workflows.apps import find_task
+from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.conductor import conductor_of
+from taskq.workflows.history import CHILD, FIRST, GATHER, OK
+from taskq.workflows.run import Run
+from taskq.workflows.values import Form, form_of_task
+from taskq.workflows.waits import Children, Choice
+
+if TYPE_CHECKING:
+    from taskq.app.handle import AsyncHandle, Handle
+
+R = TypeVar("R")
+H = TypeVar("H", bound="Handle[Any] | AsyncHandle[Any]")
+
+
+def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
+    """Makes children under these names, which the run has taken. Returns their ids. They are
+    submitted with the run's next command."""
+    try:
+        commands = [spec.command() for spec in specs.values()]
+    except (TypeError, ValueError, InvalidRequest) as error:
+        raise run.final(error) from None
+    if run.host.new_id is not new_task_id:
+        pairs = zip(specs.values(), commands, strict=True)
+        commands = [
+            one if spec.task_id else one._replace(id=run.host.new_id()) for spec, one in pairs
+        ]
+    with sending(commands, run.context.name) as sent:
+        for name, command in zip(specs, sent.commands, strict=True):
+            run.pending.add_child(Child(name, NewTask(*command)))
+    run.has_urgent = True
+    return [command.id or b"" for command in commands]
+
+
+def id_of(stored: Step) -> bytes:
+    """The id of a stored child. One that was refused has none, and gets an id that no task has."""
+    return stored.child_id or stored.made.to_bytes(16)
+
+
+def error_of(stored: Step) -> TaskError | None:
+    """The exception for a child that has ended without a value."""
+    if stored.outcome == OK:
+        return None
+    task_id, child = str(UUID(bytes=id_of(stored))), f"the child {stored.name!r}"
+    match stored.outcome:
+        case StepOutcome.CANCELLED:
+            return TaskCancelled(task_id, stored.error or f"{child} was cancelled")
+        case StepOutcome.EXPIRED:
+            return TaskExpired(task_id, stored.error or f"the TTL of {child} has ended")
+        case StepOutcome.REFUSED:
+            return TaskFailed(task_id, f"{child} was refused: {stored.error} [{stored.error_type}]")
+        case StepOutcome.TOO_LARGE:
+            limit = f"one result may have {VALUE_SIZE_MAX:,} bytes"
+            return TaskFailed(
+                task_id, f"the result of {child} is too large: {stored.error or limit}"
+            )
+    return TaskFailed(task_id, stored.error or f"{child} is dead")
+
+
+def result_of(run: Run, stored: Step, form: Form) -> Any:
+    """What a child that has ended returns or raises."""
+    if (error := error_of(stored)) is not None:
+        raise run.final(error, (stored.name,))
+    return None if stored.value is None else run.value(stored, form)
+
+
+def form_of(run: Run, spec: TaskSpec[Any]) -> Form:
+    """How the result of a task is read."""
+    codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
+    task = find_task(run.definition.app, spec.name)
+    if codec is None or task is None:
+        return Form(codec)
+    return form_of_task(codec, task.rules.types)
+
+
+# --- gather ---------------------------------------------------------------------------------------
+
+
+@overload
+def gather(
+    name: str, specs: Iterable[TaskSpec[R]], *, errors: Literal["raise"] = "raise"
+) -> list[R]: ...
+@overload
+def gather(
+    name: str, specs: Iterable[TaskSpec[R]], *, errors: Literal["return"]
+) -> list[R | TaskError]: ...
+
+
+def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") -> list[Any]:
+    """Runs a child for each `Task.spec`, waits for all, and returns their results in that order.
+
+    Then it raises the first error of the list: TaskFailed, TaskCancelled or TaskExpired. With
+    `errors="return"`, errors stand in the list instead. Every run must pass the same number of
+    specs, for the same tasks. Raises CancelRequested.
+    """
+    run = blocking_run("gather")
+    gathering = _Gathering(run, name, specs, errors)
+    return gathering.results(wait(run, gathering.need)) if gathering.specs else []
+
+
+@overload
+async def gather_async(
+    name: str, specs: Iterable[TaskSpec[R]], *, errors: Literal["raise"] = "raise"
+) -> list[R]: ...
+@overload
+async def gather_async(
+    name: str, specs: Iterable[TaskSpec[R]], *, errors: Literal["return"]
+) -> list[R | TaskError]: ...
+
+
+async def gather_async(
+    name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise"
+) -> list[Any]:
+    """`gather` for coroutines."""
+    conductor = conductor_of("gather_async")
+    await conductor.check()
+    gathering = _Gathering(conductor.run, name, specs, errors)
+    return gathering.results(await conductor.wait(gathering.need)) if gathering.specs else []
+
+
+class _Gathering:
+    """Starts those children of a `gather` that are not stored."""
+
+    def __init__(self, run: Run, name: str, specs: Iterable[Any], errors: str) -> None:
+        self._run, self._raises = run, errors == "raise"
+        self.specs = list(specs)
+        if errors not in ("raise", "return"):
+            raise run.final(ValueError(f'errors: must be "raise" or "return", not {errors!r}'))
+        for spec in self.specs:
+            if not isinstance(spec, TaskSpec):
+                problem = f"must be made by task.spec(...), not {type(spec).__name__}"
+                raise run.final(TypeError(f"specs: {problem}"))
+        stored = run.use(name, GATHER)
+        checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
+        summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
+        if stored is not None and (before := json.loads(stored.value or b"")) != summary:
+            count = before["children"]
+            problem = "other tasks" if count == len(self.specs) else f"{len(self.specs)}"
+            raise run.changed(name, f"has gathered {count} children, but now has {problem}")
+        names = [f"{name}{SEPARATOR}{index}" for index in range(len(self.specs))]
+        pairs = zip(names, self.specs, strict=True)
+        missing = {one: spec for one, spec in pairs if run.use(one, CHILD, True) is None}
+        if missing:
+            run.check_cancel(name)
+        if stored is None:
+            run.pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+        if missing:
+            start(run, missing)
+        self.need = Children(name, name, names)
+
+    def results(self, steps: Sequence[Step]) -> list[Any]:
+        run = self._run
+        failed = [step.name for step in steps if step.outcome != OK]
+        forms: dict[tuple[str, Any], Form] = {}
+        results: list[Any] = []
+        for step, spec in zip(steps, self.specs, strict=True):
+            if (error := error_of(step)) is not None:
+                results.append(run.final(error, failed))
+                if self._raises:
+                    raise error
+                continue
+            key = spec.name, (spec.headers or {}).get(CONTENT_TYPE_HEADER)
+            if key not in forms:
+                forms[key] = form_of(run, spec)
+            results.append(result_of(run, step, forms[key]))
+        return results
+
+
+# --- first ----------------------------------------------------------------------------------------
+
+
+def first(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
+    """Waits until one of these children has ended, in whatever way, and returns its handle. The
+    others go on. Raises TimeoutError and CancelRequested."""
+    run = blocking_run("first")
+    by_name = named(run, handles, at_least=1)
+    return by_name[wait(run, Choice(run, name, FIRST, list(by_name), timeout))[1]]
+
+
+async def first_async(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
+    """`first` for coroutines."""
+    conductor = conductor_of("first_async")
+    await conductor.check()
+    run = conductor.run
+    by_name = named(run, handles, at_least=1)
+    return by_name[(await conductor.wait(Choice(run, name, FIRST, list(by_name), timeout)))[1]]
+
+
+def named(run: Run, handles: Sequence[H], at_least: int = 0) -> dict[str, H]:
+    """Handles of the run's children by the names of their steps."""
+    if len(handles) < at_least:
+        raise run.final(TypeError("handles: pass at least one"))
+    by_name = {}
+    for handle in handles:
+        child = getattr(handle, "_child", None)
+        if child is None or child.run is not run:
+            problem = f"must come from a submit in this workflow, not {handle!r:.80}"
+            raise run.final(TypeError(f"handles: {problem}"))
+        by_name[child.name] = handle
+    return by_name
+
+
+class ChildOfRun:
+    """What the handle of a child knows beside its id."""
+
+    __slots__ = ("_wait_count", "form", "name", "run")
+
+    def __init__(self, run: Run, name: str, form: Form) -> None:
+        self.run, self.name, self.form = run, name, form
+        self._wait_count = 0
+
+    def needs(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
+        """The waits of one call of `result`: for the time-out if it has one, then for the end."""
+        self._wait_count += 1
+        place, names = f"{self.name}{SEPARATOR}wait {self._wait_count}", (self.name,)
+        if timeout is None:
+            return None, Children(self.name, place, names)
+        race = Choice(self.run, place, FIRST, names, timeout, is_checked=True)
+        return race, Children(self.name, f"{place} ended", names)
+
+    def result(self, timeout: Duration | None) -> Any:
+        """See `Handle.result`."""
+        run = blocking_run("result", "the handle")
+        race, end = self.needs(timeout)
+        if race is not None:
+            wait(run, race)
+        return result_of(run, wait(run, end)[0], self.form)
+
+    async def result_async(self, timeout: Duration | None) -> Any:
+        """The same for coroutines."""
+        conductor = conductor_of("result_async")
+        run = conductor.run
+        await conductor.check()
+        race, end = self.needs(timeout)
+        if race is not None:
+            await conductor.wait(race)
+        return result_of(run, (await conductor.wait(end))[0], self.form)

@@ -1,0 +1,302 @@
+"""Drives the run of a coroutine, whose asyncio tasks (its branches) may wait side by side.
+
+Results are handed out one at a time, by number, and only while no branch can move. So every run
+takes the same way. The run is suspended when each branch waits for a result or for another branch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import itertools
+from collections.abc import Awaitable, Callable, Iterator
+from types import CoroutineType
+from typing import Any
+
+from taskq.functions.context import current_workflow
+from taskq.workflows.blocking import outcome, workflow_run
+from taskq.workflows.branches import Branch, watch
+from taskq.workflows.errors import Suspended
+from taskq.workflows.run import Run
+from taskq.workflows.waits import Need
+
+# The end of one task wakes another through callbacks, each in a round of the loop. The branches
+# have settled when none has moved for so many rounds.
+QUIET_ROUNDS = 4
+# While one branch works and another waits, the run looks for new results: first after the shorter
+# time, then half as often each time.
+POLL_SECS_MIN = 0.02
+POLL_SECS_MAX = 1.0
+# How long cancelled branches may take to end.
+UNWIND_SECS = 5.0
+
+Waiter = asyncio.Future[Any]
+
+
+def conductor_of(caller: str) -> Conductor:
+    """That of the run whose code calls `caller`. Raises RuntimeError if it is no coroutine."""
+    run = workflow_run(caller)
+    if run.conductor is None:
+        plain = caller.removesuffix("_async")
+        raise run.final(RuntimeError(f"{caller}() needs an async workflow; call {plain}()"))
+    return run.conductor
+
+
+class Conductor:
+    """See the module. `drive` is awaited once."""
+
+    def __init__(self, run: Run) -> None:
+        self.run = run
+        run.conductor = self
+        self._branches: dict[asyncio.Task[Any], Branch] = {}
+        self._waiting: dict[Waiter, tuple[int, Need]] = {}
+        # The waiters that have a turn, as of this version of the run.
+        self._turns: list[tuple[int, int, Waiter]] = []
+        self._version = -1
+        self._order = itertools.count()
+        # Branches that wait for the cluster's answers.
+        self._exchanging: list[Waiter] = []
+        self._working_count = 0
+        self._quiet_count = 0
+        self._is_looking = False
+        self._is_asking = False
+        self._unwound = asyncio.Event()  # all branches were cancelled
+        self._poll: asyncio.TimerHandle | None = None
+        self._poll_secs = POLL_SECS_MIN
+
+    async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        """Awaits the function of a workflow. Returns or raises what `outcome` does."""
+        run, self._loop = self.run, asyncio.get_running_loop()
+        main = asyncio.current_task()
+        assert main is not None, "a coroutine runs in a task"
+        watch(self._loop)
+        value, error = None, None
+        token = current_workflow.set(run)
+        try:
+            self._branches[main] = Branch(self._call(function), self._moved)
+            value = await self._branches[main]
+        except BaseException as raised:  # noqa: BLE001 - raised again, unless the run has halted
+            error = raised
+        finally:
+            current_workflow.reset(token)
+        del self._branches[main]
+        if self._unwound.is_set():
+            main.uncancel()
+        try:
+            run.conclude(error)
+            if isinstance(error, asyncio.CancelledError):
+                self._unwind()
+            if self._branches:
+                self._poke()
+                await self._unwound.wait()  # steps that have begun may end first
+            if self._branches:
+                await asyncio.wait(self._branches, timeout=UNWIND_SECS)
+            run.wants_flush = True
+            await self.answers()
+        finally:
+            self._unwind()
+            run.close()
+        return outcome(run, value, error)
+
+    async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        await self.exchange()
+        value = await function()
+        return await value if type(value) is CoroutineType else value
+
+    # --- for the code of the workflow -------------------------------------------------------------
+
+    def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
+        """Makes a task of the run."""
+        self.run.has_branches = True
+        branch = Branch(coroutine, self._moved)
+        task = make(branch)
+        self._branches[task] = branch
+        task.add_done_callback(self._branch_ended)
+        return task
+
+    def _branch_ended(self, task: asyncio.Task[Any]) -> None:
+        del self._branches[task]
+        if not task.cancelled() and self.run.is_halted:
+            task.exception()  # not worth a log line: the next run gets it again
+        self._poke()
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether there is one branch, so that results need not wait for their turn."""
+        return len(self._branches) < 2
+
+    async def wait(self, need: Need) -> Any:
+        """What a wait returns or raises."""
+        run = self.run
+        if self.is_alone and not run.is_halted and need.number(run):
+            return run.take(need)
+        await self.check()
+        waiter = self._loop.create_future()
+        self._waiting[waiter] = next(self._order), need
+        self._enter(waiter)
+        self._poke()
+        try:
+            value, error = await waiter
+        finally:
+            self._waiting.pop(waiter, None)
+        if error is not None:
+            raise error
+        return value
+
+    async def exchange(self) -> None:
+        """As `answers`, but does not return if the run has halted."""
+        await self.answers()
+        await self.check()
+
+    async def answers(self) -> None:
+        """Waits until the run requests nothing more."""
+        run = self.run
+        if self._is_asking or run.wants_read or (run.wants_flush and run.pending):
+            self._exchanging.append(waiter := self._loop.create_future())
+            self._poke()
+            await waiter
+        else:
+            run.wants_flush = False
+
+    async def check(self) -> None:
+        """If the run has halted, waits until the branch is cancelled."""
+        if self.run.is_halted:
+            if not self._unwound.is_set():
+                self._poke()
+                await self._loop.create_future()
+            raise asyncio.CancelledError
+
+    @contextlib.contextmanager
+    def working(self) -> Iterator[None]:
+        """Meanwhile a branch works outside of the workflow's code, and the run goes on."""
+        self._working_count += 1
+        try:
+            yield
+        finally:
+            self._working_count -= 1
+            self._poke()
+
+    # --- deciding ---------------------------------------------------------------------------------
+
+    def _moved(self) -> None:
+        if current_workflow.get(None) is not None:  # not inside a step
+            self._poke()
+
+    def _poke(self) -> None:
+        self._quiet_count = 0
+        if not self._is_looking:
+            self._is_looking = True
+            self._loop.call_soon(self._look)
+
+    def _look(self) -> None:
+        run = self.run
+        self._is_looking = False
+        if self._is_asking or self._ask():
+            return
+        if self._exchanging:
+            waiters, self._exchanging = self._exchanging, []
+            for waiter in waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
+            self._poke()
+        elif run.is_halted:
+            if not self._working_count:
+                self._unwind()
+        elif self._waiting and run.has_branches and self._quiet_count < QUIET_ROUNDS:
+            self._quiet_count += 1
+            self._is_looking = True
+            self._loop.call_soon(self._look)
+        elif self._waiting:
+            self._decide()
+
+    def _decide(self) -> None:
+        run = self.run
+        if run.is_behind:
+            run.wants_read = True  # an unread result may come before those that are known
+        elif not self._hand_out() and not self._block():
+            return
+        self._poke()
+
+    def _enter(self, waiter: Waiter) -> None:
+        order, need = self._waiting[waiter]
+        if turn := self.run.turn(need):
+            heapq.heappush(self._turns, (turn, order, waiter))
+
+    def _hand_out(self) -> bool:
+        run = self.run
+        if self._version != run.version:
+            self._version, self._turns = run.version, []
+            for waiter in self._waiting:
+                self._enter(waiter)
+        while self._turns:
+            turn, _, waiter = heapq.heappop(self._turns)
+            if waiter.done():
+                continue
+            need = self._waiting[waiter][1]
+            if run.turn(need) != turn:  # another branch has taken its signal
+                self._enter(waiter)
+                continue
+            del self._waiting[waiter]
+            self._poll_secs = POLL_SECS_MIN
+            try:
+                waiter.set_result((run.take(need), None))
+            except Exception as error:  # noqa: BLE001 - raised in its branch
+                waiter.set_result((None, error))
+            except Suspended:
+                pass  # the branch is cancelled with the others
+            return True
+        return False
+
+    def _block(self) -> bool:
+        """No wait can end now. Returns whether there is more to do."""
+        run = self.run
+        needs = [need for _, need in self._waiting.values()]
+        known = {*self._waiting, *self._branches}
+        if not self._working_count and all(one.is_idle(known) for one in self._branches.values()):
+            if not run.forget_cancel_point():
+                run.suspend(needs)
+            return True
+        for need in needs:
+            need.arm(run)
+        if self._poll is None:
+            self._poll = self._loop.call_later(self._poll_secs, self._read)
+        run.wants_flush = bool(run.pending)
+        return run.wants_flush
+
+    def _read(self) -> None:
+        self._poll, self._poll_secs = None, min(2 * self._poll_secs, POLL_SECS_MAX)
+        self.run.wants_read = bool(self._waiting) and not self.run.is_halted
+        self._poke()
+
+    def _unwind(self) -> None:
+        """Cancels all branches, once."""
+        if not self._unwound.is_set():
+            self._unwound.set()
+            if self._poll is not None:
+                self._poll.cancel()
+            for task in self._branches:
+                task.cancel()
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def _ask(self) -> bool:
+        command = self.run.request()
+        if command is None:
+            return False
+        self._is_asking = True
+
+        def done(reply: Any) -> None:
+            with contextlib.suppress(RuntimeError):  # the loop was closed
+                self._loop.call_soon_threadsafe(self._answered, command, reply)
+
+        try:
+            self.run.host.send(command, done)
+        except Exception as error:  # noqa: BLE001 - it is the run's failure
+            done(error)
+        return True
+
+    def _answered(self, command: Any, reply: Any) -> None:
+        self._is_asking = False
+        self.run.answered(command, reply)
+        self._poke()

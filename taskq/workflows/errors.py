@@ -1,0 +1,74 @@
+"""What is raised in the code of a workflow."""
+
+from __future__ import annotations
+
+from taskq.errors import TaskqError
+from taskq.functions.failure import describe
+from taskq.messages.steps import ERROR_SIZE_MAX
+
+# In the stored text of an error, what stands between its message and its traceback.
+_DETAILS = "\n\nThe step raised "
+_MESSAGE_SIZE_MAX = ERROR_SIZE_MAX // 4
+
+
+class Suspended(BaseException):
+    """Ends the run of a workflow that has to wait, or whose step will be retried. The function
+    runs again later.
+
+    It is no subclass of Exception, and catching it changes nothing. `finally` and `with` do their
+    work each time, so undo things in `except` only. A coroutine gets `asyncio.CancelledError`
+    instead.
+    """
+
+    __module__ = "taskq"  # as people import it
+
+
+class CancelRequested(TaskqError):
+    """Raised once in a workflow that was cancelled, at its next wait or new step.
+
+    The workflow may catch it and make further steps, for example to undo earlier ones. It ends as
+    cancelled if the exception leaves the function.
+    """
+
+    __module__ = "taskq"
+
+
+class StepFailed(TaskqError):
+    """The function of a step raised an exception, and no retry is left or wanted.
+
+    `name` is that of the step, `type` the name of the exception's class, and `text` its message.
+    They are the same in every run.
+    """
+
+    __module__ = "taskq"
+
+    def __init__(self, name: str, type: str, text: str) -> None:
+        super().__init__(name, type, text)
+        self.name = name
+        self.type = type
+        self.text = text
+
+    def __str__(self) -> str:
+        return f"step {self.name!r} failed with {self.type}" + (self.text and f": {self.text}")
+
+
+def stored_text(error: BaseException) -> str:
+    """The message and the traceback of a step's exception, short enough to be stored whole."""
+    try:
+        message = str(error)
+    except Exception:  # noqa: BLE001 - `describe` says so
+        message = ""
+    head = message.encode("utf-8", "replace")[:_MESSAGE_SIZE_MAX] + _DETAILS.encode()
+    details, room = describe(error).encode(), ERROR_SIZE_MAX - len(head)
+    if len(details) > room:
+        details = details[: room // 2 - 8] + b"\n[...]\n" + details[-room // 2 :]
+    return (head + details).decode("utf-8", "ignore")
+
+
+def step_failed(name: str, type_name: str, stored: str) -> StepFailed:
+    """The exception for what `stored_text` has made."""
+    text, mark, details = stored.partition(_DETAILS)
+    error = StepFailed(name, type_name, text)
+    if details:
+        error.add_note(mark[1:] + details)
+    return error

@@ -1,0 +1,110 @@
+"""The stored steps of one task, as far as runs in this process have read them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, Final
+
+from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage
+
+# The kinds of step, as plain strings: a member of an Enum takes longer to look up.
+CHILD: Final = StepKind.CHILD.value
+TIMER: Final = StepKind.TIMER.value
+SIGNAL: Final = StepKind.SIGNAL.value
+CANCEL: Final = StepKind.CANCEL.value
+CANCEL_POINT: Final = StepKind.CANCEL_POINT.value
+OK: Final = StepOutcome.OK.value
+STEP: Final = "step"
+# Its function has returned something else than its plain annotation says.
+UNTYPED_STEP: Final = "untyped step"
+# Its value is the number of its children, and a checksum of their task names.
+GATHER: Final = "gather"
+# The value of these two names their winner, such as {"signal": "approved/click-5"}.
+WAIT: Final = "wait"
+FIRST: Final = "first"
+
+# Memory of a step beside its value, in bytes.
+_STEP_SIZE = 500
+
+
+class History:
+    """All that has happened up to the number `last`, and nothing later."""
+
+    def __init__(self) -> None:
+        self._clear(0, 0)
+
+    def _clear(self, origin: int, generation: int) -> None:
+        self.origin, self.generation = origin, generation
+        self.last = 0
+        self.size = 0
+        # By name. Signals have names of their own.
+        self.steps: dict[str, Step] = {}
+        self.signals: dict[str, Step] = {}
+        # For each wait, the kind and name of its winner.
+        self.winners: dict[str, tuple[str, str]] = {}
+        # Where `CancelRequested` was raised.
+        self.cancel_point: str | None = None
+        # Decoded values that cannot be changed, by the numbers of their results.
+        self.scalars: dict[int, Any] = {}
+        # By the name of the signal, in order: those that no stored wait has taken.
+        self._unread: dict[str, dict[str, Step]] = {}
+
+    def add(self, pages: Sequence[StepPage]) -> None:
+        """Takes in the pages of one read. Results that came after the first page are left for the
+        next read."""
+        first = pages[0]
+        if (first.origin, first.generation) != (self.origin, self.generation):
+            self._clear(first.origin, first.generation)
+        self.last, self.size = first.last, first.size + first.count * _STEP_SIZE
+        steps = [step for page in pages for step in page.steps if not step.dropped]
+        signals = [step for step in steps if step.kind == SIGNAL and step.number <= first.last]
+        for step in sorted(signals, key=lambda one: one.number):
+            if step.name not in self.signals:
+                self.signals[step.name] = step
+                self._unread.setdefault(step.name.partition(SEPARATOR)[0], {})[step.name] = step
+        for step in steps:
+            if step.kind not in (SIGNAL, CANCEL):
+                is_late = step.number > first.last
+                self._add(step._replace(number=0, outcome="") if is_late else step)
+
+    def _add(self, step: Step) -> None:
+        self.steps[step.name] = step
+        if step.kind == CANCEL_POINT:
+            self.cancel_point = json.loads(step.value or b'""')
+        elif step.kind in (WAIT, FIRST):
+            ((kind, source),) = json.loads(step.value or b"").items()
+            self.winners[step.name] = kind, source
+            if kind == SIGNAL:
+                self._unread.get(source.partition(SEPARATOR)[0], {}).pop(source, None)
+
+    def unread(self, signal: str) -> dict[str, Step]:
+        """The signals of this name that no stored wait has taken, in order."""
+        return self._unread.get(signal) or {}
+
+
+class Histories:
+    """A worker's cache. A run takes its history out, so that no two runs share one. Any thread may
+    call it."""
+
+    SIZE_MAX = 64 * 1024 * 1024
+
+    def __init__(self) -> None:
+        # The one that was used last is at the end. Each operation on a dict is atomic.
+        self._by_key: dict[object, History] = {}
+        self._added_size = 0
+
+    def take(self, key: object) -> History:
+        """What is known of a task; nothing, if it is not in the cache."""
+        return self._by_key.pop(key, None) or History()
+
+    def keep(self, key: object, history: History) -> None:
+        """Gives it back, for the next run of its task."""
+        self._by_key[key] = history
+        self._added_size += history.size + _STEP_SIZE
+        if self._added_size > self.SIZE_MAX // 4:
+            self._added_size, room = 0, self.SIZE_MAX
+            for other, one in reversed(self._by_key.copy().items()):
+                room -= one.size + _STEP_SIZE
+                if room < 0 and one is not history:
+                    self._by_key.pop(other, None)

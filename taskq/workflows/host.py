@@ -1,0 +1,42 @@
+"""What the runs of workflows need from the process in which they run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any
+from uuid import UUID, uuid4
+
+from taskq.client.identifier import new_task_id
+from taskq.messages.steps import STEPS_SUFFIX
+from taskq.results import ClaimedTask
+from taskq.workflows.history import Histories
+
+# Is called once, from any thread, with the reply to a command or with a TaskqError.
+Done = Callable[[Any], None]
+Send = Callable[[Any, Done], None]
+
+# Tells a run that its task has steps. The value is the cluster's id, for the cache.
+RESUMED_HEADER = "taskq-resumed"
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """The way to the cluster, the clock, chance, and the cache of steps. With `replays`, a run
+    ends after each step."""
+
+    send: Send
+    now: Callable[[], datetime] = lambda: datetime.now(UTC)
+    new_id: Callable[[], bytes] = new_task_id
+    new_uuid: Callable[[], UUID] = uuid4
+    replays: bool = False
+    histories: Histories = field(default_factory=Histories)
+
+
+def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:
+    """A claimed task under the name of its workflow."""
+    if not task.name.endswith(STEPS_SUFFIX):
+        return task
+    headers = {**task.headers, RESUMED_HEADER: cluster_id}
+    return task._replace(name=task.name.removesuffix(STEPS_SUFFIX), headers=headers)

@@ -1,0 +1,65 @@
+"""Steps that a run has made and not yet stored. They travel with its next command."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+from taskq.limits import MIB
+from taskq.messages.steps import COMMAND_COUNT_MAX, Child, StepResult, Timer
+
+# A command is sent once it has this many bytes: far less than an entry or a frame may have.
+_SIZE_MAX = MIB
+# What a step takes on the wire beside its value or payload, at most, unless it has long headers.
+_STEP_SIZE = 600
+
+
+@dataclass(slots=True)
+class Batch:
+    """What fits one command. The machine numbers its results first."""
+
+    results: list[StepResult] = field(default_factory=list)
+    children: list[Child] = field(default_factory=list)
+    timers: list[Timer] = field(default_factory=list)
+    drops: list[str] = field(default_factory=list)
+    count: int = 0
+    size: int = 0
+
+
+class Pending(deque[Batch]):
+    """The batches in order, so that steps are numbered in the order in which they were made."""
+
+    def add_result(self, result: StepResult) -> None:
+        """Adds a result of the run."""
+        is_late = bool(self and (self[-1].children or self[-1].timers))
+        size = len(result.value or b"") + len(result.error)
+        self._room(size, is_late).results.append(result)
+
+    def add_child(self, child: Child) -> None:
+        """Adds a child."""
+        task = child.task
+        size = len(task.payload) + sum(map(len, (*task.headers.values(), *task.terms.values())))
+        self._room(size).children.append(child)
+
+    def add_timer(self, timer: Timer) -> None:
+        """Adds a timer."""
+        self._room(0).timers.append(timer)
+
+    def add_drop(self, name: str) -> None:
+        """Adds the name of a step that the next run is to make again."""
+        self._room(0, bool(self and not self[-1].drops)).drops.append(name)
+
+    def keep_results(self) -> None:
+        """Forgets all but the results."""
+        for batch in self:
+            batch.children, batch.timers, batch.drops = [], [], []
+
+    def _room(self, size: int, needs_new: bool = False) -> Batch:
+        size += _STEP_SIZE
+        is_full = self and (self[-1].count == COMMAND_COUNT_MAX or self[-1].size + size > _SIZE_MAX)
+        if needs_new or is_full or not self:
+            self.append(Batch())
+        batch = self[-1]
+        batch.count += 1
+        batch.size += size
+        return batch

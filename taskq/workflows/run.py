@@ -1,0 +1,393 @@
+"""One run of a workflow: what it asks and decides, given the stored steps. No I/O and no clock.
+
+A driver sends `request()` and hands the reply to `answered()`, until nothing is requested.
+
+    going --suspend, fail, restart--> halted --conclude--> `report` or `failure`
+      +---------- the function returns or raises ---------> the same, or its own outcome
+
+A halted run stays halted, whatever the function catches.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from taskq.client.leases.link import without_children
+from taskq.commands import Nack
+from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
+from taskq.functions.codec import Codec
+from taskq.functions.context import TaskContext
+from taskq.functions.interruption import CANCELLED_REASON
+from taskq.functions.rules import NoRetry, Retry, Rules
+from taskq.limits import NOTE_SIZE_MAX
+from taskq.messages.steps import (
+    NAME_SIZE_MAX,
+    SEPARATOR,
+    LoadSteps,
+    PutSteps,
+    Restart,
+    Step,
+    StepPage,
+    StepResult,
+    StepsStored,
+    Wait,
+)
+from taskq.typed.shape import Mismatch
+from taskq.workflows.errors import CancelRequested, Suspended
+from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
+from taskq.workflows.host import Host
+from taskq.workflows.pending import Batch, Pending
+from taskq.workflows.values import Form, problem_of
+
+if TYPE_CHECKING:
+    from taskq.app.application import App
+    from taskq.workflows.conductor import Conductor
+    from taskq.workflows.waits import Need
+
+Report = Wait | Restart | Nack
+Error = TypeVar("Error", bound=BaseException)
+
+_ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
+
+
+class Definition(Protocol):
+    """A workflow of an app."""
+
+    rules: Rules
+
+    @property
+    def app(self) -> App:
+        """The app, which has the tasks of its children."""
+
+    def payload(self, codec: Codec, args: Any, kwargs: Any) -> bytes:
+        """The payload for a call. Raises TypeError."""
+
+
+class Run:
+    """The run of the task `context`. `history` is what earlier runs have read; None if the task has
+    no steps. `codec` writes the values of steps."""
+
+    # Whether the function was called directly, so that its children are not in a cluster.
+    is_direct = False
+
+    def __init__(
+        self,
+        context: TaskContext,
+        definition: Definition,
+        codec: Codec,
+        host: Host,
+        history: History | None,
+    ) -> None:
+        self.context = context
+        self.definition = definition
+        self.codec = codec
+        self.host = host
+        self.history = history or History()
+        self.pending = Pending()
+        # Drives the run of a coroutine.
+        self.conductor: Conductor | None = None
+        # Whether that coroutine has ever had asyncio tasks of its own.
+        self.has_branches = False
+        self.wants_read = history is not None
+        self.wants_flush = False
+        # Whether something is pending that must be stored before a step has its effects.
+        self.has_urgent = False
+        # Whether results have come since the last read.
+        self.is_behind = False
+        # Grows whenever a wait may have another winner than before.
+        self.version = 0
+        # The number of the request to cancel, until it has been raised; else 0.
+        self.cancel = 0
+        # None: it is not known yet.
+        self.retries_left: int | None = None
+        # By name, the numbers of the results that this run has stored.
+        self.numbers: dict[str, int] = {}
+        # The signals that waits of this run have taken.
+        self.taken: set[str] = set()
+        self.is_halted = False
+        self.is_concluded = False
+        self.report: Report | None = None
+        self.failure: BaseException | None = None
+        self._used: set[str] = set()
+        self._counts = (0, 0)  # `ended` and `told` at the last read
+        self._pages: list[StepPage] = []
+        self._cancelled: CancelRequested | None = None
+        # By id, errors that no retry would mend, each with the steps that hold it.
+        self._final: dict[int, tuple[BaseException, Sequence[str]]] = {}
+        # By step, how many names were used when its error was first raised.
+        self._raised_at: dict[str, int] = {}
+        self._is_cut_off = False
+
+    # --- names and values -------------------------------------------------------------------------
+
+    def use(self, name: Any, kind: str, is_checked: bool = False) -> Step | None:
+        """Takes a name for a step of this kind. Returns the stored step, if there is one. A name
+        that is made of a valid one `is_checked`."""
+        if self.is_halted:
+            raise Suspended
+        stored = self.history.steps.get(name) if isinstance(name, str) else None
+        if stored is None and not is_checked:
+            self._check_name(name)
+        if name in self._used:
+            raise self.final(
+                ValueError(
+                    f"the step name {name!r} is used twice in one run; give each step a name of "
+                    'its own, such as f"mail {user.id}". A child gets one by .options(step=...), '
+                    "and a wait for a signal by name=..."
+                )
+            )
+        self._used.add(name)
+        if stored is not None and stored.kind != kind:
+            self._check_kind(stored, kind)
+        return stored
+
+    def _check_name(self, name: object) -> None:
+        if not isinstance(name, str):
+            problem = f"must be a string, not {type(name).__name__}"
+            raise self.final(TypeError(f"name: the name of a step {problem}"))
+        if not (0 < len(name) <= NAME_SIZE_MAX and name.isprintable()):
+            problem = f"must have 1 to {NAME_SIZE_MAX} printable characters, not {name[:250]!r}"
+            raise self.final(ValueError(f"name: the name of a step {problem}"))
+
+    def _check_kind(self, stored: Step, kind: str) -> None:
+        if (stored.kind, kind) != (UNTYPED_STEP, STEP):
+            raise self.changed(stored.name, f"is stored as a {stored.kind}, but is now a {kind}")
+
+    def value(self, stored: Step, form: Form) -> Any:
+        """A copy of the value of a stored step."""
+        try:
+            return form.read(stored.value, stored.number, self.history.scalars)
+        except (ValueError, TypeError, RecursionError, Mismatch) as error:
+            problem = f"cannot be decoded: its value{problem_of(error)}"
+            raise self.changed(stored.name, problem) from None
+
+    def changed(self, name: str, problem: str) -> Suspended:
+        """Kills the task, because its code does not fit a stored step."""
+        return self.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
+
+    # --- errors -----------------------------------------------------------------------------------
+
+    def final(self, error: Error, names: Sequence[str] = ()) -> Error:
+        """Marks an error that a retry would only repeat. `names` are the steps that store it."""
+        self._final[id(error)] = error, names
+        if names:
+            self._raised_at.setdefault(names[0], len(self._used))
+        return error
+
+    def is_final(self, error: BaseException) -> bool:
+        """Whether an exception, or one in a group, was marked by `final`."""
+        return any(id(leaf) in self._final for leaf in _leaves(error))
+
+    def wants_retry(self, error: Exception) -> bool:
+        """Whether the task's options allow a retry after this exception of a step."""
+        return not self.is_final(error) and self.definition.rules.retries(error)
+
+    def will_retry(self, error: Exception) -> bool:
+        """Whether it gets one."""
+        is_free = isinstance(error, Retry) and not error.counts
+        return self.wants_retry(error) and (is_free or self.retries_left != 0)
+
+    # --- waits, and the request to cancel ---------------------------------------------------------
+
+    def turn(self, need: Need) -> int:
+        """The number of the result that ends a wait; 0 if there is none yet."""
+        number = need.number(self)
+        return self.cancel if self.cancel and self._cancels(need, number) else number
+
+    def take(self, need: Need) -> Any:
+        """What a wait returns or raises, once it has a turn."""
+        if self.cancel and self._cancels(need, need.number(self)):
+            raise self._raise_cancel(need.name, need.place)
+        return need.take(self)
+
+    def _cancels(self, need: Need, number: int) -> bool:
+        point = self.history.cancel_point
+        if point == need.place:
+            return True
+        if need.is_stored or (point is not None and self.has_branches):
+            return False
+        return not number or number > self.cancel
+
+    def check_cancel(self, name: str, *, is_in_turn: bool = False) -> None:
+        """Before a new step: raises CancelRequested if that is due. Unless the step `is_in_turn`,
+        another branch may yet come to the place at which an earlier run raised it."""
+        point = self.history.cancel_point
+        if self.cancel and (is_in_turn or not self.has_branches or point in (None, name)):
+            raise self._raise_cancel(name, name)
+
+    def forget_cancel_point(self) -> bool:
+        """No branch has come to that place, so the code has changed. Returns whether a wait is to
+        raise CancelRequested instead."""
+        if not (self.cancel and self.has_branches):
+            return False
+        self.has_branches = False
+        self.version += 1
+        return True
+
+    def _raise_cancel(self, name: str, place: str) -> CancelRequested:
+        if self.history.cancel_point is None:
+            point = f"{name}{SEPARATOR}cancel"
+            self.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
+        self.cancel = 0
+        self.version += 1
+        self._cancelled = CancelRequested(f"task {self.context.id} was cancelled")
+        return self._cancelled
+
+    def store(self, result: StepResult) -> None:
+        """Adds a result that is stored before any further step runs."""
+        self.pending.add_result(result)
+        self.has_urgent = True
+
+    # --- halting ----------------------------------------------------------------------------------
+
+    def suspend(self, needs: Sequence[Need]) -> None:
+        """Halts the run until one of these waits may have ended."""
+        for need in needs:
+            need.arm(self)
+        ended, told = self._counts
+        least = min(filter(None, (need.open_children(self) for need in needs)), default=0)
+        notes = list(dict.fromkeys(need.note(self) for need in needs[:100]))
+        note = " and ".join(notes if len(notes) < 3 else [notes[0], f"{len(needs) - 1} more"])
+        until = needs[0].timer if len(needs) == 1 else ""
+        self._halt(
+            self._wait(least and ended + least, told + 1, note=note[:NOTE_SIZE_MAX], until=until)
+        )
+
+    def start_again(self) -> None:
+        """Halts the run; the task is ready at once."""
+        self._halt(Nack(self.context._id, self.context.token))
+
+    def restart(self, payload: bytes) -> Suspended:
+        """Halts the run; the task starts anew without its steps."""
+        signals = self.history.signals
+        won = {name for kind, name in self.history.winners.values() if kind == SIGNAL}
+        read = sorted(signals[name].number for name in (won | self.taken) & signals.keys())
+        self._halt(Restart(self.context._id, self.context.token, payload, read))
+        return Suspended()
+
+    def fail(self, error: BaseException) -> Suspended:
+        """Halts the run with an error that the workflow's code does not see."""
+        self.is_halted, self.report = True, None
+        self.failure = self.failure or error
+        return Suspended()
+
+    def _halt(self, report: Report) -> None:
+        self.is_halted = True
+        if self.failure is None:
+            self.report = report
+
+    def _wait(self, ended: int, told: int, **more: Any) -> Wait:
+        return Wait(self.context._id, self.context.token, ended, told, **more)
+
+    def conclude(self, error: BaseException | None) -> None:
+        """The function has ended, with this exception or without. What is left to store is
+        requested."""
+        self.is_concluded = self.wants_flush = True
+        self.wants_read = False
+        was_halted, self.is_halted = self.is_halted, True
+        if was_halted or error is None:
+            return
+        leaves = list(_leaves(error))
+        if not all(isinstance(leaf, Exception) for leaf in leaves):
+            self._is_cut_off = True  # the run was stopped, and must end soon
+        elif any(leaf is self._cancelled for leaf in leaves):
+            self.report = self._wait(0, self._counts[1] + 1, cancelled=True)
+        else:
+            held = [self._final[id(leaf)][1] for leaf in leaves if id(leaf) in self._final]
+            last = [one for one in held if one and self._raised_at[one[0]] == len(self._used)]
+            for name in dict.fromkeys(name for names in last for name in names):
+                self.pending.add_drop(name)
+
+    def last_command(self) -> Report | None:
+        """After the last request: what ends the run, unless it completes or fails."""
+        if isinstance(self.report, Wait) and self.pending:
+            last = self.pending.pop()
+            self.report = self.report._replace(
+                results=last.results, children=last.children, timers=last.timers
+            )
+        return self.report
+
+    def close(self) -> None:
+        """Nothing more is requested, and late answers are ignored."""
+        self._is_cut_off = True
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def request(self) -> PutSteps | LoadSteps | None:
+        """The next command to send. No other is requested until it is answered."""
+        if self._is_cut_off:
+            return None
+        task_id, token = self.context._id, self.context.token
+        if self._pages:
+            page = self._pages[-1]
+            return LoadSteps(task_id, token, page.after or 0, page.generation, origin=page.origin)
+        if self.wants_flush and len(self.pending) > self._rides_along():
+            batch = self.pending.popleft()
+            return PutSteps(
+                task_id, token, batch.results, batch.children, batch.timers, batch.drops
+            )
+        self.has_urgent = self.has_urgent and bool(self.pending)
+        self.wants_flush = False
+        if self.wants_read:
+            self.wants_read = False
+            known = self.history
+            return LoadSteps(task_id, token, known.last, known.generation, origin=known.origin)
+        return None
+
+    def _rides_along(self) -> bool:
+        """Whether the last batch goes with the command that ends the run."""
+        return self.is_concluded and isinstance(self.report, Wait) and not self.report.cancelled
+
+    def answered(self, command: PutSteps | LoadSteps, reply: Any) -> None:
+        """Takes the reply to a request, or the exception that came instead."""
+        if self._is_cut_off:
+            return
+        if isinstance(reply, StepsStored):
+            assert isinstance(command, PutSteps)
+            for result, number in zip(command.results, reply.numbers, strict=True):
+                self.numbers[result.name] = number
+            self.is_behind = (reply.ended, reply.told) != self._counts
+            self._learn(reply)
+        elif isinstance(reply, StepPage):
+            self._add_page(reply)
+        elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
+            self.pending.appendleft(Batch(command.results, count=len(command.results)))
+            self.pending.keep_results()
+            self._halt(without_children(self._wait(0, self._counts[1] + 1)))
+        else:
+            self._cut_off(reply)
+
+    def _add_page(self, page: StepPage) -> None:
+        self._pages.append(page)
+        if page.after is None:
+            pages, self._pages = self._pages, []
+            self.history.add(pages)
+            self._counts, self.is_behind = (pages[0].ended, pages[0].told), False
+            self.version += 1
+            self._learn(pages[0])
+
+    def _learn(self, reply: StepsStored | StepPage) -> None:
+        self.retries_left = reply.retries_left
+        if self._cancelled is None and reply.cancel != self.cancel:
+            self.cancel = reply.cancel
+            self.version += 1
+
+    def _cut_off(self, error: BaseException) -> None:
+        """The run does not know what is stored, and must not go on."""
+        self._is_cut_off = True
+        self.pending.clear()
+        if isinstance(error, StaleToken | NotFound):
+            self.context.cancel(CANCELLED_REASON)  # no fault of the function
+        elif isinstance(error, RequestRefused) and not isinstance(error, Unavailable):
+            error = NoRetry(f"The steps of the workflow were refused: {error}")
+        self.fail(error)
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _leaves(member)
+    else:
+        yield error

@@ -1,0 +1,247 @@
+"""Signals: values that a program sends to one workflow, which waits for them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from uuid import UUID
+from zlib import crc32
+
+from taskq.client.asynchronous import AsyncClient
+from taskq.client.blocking import Client
+from taskq.client.blocking_methods import run_for
+from taskq.client.calls.moment import Duration
+from taskq.client.handle import BaseHandle
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.submission import TaskSpec
+from taskq.functions.codec import JSON
+from taskq.functions.context import current_step, current_workflow
+from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
+from taskq.typed.shape import Mismatch
+from taskq.workflows.apps import app_for, find_task
+from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.children import H, named
+from taskq.workflows.conductor import conductor_of
+from taskq.workflows.history import SIGNAL, WAIT
+from taskq.workflows.run import Run
+from taskq.workflows.steps import step, step_async
+from taskq.workflows.values import Form, form_of_type, problem_of
+from taskq.workflows.waits import Choice
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    from taskq.app.application import App
+
+    Value = typing_extensions.TypeVar("Value", default=Any)
+else:
+    Value = TypeVar("Value")
+
+Timeout = Duration | datetime | None
+Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
+
+
+class Signal(Generic[Value]):
+    """A kind of message to workflows: `approved = taskq.Signal("approved", str)`.
+
+    Values are written as JSON and converted by `type`, as the arguments of a task are. A signal is
+    kept until its workflow ends, so it may come before the wait.
+    """
+
+    __module__ = "taskq"
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)
+
+    @overload
+    def __init__(self, name: str, type: type[Value]) -> None: ...
+    @overload
+    def __init__(self, name: str, type: object = ...) -> None: ...
+
+    def __init__(self, name: str, type: Any = Any) -> None:
+        _check_text(name, "name")
+        if SEPARATOR in name:
+            raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
+        self.name = name
+        self._type = type
+        self._made: Form | None = None
+
+    def __repr__(self) -> str:
+        return f"<Signal {self.name}>"
+
+    @property
+    def _form(self) -> Form:
+        """Made at the first use: the type may name classes that are defined later."""
+        if self._made is None:
+            self._made = form_of_type(JSON, self._type)
+        return self._made
+
+    # --- waiting ----------------------------------------------------------------------------------
+
+    @overload
+    def wait(self, *, timeout: Timeout = None, name: str | None = None) -> Value: ...
+    @overload
+    def wait(self, *handles: H, timeout: Timeout = None, name: str | None = None) -> Value | H: ...
+
+    def wait(self, *handles: Any, timeout: Timeout = None, name: str | None = None) -> Any:
+        """In a workflow: returns the value of the oldest signal of this kind that no wait has
+        taken. If one of the children `handles` ends first, it returns that handle.
+
+        The wait is a step, which is named after the signal; further waits need a `name`. Raises
+        TimeoutError and CancelRequested.
+        """
+        run = blocking_run("wait")
+        by_name = named(run, handles) if handles else {}
+        kind, value = wait(run, self._choice(run, by_name, timeout, name))
+        return value if kind == SIGNAL else by_name[value]
+
+    @overload
+    async def wait_async(self, *, timeout: Timeout = None, name: str | None = None) -> Value: ...
+    @overload
+    async def wait_async(
+        self, *handles: H, timeout: Timeout = None, name: str | None = None
+    ) -> Value | H: ...
+
+    async def wait_async(
+        self, *handles: Any, timeout: Timeout = None, name: str | None = None
+    ) -> Any:
+        """`wait` for coroutines."""
+        conductor = conductor_of("wait_async")
+        await conductor.check()
+        by_name = named(conductor.run, handles)
+        kind, value = await conductor.wait(self._choice(conductor.run, by_name, timeout, name))
+        return value if kind == SIGNAL else by_name[value]
+
+    def _choice(self, run: Run, children: Any, timeout: Timeout, name: str | None) -> Choice:
+        own = self.name if name is None else name
+        return Choice(run, own, WAIT, tuple(children), timeout, (self.name, self._form))
+
+    # --- sending ----------------------------------------------------------------------------------
+
+    def send(
+        self,
+        to: Target,
+        value: Value = None,  # type: ignore[assignment]
+        *,
+        key: str | None = None,
+        queue: str | None = None,
+        app: App | None = None,
+    ) -> bool:
+        """Sends the signal; returns once the cluster has it on disk. Signals with the same `key`
+        count once: for a repeat it returns False.
+
+        `to` is a handle, a task's id, or the holder of a unique key: a spec such as
+        `order.spec(17)`, or the key itself with its `queue`. `app` says which cluster, if there is
+        no handle and the program's apps use several. In a workflow, the send is a step.
+
+        Raises TypeError if the value does not fit, NotFound, and RequestRefused if the task has
+        ended.
+        """
+        sending = self._sending(to, value, key, queue, app)
+        if current_workflow.get(None) is not None:
+            blocking_run("send")
+            return step(self._step_name(to, key), sending.blocking)
+        return sending.blocking()
+
+    async def send_async(
+        self,
+        to: Target,
+        value: Value = None,  # type: ignore[assignment]
+        *,
+        key: str | None = None,
+        queue: str | None = None,
+        app: App | None = None,
+    ) -> bool:
+        """`send` for asyncio code."""
+        sending = self._sending(to, value, key, queue, app)
+        if current_workflow.get(None) is not None:
+            return await step_async(self._step_name(to, key), sending.awaited)
+        return await sending.awaited()
+
+    def _sending(
+        self, to: Target, value: Any, key: str | None, queue: str | None, app: App | None
+    ) -> _Sending:
+        try:
+            packed = self._form.write(value, is_exact=False)
+        except Mismatch as error:
+            raise TypeError(f"signal {self.name}: the value{problem_of(error)}") from None
+        if len(packed) > VALUE_SIZE_MAX:
+            size = f"{len(packed):,} bytes, and may have {VALUE_SIZE_MAX:,}"
+            raise ValueError(f"signal {self.name}: the value has {size}")
+        if key is not None:
+            _check_text(key, "key")
+        client, address = _address(to, queue, app)
+        return _Sending(client, address, self.name, packed, key)
+
+    def _step_name(self, to: Target, key: str | None) -> str:
+        child = getattr(to, "_child", None)
+        if child is not None:
+            whom = child.name
+        else:
+            whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
+        name = f"send {self.name} to {whom}" + ("" if key is None else f" as {key}")
+        if len(name) <= NAME_SIZE_MAX:
+            return name
+        return f"{name[: NAME_SIZE_MAX - 9]} {crc32(name.encode()):08x}"
+
+
+def _check_text(text: object, argument: str) -> None:
+    if not isinstance(text, str):
+        raise TypeError(f"{argument}: must be a string, not {type(text).__name__}")
+    if not (text.isprintable() and 0 < len(text) <= NAME_SIZE_MAX):
+        problem = f"must be 1 to {NAME_SIZE_MAX} printable characters, not {text!r:.250}"
+        raise ValueError(f"{argument}: {problem}")
+
+
+# An id, or a queue and a unique key.
+_Address = UUID | tuple[str, str]
+
+
+def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Address]:
+    """The client to send with, and where to."""
+    if isinstance(to, BaseHandle):
+        child = getattr(to, "_child", None)
+        if child is not None and child.run.is_direct:
+            raise RuntimeError("a child of a direct call cannot get signals; submit the workflow")
+        return to._client, to.id
+    if isinstance(to, TaskSpec):
+        if to.unique is None:
+            raise ValueError(f"to: {to.name} has no unique key; pass a handle or an id")
+        task = None if app is not None else find_task(None, to.name)
+        return (app_for(app) if task is None else task._app).client, (to.queue, to.unique)
+    if not isinstance(to, UUID | str):
+        raise TypeError(f"to: must be a handle, an id, a spec or a key, not {type(to).__name__}")
+    app = app_for(app)
+    if isinstance(to, str) and queue is None:
+        with suppress(ValueError):
+            to = UUID(to)
+    return app.client, to if isinstance(to, UUID) else (queue or app._queue, to)
+
+
+class _Sending:
+    """One signal on its way."""
+
+    def __init__(
+        self, client: Client | AsyncClient, to: _Address, name: str, value: bytes, key: str | None
+    ) -> None:
+        self._client, self._to = client, to
+        self._name, self._value, self._key = name, value, key
+        self._is_step = current_workflow.get(None) is not None
+
+    def blocking(self) -> bool:
+        if isinstance(self._client, AsyncClient):
+            raise TypeError("to: the handle of an AsyncClient needs send_async")
+        return run_for(self._client.core, self._send(self._client.core))
+
+    async def awaited(self) -> bool:
+        if isinstance(self._client, AsyncClient):
+            return await self._send(self._client)
+        return await loop_thread().run_async(self._send(self._client.core))
+
+    async def _send(self, client: AsyncClient) -> bool:
+        running, key = current_step.get(None), self._key
+        if key is None and self._is_step and running is not None:
+            key = running.key  # the step may run twice
+        to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
+        return await client.steps.signal(to, self._name, self._value, key=key)

@@ -1,0 +1,287 @@
+"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`, and `restart`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from datetime import datetime
+from types import TracebackType
+from typing import Any, NoReturn, ParamSpec, TypeVar, overload
+from uuid import UUID
+
+from taskq.client.calls.moment import Duration
+from taskq.functions.context import RunningStep, current_step, current_workflow
+from taskq.functions.hooks.around import is_coroutine
+from taskq.messages.steps import VALUE_SIZE_MAX, Step, StepResult
+from taskq.typed.shape import Mismatch
+from taskq.workflows.blocking import blocking_run, exchange, wait, workflow_run
+from taskq.workflows.conductor import conductor_of
+from taskq.workflows.errors import Suspended, step_failed, stored_text
+from taskq.workflows.history import OK, STEP, UNTYPED_STEP
+from taskq.workflows.run import Run
+from taskq.workflows.values import (
+    UNSET,
+    Form,
+    form_of_result,
+    form_of_type,
+    is_misannotated,
+    problem_of,
+)
+from taskq.workflows.waits import Sleep, Turn
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@overload
+def step(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+@overload
+def step(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: type[R], **kwargs: Any
+) -> R: ...
+@overload
+def step(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: object, **kwargs: Any
+) -> Any: ...
+
+
+def step(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: Any = UNSET, **kwargs: Any
+) -> Any:
+    """Calls `function(*args, **kwargs)` and stores its result under `name`. In later runs of the
+    workflow it returns the stored result instead.
+
+    The result is a copy, made by the function's return annotation or by the type `returns`. If the
+    function raises an exception, the run fails and is retried. Without a retry left, `step` raises
+    StepFailed.
+
+    Raises ValueError if the run has used the name before, TypeError if the result cannot be stored,
+    and CancelRequested.
+    """
+    run = blocking_run("step")
+    stored = run.use(name, STEP)
+    form = _form(run, function, returns)
+    if stored is not None:
+        return _result(run, stored, form)
+    run.wants_flush = run.has_urgent
+    exchange(run)
+    run.check_cancel(name)
+    with _Attempt(run, name, form, returns) as attempt:
+        attempt.value = function(*args, **kwargs)
+    exchange(run)
+    attempt.store()
+    exchange(run)
+    stored = attempt.stored()
+    exchange(run)
+    return _result(run, stored, form)
+
+
+@overload
+async def step_async(
+    name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+) -> R: ...
+@overload
+async def step_async(
+    name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+) -> R: ...
+@overload
+async def step_async(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: type[R], **kwargs: Any
+) -> R: ...
+@overload
+async def step_async(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: object, **kwargs: Any
+) -> Any: ...
+
+
+async def step_async(
+    name: str, function: Callable[..., Any], /, *args: Any, returns: Any = UNSET, **kwargs: Any
+) -> Any:
+    """`step` for coroutines. A plain `function` runs in a thread."""
+    conductor = conductor_of("step_async")
+    run = conductor.run
+    if run.is_halted:
+        await conductor.check()
+    stored = run.use(name, STEP)
+    form = _form(run, function, returns)
+    if stored is None:
+        if not conductor.is_alone:
+            await conductor.wait(Turn(name, Turn.LAST))
+        run.wants_flush = run.wants_flush or run.has_urgent
+        await conductor.exchange()
+        run.check_cancel(name, is_in_turn=True)
+        with conductor.working():
+            with _Attempt(run, name, form, returns) as attempt:
+                attempt.value = await _call(function, args, kwargs)
+            if attempt.error is not None:
+                await conductor.answers()
+            attempt.store()
+        await conductor.exchange()
+        stored = attempt.stored()
+        await conductor.check()
+    if not conductor.is_alone:
+        await conductor.wait(Turn(name, stored.number))
+    return _result(run, stored, form)
+
+
+async def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    if is_coroutine(getattr(function, "function", function)):  # a task has one
+        value = function(*args, **kwargs)
+    else:
+        value = await asyncio.to_thread(function, *args, **kwargs)
+    while inspect.iscoroutine(value) or asyncio.isfuture(value):
+        value = await value
+    return value
+
+
+def _form(run: Run, function: object, returns: Any) -> Form:
+    if not callable(function):
+        text = f"function: must be a function, not {type(function).__name__}; do not call it"
+        raise run.final(TypeError(text))
+    if returns is UNSET:
+        return form_of_result(run.codec, function)
+    return form_of_type(run.codec, returns)
+
+
+def _result(run: Run, stored: Step, form: Form) -> Any:
+    if stored.outcome != OK:
+        error = step_failed(stored.name, stored.error_type, stored.error)
+        raise run.final(error, (stored.name,))
+    return run.value(stored, form if stored.kind == STEP else Form(form.codec))
+
+
+class _Attempt:
+    """One call of a step's function. As a context manager it keeps the function's exception."""
+
+    def __init__(self, run: Run, name: str, form: Form, returns: Any) -> None:
+        self._run, self._name, self._form = run, name, form
+        self._is_strict = returns is not UNSET
+        self.value: Any = None
+        self.error: Exception | None = None
+
+    def __enter__(self) -> _Attempt:
+        run = self._run
+        running = RunningStep(self._name, run.history.generation, run)
+        self._tokens = current_workflow.set(None), current_step.set(running)
+        self._began = time.monotonic()
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
+        self._duration_ms = round((time.monotonic() - self._began) * 1000)
+        current_workflow.reset(self._tokens[0])
+        current_step.reset(self._tokens[1])
+        if not isinstance(error, Exception):
+            return False
+        self.error, run = error, self._run
+        if run.wants_retry(error):
+            # A result that is stored gives the task its retries back.
+            run.wants_flush = True
+            run.wants_read = run.wants_read or run.retries_left is None
+        return True
+
+    def store(self) -> None:
+        """Makes the result pending, or fails the run so that the step is retried."""
+        run, error = self._run, self.error
+        if error is not None and run.will_retry(error):
+            if not run.is_concluded:  # else the function has ended without this step
+                run.fail(error)
+            return
+        result = self._success() if error is None else self._failure(error)
+        self._result = result._replace(duration_ms=self._duration_ms)
+        run.store(self._result)
+        run.wants_flush = True
+
+    def _failure(self, error: Exception) -> StepResult:
+        return StepResult(self._name, STEP, None, type(error).__name__[:200], stored_text(error))
+
+    def _success(self) -> StepResult:
+        if inspect.iscoroutine(self.value):
+            self.value.close()
+            text = f"step {self._name!r}: a coroutine needs step_async in an async workflow"
+            raise self._run.final(TypeError(text))
+        try:
+            kind, packed = self._write()
+        except (Mismatch, ValueError, TypeError) as error:
+            text = (
+                f"step {self._name!r}: its result{problem_of(error)}. Annotate what the function "
+                "returns, or pass the type as returns=..."
+            )
+            raise self._run.final(TypeError(text)) from None
+        if len(packed) > VALUE_SIZE_MAX:
+            text = f"the result has {len(packed):,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
+            return StepResult(self._name, STEP, None, "ValueError", text)
+        return StepResult(self._name, kind, packed)
+
+    def _write(self) -> tuple[str, bytes]:
+        try:
+            return STEP, self._form.write(self.value)
+        except Mismatch as mismatch:
+            if self._is_strict or not is_misannotated(self._form, mismatch):
+                raise
+        return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
+
+    def stored(self) -> Step:
+        """The step as a later run will read it."""
+        run = self._run
+        if run.host.replays:
+            run.start_again()
+        name, kind, value, error_type, error, *_ = self._result
+        number, outcome = run.numbers[name], "failed" if error_type else OK
+        return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
+
+
+def now(name: str) -> datetime:
+    """The date and time in UTC, as a step: every run gets the same. Coroutines call it, too."""
+    run = workflow_run("now")
+    return _constant(run, name, datetime, run.host.now)
+
+
+def uuid(name: str) -> UUID:
+    """A random UUID, as a step: every run gets the same. Coroutines call it, too."""
+    run = workflow_run("uuid")
+    return _constant(run, name, UUID, run.host.new_uuid)
+
+
+def _constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
+    """A step without effects. It is stored with the run's next command, before anything can
+    depend on it."""
+    stored, form = run.use(name, STEP), form_of_type(run.codec, kind)
+    if stored is not None:
+        found: R = _result(run, stored, form)
+        return found
+    run.check_cancel(name)
+    value = make()
+    run.store(StepResult(name, STEP, form.write(value)))
+    return value
+
+
+def sleep(name: str, duration: Duration | datetime) -> None:
+    """Suspends the workflow for seconds or a timedelta, or until a date with a time zone. It holds
+    no worker meanwhile. Raises CancelRequested."""
+    run = blocking_run("sleep")
+    wait(run, Sleep(run, name, duration))
+
+
+async def sleep_async(name: str, duration: Duration | datetime) -> None:
+    """`sleep` for coroutines."""
+    conductor = conductor_of("sleep_async")
+    await conductor.check()
+    await conductor.wait(Sleep(conductor.run, name, duration))
+
+
+def restart(*args: Any, **kwargs: Any) -> NoReturn:
+    """Ends the run, and starts the workflow anew with these arguments and without steps. It keeps
+    its id, and the signals that it has not read. Children that have not ended go on.
+
+    Raises TypeError if the function does not take the arguments.
+    """
+    run = workflow_run("restart")
+    if run.is_halted:
+        raise Suspended
+    try:
+        payload = run.definition.payload(run.codec, args, kwargs)
+    except TypeError as error:
+        raise run.final(error) from None
+    raise run.restart(payload)

@@ -1,0 +1,119 @@
+"""How the values of steps, signals and children become bytes, and come back."""
+
+from __future__ import annotations
+
+import functools
+from types import FunctionType, MethodType
+from typing import Any, NamedTuple
+
+from taskq.functions.codec import Codec
+from taskq.typed.annotations import Shapes
+from taskq.typed.difference import difference
+from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
+from taskq.typed.signature import Types
+from taskq.typed.untyped import UNTYPED
+
+# Stands for an argument that was left out, where None is a value.
+UNSET: Any = object()
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+_FORMS_MAX = 10_000
+# Each with the objects whose ids are in its key, so that no other object gets one of those.
+_forms: dict[tuple[Any, ...], tuple[Form, Any]] = {}
+
+
+class Form(NamedTuple):
+    """A codec and a type. Without a codec, values are bytes."""
+
+    codec: Codec | None
+    shape: Shape = UNTYPED
+
+    def write(self, value: Any, *, is_exact: bool = True) -> bytes:
+        """Raises Mismatch; if `is_exact` also for a value that would come back as another one."""
+        assert self.codec is not None, "only children return bytes as they are"
+        try:
+            data = self.shape.write(value)
+        except RecursionError:
+            raise Mismatch("is nested too deeply, or contains itself") from None
+        if flaw := self.codec.flaw(data, ""):
+            place, _, problem = flaw.partition(" ")
+            raise Mismatch(problem, place)
+        packed = self.codec.encode(data)
+        if is_exact and type(value) not in _SCALARS:
+            copy = self.shape.read(self.codec.decode(packed))
+            if self.shape is UNTYPED and type(copy) is not type(value):
+                raise Mismatch(f"is {kind_of(value)}, but would come back as {kind_of(copy)}")
+            if changed := difference(value, copy):
+                raise changed
+        return packed
+
+    def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
+        """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
+        Raises Mismatch, or what the codec or the value's class raises."""
+        data = scalars.get(name, UNSET)
+        if data is UNSET:
+            if self.codec is None:
+                return packed
+            data = self.codec.decode(packed) if packed else None
+            if type(data) in _SCALARS:
+                scalars[name] = data
+        return self.shape.read(data)
+
+
+def is_misannotated(form: Form, mismatch: Mismatch) -> bool:
+    """Whether a value only differs from a plain annotation, which Python does not enforce."""
+    return not (form.shape.converts or form.shape is UNTYPED or isinstance(mismatch, Changed))
+
+
+def problem_of(error: Exception) -> str:
+    """Why a value cannot be written or read, to follow the words "the value"."""
+    return str(error) if isinstance(error, Mismatch) else f" is invalid: {error}"
+
+
+def form_of_type(codec: Codec, annotation: Any) -> Form:
+    """The form for values of a type."""
+    # `list[int]` is a new object each time. Unions in another order are equal, but read otherwise.
+    key = codec.name, id(annotation) if isinstance(annotation, type) else repr(annotation)
+    found = _forms.get(key)
+    if found is not None and found[1] == annotation:
+        return found[0]
+    shape = Shapes(codec.key_types).of(type(None) if annotation is None else annotation)
+    return _keep(key, Form(codec, shape), annotation)
+
+
+def form_of_result(codec: Codec, function: Any) -> Form:
+    """The form for what a function returns."""
+    if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
+        return _form_of_callable(codec, function)
+    # Lambdas and inner functions are new in each run, but their code is not.
+    code, annotation = function.__code__, function.__annotations__.get("return")
+    key = codec.name, id(code), id(annotation)
+    if (found := _forms.get(key)) is not None:
+        return found[0]
+    shape = Types(function).shape(codec.key_types).result
+    return _keep(key, Form(codec, shape), (code, annotation))
+
+
+def form_of_task(codec: Codec, types: Types) -> Form:
+    """The form for the result of a task. As everywhere, its plain annotations are not enforced."""
+    shape = types.shape(codec.key_types).result
+    return Form(codec, shape if shape.converts else UNTYPED)
+
+
+def _form_of_callable(codec: Codec, function: Any) -> Form:
+    if isinstance(function, type):
+        return form_of_type(codec, function)
+    if isinstance(function, MethodType):
+        return form_of_result(codec, function.__func__)
+    if isinstance(function, functools.partial):
+        return form_of_result(codec, function.func)
+    if hasattr(function, "__wrapped__"):
+        return form_of_result(codec, function.__wrapped__)
+    call = type(function).__call__
+    return form_of_result(codec, call) if type(call) is FunctionType else Form(codec)
+
+
+def _keep(key: tuple[Any, ...], form: Form, named: Any) -> Form:
+    if len(_forms) >= _FORMS_MAX:
+        _forms.clear()
+    _forms[key] = form, named
+    return form

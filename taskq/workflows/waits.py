@@ -1,0 +1,240 @@
+"""The things that a run can wait for. Each ends with the result that has the lowest number."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from taskq.client.calls.moment import Duration, duration_ms, wall_ms
+from taskq.functions.rules import NoRetry
+from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
+from taskq.typed.shape import Mismatch
+from taskq.workflows.history import CHILD, OK, SIGNAL, TIMER
+from taskq.workflows.run import Run
+from taskq.workflows.values import Form, problem_of
+
+
+class Need:
+    """A wait of the step `name`. `place` tells it from all other waits of the run."""
+
+    __slots__ = ("name", "place")
+
+    name: str
+    place: str
+    # Whether an earlier run has stored how it ended, so that no cancel can end it.
+    is_stored = False
+    # The name of the timer that ends it at the latest.
+    timer = ""
+
+    def number(self, run: Run) -> int:
+        """The number of the result that ends it; 0 if there is none yet."""
+        raise NotImplementedError
+
+    def take(self, run: Run) -> Any:
+        """What it returns or raises, once it has a number."""
+
+    def arm(self, run: Run) -> None:
+        """Starts its timer, because it cannot end now."""
+
+    def open_children(self, run: Run) -> int:
+        """How many children must end before it can; 0 if it waits for none."""
+        return 0
+
+    def note(self, run: Run) -> str:
+        """What it waits for, in words."""
+        return _quoted(self.name)
+
+
+class Turn(Need):
+    """A branch waits until all results before this one have been handed out."""
+
+    __slots__ = ("_number", "is_stored")
+
+    # The turn of a step that has not run yet.
+    LAST = sys.maxsize
+
+    def __init__(self, name: str, number: int) -> None:
+        self.name = self.place = name
+        self._number = number
+        self.is_stored = number != Turn.LAST
+
+    def number(self, run: Run) -> int:
+        return self._number
+
+
+class Sleep(Need):
+    """Waits for a timer."""
+
+    __slots__ = ("_unstarted", "timer")
+
+    def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
+        self.name = self.place = self.timer = name
+        self._unstarted = None if run.use(name, TIMER) else _timer(run, name, until, "duration")
+
+    def number(self, run: Run) -> int:
+        stored = run.history.steps.get(self.name)
+        return 0 if stored is None else stored.number
+
+    def arm(self, run: Run) -> None:
+        if self._unstarted is not None:
+            run.pending.add_timer(self._unstarted)
+            self._unstarted = None
+
+    def note(self, run: Run) -> str:
+        return f"the end of the sleep {_quoted(self.name)}"
+
+
+class Children(Need):
+    """Waits until all of these children have ended. Returns their steps."""
+
+    __slots__ = ("_children",)
+
+    def __init__(self, name: str, place: str, children: Sequence[str]) -> None:
+        self.name, self.place, self._children = name, place, children
+
+    def number(self, run: Run) -> int:
+        last, find = 0, run.history.steps.get
+        for name in self._children:
+            stored = find(name)
+            if stored is None or not stored.number:
+                return 0
+            last = max(last, stored.number)
+        return last
+
+    def take(self, run: Run) -> list[Step]:
+        steps = run.history.steps
+        return [steps[name] for name in self._children]
+
+    def open_children(self, run: Run) -> int:
+        return sum(_ended(run, name) is None for name in self._children)
+
+    def note(self, run: Run) -> str:
+        whose = "the child" if self._children[0] == self.name else "the children of"
+        return f"{whose} {_quoted(self.name)}"
+
+
+class Choice(Need):
+    """Waits for the first of some children, a signal and a time-out, and stores which it was.
+    Returns the kind of the winner, and the name of the child or the value of the signal."""
+
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "_unstarted", "is_stored", "timer")
+
+    def __init__(
+        self,
+        run: Run,
+        name: str,
+        kind: str,
+        children: Sequence[str],
+        timeout: Duration | datetime | None,
+        signal: tuple[str, Form] | None = None,
+        is_checked: bool = False,
+    ) -> None:
+        self.name = self.place = name
+        self._kind, self._children, self._signal = kind, children, signal
+        self._stored = run.use(name, kind, is_checked)
+        self.is_stored = self._stored is not None
+        self.timer, self._unstarted = "", None
+        if self._stored is None and timeout is not None:
+            self.timer = f"{name}{SEPARATOR}timeout"
+            if self.timer not in run.history.steps:
+                self._unstarted = _timer(run, self.timer, timeout, "timeout")
+
+    def number(self, run: Run) -> int:
+        if self._stored is None:
+            winner = self._winner(run)
+            return 0 if winner is None else winner.number
+        kind, name = run.history.winners[self.name]
+        source = (run.history.signals if kind == SIGNAL else run.history.steps).get(name)
+        return (source is not None and source.number) or self._stored.number
+
+    def _winner(self, run: Run) -> Step | None:
+        found = [_ended(run, name) for name in (*self._children, self.timer)]
+        if self._signal is not None:
+            unread = run.history.unread(self._signal[0]).values()
+            found.append(next((one for one in unread if self._may_take(run, one)), None))
+        return min(filter(None, found), key=lambda one: one.number, default=None)
+
+    def _may_take(self, run: Run, signal: Step) -> bool:
+        """A signal whose value has killed the task is passed over after a redrive."""
+        if signal.name in run.taken:
+            return False
+        return _mark_of(signal) not in run.history.steps or not self._problem(run, signal)
+
+    def _problem(self, run: Run, signal: Step) -> str:
+        assert self._signal is not None
+        try:
+            self._signal[1].read(signal.value, signal.number, run.history.scalars)
+        except (ValueError, TypeError, RecursionError, Mismatch) as error:
+            return f"its value{problem_of(error)}"
+        return ""
+
+    def take(self, run: Run) -> tuple[str, Any]:
+        kind, name = run.history.winners[self.name] if self.is_stored else self._decide(run)
+        if kind == TIMER:
+            error = TimeoutError(f"{_quoted(self.name)} has timed out")
+            raise run.final(error, (self.name, name))
+        if kind == CHILD and name in self._children:
+            return kind, name
+        signal = self._signal
+        if kind == CHILD or signal is None or name.partition(SEPARATOR)[0] != signal[0]:
+            raise run.changed(self.name, f"was ended by the {kind} {name!r}, but waits for others")
+        return kind, run.value(run.history.signals[name], signal[1])
+
+    def _decide(self, run: Run) -> tuple[str, str]:
+        winner = self._winner(run)
+        assert winner is not None, "a wait was taken before its turn"
+        if winner.kind == SIGNAL:
+            if problem := self._problem(run, winner):
+                run.store(StepResult(_mark_of(winner), error_type="TypeError", error=problem))
+                text = f"The signal {winner.name!r} cannot be decoded: {problem}."
+                raise run.fail(NoRetry(f"{text} After a redrive, {self.name!r} passes it over."))
+            run.taken.add(winner.name)
+        loser = self.timer if self._unstarted is None and winner.kind != TIMER else ""
+        value = json.dumps({winner.kind: winner.name}).encode()
+        # Not urgent: until it is stored, every run finds the same winner.
+        run.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
+        return winner.kind, winner.name
+
+    def arm(self, run: Run) -> None:
+        if self._unstarted is not None:
+            run.pending.add_timer(self._unstarted)
+            self._unstarted = None
+
+    def open_children(self, run: Run) -> int:
+        return 1 if self._children else 0
+
+    def note(self, run: Run) -> str:
+        parts = [] if self._signal is None else [f"the signal {_quoted(self._signal[0])}"]
+        if len(self._children) > 1:
+            parts.append(f"the first of {len(self._children)} children")
+        elif self._children:
+            parts.append(f"the child {_quoted(self._children[0])}")
+        return " or ".join(parts)
+
+
+def _ended(run: Run, name: str) -> Step | None:
+    """A child that has ended, or a timer that has fired."""
+    stored = run.history.steps.get(name)
+    if stored is None or not stored.number or (stored.kind != CHILD and stored.outcome != OK):
+        return None
+    return stored
+
+
+def _timer(run: Run, name: str, until: Duration | datetime, argument: str) -> Timer:
+    try:
+        if isinstance(until, datetime):
+            return Timer(name, 0, wall_ms(until, argument))
+        return Timer(name, duration_ms(until, argument))
+    except (TypeError, ValueError) as error:
+        raise run.final(type(error)(f"step {name!r}: {error}")) from None
+
+
+def _mark_of(signal: Step) -> str:
+    return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
+
+
+def _quoted(name: str) -> str:
+    return f'"{name}"'

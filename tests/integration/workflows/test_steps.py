@@ -1,0 +1,414 @@
+"""Steps run once, are found by name, keep their types, and fail as their task's options say."""
+
+# ruff: noqa: BLE001, DTZ001, PLW0108
+
+from __future__ import annotations
+
+import functools
+import uuid
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from decimal import Decimal
+
+import pytest
+
+import taskq
+from tests.integration.workflows.conftest import deploy, error_of, state_of
+
+
+@dataclass
+class Payment:
+    amount: Decimal
+    lines: list[int]
+
+
+def pay() -> Payment:
+    return Payment(Decimal("1.50"), [1])
+
+
+def decline(text="no funds"):
+    raise LookupError(text)
+
+
+def test_a_step_runs_once_and_other_code_at_every_wake(app, broker, work):
+    effects, wakes = [], []
+
+    @app.workflow
+    def order(number):
+        wakes.append(number)
+        taskq.step("charge", effects.append, "charge")
+        taskq.sleep("cool off", timedelta(hours=1))
+        taskq.step("ship", effects.append, "ship")
+        taskq.sleep("until", taskq.now("shipped") + timedelta(days=2))
+        return number
+
+    handle = order.submit(17)
+    work()
+    assert handle.status().waits.code == "suspended"
+    assert '"cool off"' in handle.status().waits.text
+    broker.advance(3599)
+    assert work() == 0
+    broker.advance(1)
+    work()
+    broker.advance(timedelta(days=2, seconds=-1))
+    assert work() == 0
+    broker.advance(1)
+    work()
+    assert handle.result(0) == 17
+    assert effects == ["charge", "ship"]
+    assert len(wakes) in (3, 5)
+
+
+def test_a_replay_follows_each_step(app, broker):
+    @app.workflow
+    def three():
+        return [taskq.step(f"s{n}", int, n) for n in range(3)]
+
+    three.submit()
+    assert broker.run(app) == 1
+    handle = three.submit()
+    assert broker.run(app, replay=True) == 4
+    assert handle.result(0) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("second", "text"),
+    [
+        (lambda: taskq.step("a", int), "ValueError: the step name 'a' is used twice"),
+        (lambda: taskq.sleep("a", 1), "'a' is used twice"),
+        (lambda: taskq.step("", int), "1 to 200 printable characters"),
+        (lambda: taskq.step("x" * 201, int), "1 to 200 printable characters"),
+        (lambda: taskq.step(int, 1), "must be a string, not type"),
+        (lambda: taskq.step("b", 5), "must be a function, not int"),
+        (lambda: taskq.step("b", taskq.step, "c", int), "cannot be called inside the step 'b'"),
+        (lambda: taskq.step("b", uuid.uuid4), "'b': its result is a UUID, but would come back as"),
+        (lambda: taskq.step("b", datetime.now), "returns=..."),
+        (lambda: taskq.step("b", lambda: {"a": [(1, 2)]}), "its result['a'][0] is a tuple"),
+        (lambda: taskq.step("b", lambda: pay()), "serialized only if an annotation names it"),
+        (lambda: taskq.step("b", str, returns=int), "its result is a str, not an int"),
+        (lambda: taskq.sleep("b", -1), "step 'b': duration: must be a finite time"),
+        (lambda: taskq.sleep("b", datetime(2030, 1, 1)), "has no time zone"),
+        (lambda: taskq.restart(1, 2), "too many positional arguments"),
+    ],
+)
+def test_a_mistake_kills_the_task_without_retries(app, work, second, text):
+    @app.workflow
+    def wrong():
+        taskq.step("a", int)
+        second()
+
+    handle = wrong.submit()
+    work()
+    assert text in error_of(handle)
+
+
+def test_steps_need_a_workflow(app, broker):
+    with pytest.raises(RuntimeError, match=r"step\(\) works only in a function with @app.workflow"):
+        taskq.step("a", int)
+    with pytest.raises(TypeError, match="unexpected keyword argument 'batch'"):
+        app.workflow(batch=5)
+    with pytest.raises(ValueError, match="at most 194 bytes"):
+        app.workflow(name="x" * 195)(pay)
+    with pytest.raises(taskq.WorkerError, match="it is a workflow"):
+        taskq.Worker(broker.url, app.workflow(pay), "q")
+
+
+def test_new_code_may_add_remove_and_move_steps(app, broker):
+    effects = []
+
+    def steps(*names):
+        return [taskq.step(name, lambda n=name: effects.append(n) or n) for name in names]
+
+    @app.workflow(name="order")
+    def old():
+        steps("a", "b", "gone")
+        taskq.sleep("nap", 5)
+
+    handle = old.submit()
+    broker.run(app)
+    deploy(app, "order")(lambda: steps("new", "b", "a"))
+    broker.advance(5)
+    broker.run(app)
+    assert handle.result(0) == ["new", "b", "a"]
+    assert effects == ["a", "b", "gone", "new"]
+
+
+@pytest.mark.parametrize(
+    ("changed", "text"),
+    [
+        (lambda: taskq.sleep("a", 1), "The step 'a' is stored as a step, but is now a timer"),
+        (lambda: taskq.step("a", pay), "The step 'a' cannot be decoded: its value is a str"),
+        (lambda: taskq.step("a", int), "The step 'a' cannot be decoded"),
+    ],
+)
+def test_a_step_that_no_longer_fits_kills_the_task(app, broker, changed, text):
+    @app.workflow(name="order")
+    def old():
+        taskq.step("a", str)
+        taskq.sleep("nap", 5)
+
+    handle = old.submit()
+    broker.run(app)
+
+    @deploy(app, "order")
+    def new():
+        with suppress(BaseException):
+            changed()
+
+    broker.advance(5)
+    broker.run(app)
+    assert text in error_of(handle)
+
+
+def test_a_plain_task_never_runs_a_half_done_workflow(app, broker):
+    handle = app.workflow(name="order")(lambda: taskq.sleep("nap", 5)).submit()
+    broker.run(app)
+    del app._tasks["order"]
+    app.task(name="order")(lambda: "plain")
+    broker.advance(5)
+    assert broker.run(app) == 0
+    assert handle.status().waits.code == "unknown_name"
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_every_run_gets_an_equal_copy(app, broker, work, codec):
+    seen, original = [], pay()
+
+    class Till:
+        def take(self) -> Payment:
+            return original
+
+    def sloppy() -> int:
+        return None
+
+    @app.workflow(codec=codec)
+    def order():
+        values = [
+            taskq.step("method", Till().take),
+            taskq.step("partial", functools.partial(pay)),
+            taskq.step("class", Decimal, "2.5"),
+            taskq.step("id", uuid.uuid4, returns=uuid.UUID),
+            taskq.step("pair", lambda: (1, b"x"), returns=tuple[int, bytes]),
+            taskq.step("sloppy", sloppy),
+            taskq.now("now"),
+            taskq.uuid("uuid"),
+        ]
+        assert values[0] is not original
+        values[0].lines.append(2)
+        seen.append(values)
+        taskq.sleep("nap", 5)
+
+    handle, began = order.submit(), broker.now
+    work()
+    broker.advance(5)
+    work()
+    handle.result(0)
+    first, second = seen
+    assert first == second
+    assert first[:3] == [Payment(Decimal("1.50"), [1, 2]), pay(), Decimal("2.5")]
+    assert first[4:7] == [(1, b"x"), None, began]
+    assert type(first[3]) is type(first[7]) is uuid.UUID
+
+
+def test_a_suspension_counts_whatever_is_caught(app, broker):
+    events = []
+
+    @app.around_run
+    def swallow(run, call_next):
+        try:
+            return call_next()
+        except taskq.Suspended:
+            events.append("hook")
+
+    app.on_failure(lambda run, error: events.append(error))
+
+    @app.workflow
+    def stubborn():
+        try:
+            taskq.sleep("nap", 5)
+        except Exception:
+            events.append("never")
+        except BaseException:
+            with pytest.raises(taskq.Suspended):
+                taskq.step("late", events.append, "never")
+            raise KeyError from None
+        finally:
+            events.append("finally")
+        return "done"
+
+    handle = stubborn.submit()
+    broker.run(app)
+    assert (state_of(handle), events) == ("SCHEDULED", ["finally", "hook"])
+    broker.advance(5)
+    broker.run(app)
+    assert (handle.result(0), events[2:]) == ("done", ["finally"])
+
+
+def test_each_step_has_the_retries_of_the_task_and_one_key(app, broker, work):
+    keys, failures = {"a": [], "b": []}, []
+    app.on_failure(lambda run, error: failures.append(type(error)))
+
+    def flaky(name):
+        keys[name].append(taskq.current_task().step_key)
+        return name if len(keys[name]) == 3 else decline()
+
+    @app.workflow(max_retries=2, backoff=10, backoff_max=10)
+    def order():
+        with pytest.raises(RuntimeError, match="only inside"):
+            _ = taskq.current_task().step_key
+        try:
+            return taskq.step("a", flaky, "a") + taskq.step("b", flaky, "b")
+        except Exception:
+            return "seen"
+
+    handle = order.submit()
+    for _ in range(4):
+        work()
+        assert state_of(handle) == "RETRYING"
+        broker.advance(10)
+    work()
+    assert handle.result(0) == "ab"
+    assert failures == [LookupError] * 4
+    assert [len(set(one)) for one in (keys["a"], keys["b"], keys["a"] + keys["b"])] == [1, 1, 2]
+
+
+@pytest.mark.parametrize(
+    "options", [{"max_retries": 0}, {"give_up_on": LookupError}, {"retry_on": OSError}]
+)
+def test_the_last_error_is_stored_and_alike_in_every_run(app, broker, work, options):
+    seen = []
+
+    @app.workflow(**options)
+    def order():
+        try:
+            taskq.step("charge", decline, "no\n\nfunds")
+        except taskq.StepFailed as error:
+            seen.append((error.name, error.type, error.text, str(error), error.__context__))
+        taskq.sleep("nap", 5)
+
+    handle = order.submit()
+    work()
+    broker.advance(5)
+    work()
+    handle.result(0)
+    text = "step 'charge' failed with LookupError: no\n\nfunds"
+    assert seen == [("charge", "LookupError", "no\n\nfunds", text, None)] * 2
+
+
+def test_a_retry_that_does_not_count_needs_none_left(app, broker):
+    answers = [taskq.Retry(after=30), "ok"]
+
+    def ask():
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    handle = app.workflow(max_retries=0)(lambda: taskq.step("ask", ask)).submit()
+    broker.run(app)
+    broker.advance(30)
+    broker.run(app)
+    assert handle.result(0) == "ok"
+
+
+def test_a_redrive_repeats_only_what_failed(app, broker, work):
+    effects, keys = [], []
+
+    def ship():
+        keys.append(taskq.current_task().step_key)
+        return "sent" if len(keys) > 1 else decline("no van")
+
+    @app.workflow(give_up_on=LookupError)
+    def order():
+        taskq.step("charge", effects.append, "charge")
+        return taskq.step("ship", ship)
+
+    handle = order.submit()
+    work()
+    assert error_of(handle).startswith("taskq.StepFailed: step 'ship' failed with LookupError")
+    assert "in decline" in error_of(handle)
+    app.client.redrive([handle.id])
+    work()
+    assert (handle.result(0), effects, len(set(keys))) == ("sent", ["charge"], 2)
+
+
+def test_an_error_that_was_compensated_stays(app, broker, work):
+    effects = []
+
+    @app.workflow(max_retries=0)
+    def order():
+        taskq.step("charge", effects.append, "charge")
+        try:
+            taskq.step("ship", lambda: effects.append("ship") or decline())
+        except taskq.StepFailed:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    app.client.redrive([handle.id])
+    work()
+    assert (state_of(handle), effects) == ("DEAD", ["charge", "ship", "refund"])
+    app.client.steps.redrive(handle.id, from_step="ship")
+    work()
+    assert effects[3:] == ["ship", "refund"]
+
+
+def test_a_value_that_is_too_large_is_stored_as_an_error(app, work):
+    handle = app.workflow(lambda: taskq.step("large", lambda: "x" * (1 << 20))).submit()
+    work()
+    assert "step 'large' failed with ValueError: the result has 1,048,578 bytes" in error_of(handle)
+
+
+def test_a_task_at_its_limit_of_steps_is_dead(app, broker):
+    @app.workflow
+    def greedy():
+        with suppress(Exception):
+            for number in range(40):
+                taskq.step(f"s{number}", lambda: "x" * 1_000_000)
+
+    handle = greedy.submit()
+    broker.run(app)
+    assert "The steps of the workflow were refused" in error_of(handle)
+
+
+def test_a_run_without_its_lease_stores_nothing_and_stops(app, broker):
+    effects, failures = [], []
+    app.on_failure(lambda run, error: failures.append(error))
+
+    @app.workflow
+    def order():
+        with suppress(Exception):
+            taskq.step("a", lambda: handle.cancel(force=True) and None)
+        taskq.step("b", effects.append, "b")
+
+    handle = order.submit()
+    broker.run(app)
+    assert (state_of(handle), effects, failures) == ("CANCELLED", [], [])
+    assert [one.name for one in app.client.steps.read(handle.id).steps] == []
+
+
+def test_a_first_run_reads_nothing_and_later_ones_only_what_is_new(app, broker, monkeypatch):
+    from taskq.messages.steps import LoadSteps
+    from taskq.testing.runner import Runner
+
+    requests, ask = [], Runner._ask
+
+    def noting(runner, command):
+        reply = ask(runner, command)
+        requests.append(len(reply.steps) if type(command) is LoadSteps else type(command).__name__)
+        return reply
+
+    monkeypatch.setattr(Runner, "_ask", noting)
+    child = app.task(name="child")(lambda: 1)
+
+    @app.workflow
+    def loop():
+        taskq.step("a", int)
+        for number in range(3):
+            child.options(step=f"child {number}").submit().result()
+
+    loop.submit()
+    broker.run(app)
+    waits = ["Wait", "TaskResult"]
+    assert requests == ["PutSteps", *waits, 2, *waits, 1, *waits, 1, "TaskResult"]

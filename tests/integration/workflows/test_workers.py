@@ -1,0 +1,122 @@
+"""Workflows in real workers, with each executor, on a real node."""
+
+from __future__ import annotations
+
+import pytest
+
+import taskq
+from tests.integration.app.conftest import lab, node, until  # noqa: F401
+from tests.integration.app.lab import Lab
+from tests.integration.workflows.conftest import state_of
+
+pytestmark = pytest.mark.slow
+
+SHOP = """
+import asyncio, signal, time
+app = taskq.App(queue=os.environ["Q"])
+go = taskq.Signal("go", str)
+
+def note(line):
+    with open("effects", "a") as file:
+        file.write(line + "\\n")
+
+app.on_failure(lambda run, error: note(f"failure {type(error).__name__}"))
+
+@app.task(name="double")
+def double(number: int) -> int:
+    return 2 * number
+
+@app.workflow(name="tree")
+def tree(depth):
+    size = len(taskq.step("large", lambda: "x" * 300_000))
+    if not depth:
+        return double.submit(size).result()
+    return sum(taskq.gather("below", [tree.spec(depth - 1)] * 2))
+
+@app.workflow(name="branches")
+async def branches():
+    return await asyncio.gather(
+        go.wait_async(), double.submit(4), taskq.sleep_async("nap", 0.02),
+        taskq.step_async("slow", asyncio.sleep, 0.05, "slept"),
+    )
+
+def charge(secs):
+    open("begun", "w").close()
+    end = time.monotonic() + secs
+    while not os.path.exists("go on") and time.monotonic() < end:
+        time.sleep(0.01)
+
+@app.workflow(name="order")
+async def order():
+    await taskq.step_async("charge", charge, 30)
+    try:
+        await taskq.step_async("ship", note, "ship")
+    except taskq.CancelRequested:
+        await taskq.step_async("refund", note, "refund")
+        raise
+
+@app.workflow(name="hangs")
+def hangs():
+    try:
+        taskq.step("first", int)
+        taskq.step("charge", charge, 30)
+    except taskq.StepFailed as error:
+        return error.type
+    except taskq.RunStopped:
+        note("stopped")
+        raise
+
+@app.workflow(name="killed")
+def killed():
+    for number in range(4):
+        taskq.step(f"step {number}", note, f"step {number}")
+        if not os.path.exists(f"killed {number}"):
+            open(f"killed {number}", "w").close()
+            os.kill(os.getpid(), signal.SIGKILL)
+"""
+GEVENT = "from gevent import monkey; monkey.patch_all()\n"
+go = taskq.Signal("go", str)
+
+
+def effects(lab: Lab) -> list[str]:  # noqa: F811
+    path = lab.folder / "effects"
+    return path.read_text().splitlines() if path.exists() else []
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
+    lab.write(shop=SHOP)
+    lab.work("shop:app", "--executor", executor, "--concurrency", "1", "--cancel-grace", "0.1")
+    assert lab.result("tree", 2) == 2_400_000
+
+    handle = lab.submit("branches")
+    until(lambda: (why := handle.status().waits) and why.text.count("the signal") == 1)
+    go.send(handle, "Ann")
+    assert handle.result(30) == ["Ann", 8, None, "slept"]
+
+    assert lab.result("hangs", soft_timeout=0.1) == "SoftTimeout"
+    lab.running("hangs").cancel(force=True)
+    until(lambda: effects(lab) == ["stopped"], 5)
+
+    handle = lab.running("order")
+    handle.cancel()
+    assert state_of(handle) == "LEASED"
+    (lab.folder / "go on").touch()
+    with pytest.raises(taskq.TaskCancelled):
+        handle.result(30)
+    assert effects(lab) == ["stopped", "refund"]
+    assert "Traceback" not in lab.log()
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_under_gevent(lab: Lab, executor: str) -> None:  # noqa: F811
+    lab.write(shop=GEVENT + SHOP)
+    lab.work("shop:app", "--executor", executor, "--concurrency", "1")
+    assert lab.result("tree", 1) == 1_200_000
+
+
+def test_a_process_that_is_killed_after_each_step(lab: Lab) -> None:  # noqa: F811
+    lab.write(shop=SHOP)
+    lab.work("shop:app", "--concurrency", "2")
+    lab.result("killed", max_retries=1, backoff=0)
+    assert [one for one in effects(lab) if "failure" not in one] == [f"step {n}" for n in range(4)]
