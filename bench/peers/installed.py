@@ -22,9 +22,8 @@ def check(folder: Path, programs: Iterable[str]) -> None:
     if missing := [Path(name).name for name in programs if not (folder / name).exists()]:
         raise click.ClickException(
             f"{folder} lacks {' and '.join(missing)}. Use --no-peers, or install the peers:\n"
-            f"  micromamba create -p {folder} -c conda-forge"
-            " 'rabbitmq-server>=4' redis-server go-nocgo\n"
-            f"  GOBIN={folder}/bin {folder}/bin/go install github.com/nats-io/nats-server/v2@latest"
+            f"  micromamba create -p {folder} -c conda-forge 'rabbitmq-server>=4' redis-server\n"
+            f"and copy nats-server 2.10 or newer, from nats.io or from Debian, into {folder}/bin"
         )
 
 
