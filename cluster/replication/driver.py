@@ -7,8 +7,8 @@
     5 tick: commit flushed entries, apply them, answer
     6 when the flush returns: send the messages that waited for it, and begin the next round
 
-While only entries and their acknowledgements pass, rounds are short: they leave out timers, members
-and leadership, and a follower applies nothing. So its acknowledgement waits for no state machine.
+While only entries, heartbeats and their answers pass, rounds are short: they leave out timers,
+members and leadership, and a follower applies nothing. So its answer waits for no state machine.
 Anything else causes a whole round, and so does a timer soon after a short one.
 
 While the disk syncs, the loop reads sockets. So more load makes batches larger, not latency longer.
@@ -51,7 +51,7 @@ log = structlog.get_logger(__name__)
 # The longest time between two rounds, so that cluster time follows the clock (A5). Seconds.
 WAKE_SECS = 0.25
 # After a short round a whole one follows within this time. Seconds.
-SHORT_ROUNDS_SECS = 0.02
+SHORT_ROUNDS_SECS = 0.05
 # How long a command of `propose_with_next` waits for another one. Seconds.
 LINGER_SECS = 0.003
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
@@ -127,6 +127,7 @@ class Driver:
         self._roster_number = 0  # as of the last whole round
         self._whole_is_near = False  # whether the timer was set for the short rounds since then
         self._has_raced = False  # whether an entry went to all members since then
+        self._has_asked_all = False  # the same for the heartbeat of a read
         self.round_count = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -187,7 +188,7 @@ class Driver:
             reader(False)
             return
         self.consensus.read(reader)
-        self.wake()
+        self._schedule()
 
     def transfer(self, target: str, done: Done) -> None:
         """A7: hands leadership to `target`; empty: to the member with most of the log. Calls
@@ -283,17 +284,23 @@ class Driver:
                 for peer_id, message in inbox:
                     if not self.consensus.receive(peer_id, message):
                         self._is_steady = False
-            if self._is_steady and self.raft.roster.number == self._roster_number:
+            if self._may_be_short():
                 self._short_round()
             else:
                 self._whole_round()
         except BaseException as error:  # noqa: BLE001  # a bug or a damaged disk: the node stops
             self.fail(error)
 
+    def _may_be_short(self) -> bool:
+        if not self._is_steady or self.raft.roster.number != self._roster_number:
+            return False
+        # After a row of entries, a follower applies them as soon as it hears of their commit.
+        return self._whole_is_near or self._journal.dirty or not self.raft.behind
+
     def _whole_round(self) -> None:
         consensus = self.consensus
         self._is_steady = True  # unless `wake` is called meanwhile
-        self._whole_is_near = self._has_raced = False
+        self._whole_is_near = self._has_raced = self._has_asked_all = False
         self.clock.advance()
         consensus.turn()
         consensus.judge_disk(self._log_writer.stuck_secs())
@@ -342,17 +349,19 @@ class Driver:
             consensus.outbox.flush()
             self._log_writer.begin()
             return
-        last_before = self._journal.last_index
         if self._proposals and self._lingering is None and not self._log_writer.busy:
             self._replicate(leading)
+        if leading.has_new_reads:
+            self._confirm(leading)
+        consensus.outbox.flush()
         self._log_writer.begin()
-        if self.raft.applied_index < max(last_before, self._journal.flushed_index):
+        if leading.may_advance():
             self.raft.doTick(0)
-            leading.answer_reads(self._loop.time())
             if self.applier.wants_write:
                 self._state_writer.begin()
             if self.raft.behind:
                 self._schedule()
+        leading.answer_reads(self._loop.time())
 
     def _replicate(self, leading: Leading) -> None:
         """A small entry costs a member little more than the sync. So in a row of them, members that
@@ -365,7 +374,14 @@ class Driver:
         else:
             self._has_raced = True
             leading.send_appends()
-        self.consensus.outbox.flush()
+
+    def _confirm(self, leading: Leading) -> None:
+        """In a row of reads, too, only the first asks all members."""
+        if self._has_asked_all:
+            leading.beat_majority()
+        else:
+            self._has_asked_all = True
+            leading.beat(self._loop.time())
 
     def _pack(self) -> None:
         """Group commit: packs the waiting commands into as few entries as the limits allow. During

@@ -109,8 +109,8 @@ class Consensus:
     # --- the inbox --------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, data: bytes | memoryview) -> bool:
-        """A message of an authenticated node of this cluster. True if it was only an append or an
-        acknowledgement in the present term."""
+        """A message of an authenticated node of this cluster. True if it was only an append, a
+        heartbeat or an answer to one that shows nothing amiss, in the present term."""
         try:
             message = decode(data)
         except ValueError as error:
@@ -130,7 +130,7 @@ class Consensus:
                 term=message.term,
             )
             return False
-        is_routine = type(message) in (Append, AppendAck)
+        is_routine = type(message) in (Append, AppendAck, LeaderHeartbeat, HeartbeatReply)
         if message.term > raft.term:
             is_routine = False
             self._adopt(message.term)
@@ -138,7 +138,7 @@ class Consensus:
             self._answer_older(peer_id, message)
             return False
         self._take(peer_id, message)
-        return is_routine
+        return is_routine and (self.leading is None or not self.leading.probes(peer_id))
 
     def _adopt(self, term: int) -> None:
         self.raft.adopt_term(term)

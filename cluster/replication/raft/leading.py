@@ -40,7 +40,7 @@ APPEND_SIZE_MAX = 4 * MIB
 APPEND_COUNT_MAX = 512
 # The next append tells what was committed. If there is none, a heartbeat does after this time.
 # Seconds.
-TELL_SECS = 0.01
+TELL_SECS = 0.05
 
 # Called with true when the state may be read, with false if this node does not lead any more.
 Read = Callable[[bool], None]
@@ -89,11 +89,11 @@ class Leading:
         self.peers = self._followers.peers
         self._heard_at = now
         self._round = 0
+        self._round_of_all = 0  # the last round that went to every peer
         self._beat_at = now  # when the next heartbeat is due
         self._committed = (raft.commit_index, now)  # and when it was found so
         self._reads: deque[tuple[int, int, Read]] = deque()  # (round, commit index, reader)
         self._confirmed: deque[tuple[int, Read]] = deque()  # (commit index, reader)
-        self._round_due = False
         self.differing: dict[str, int] = {}  # peer -> the index at which its state first differed
         self._agreeing: set[str] = set()  # peers whose state is the same as this node's
         raft.own_disk_counts = uncertain is not None or not raft.loss
@@ -122,6 +122,13 @@ class Leading:
 
     def _held(self) -> list[int]:
         return [peer.match for peer in self._counting()]
+
+    def may_advance(self) -> bool:
+        """False if a tick would do nothing, because no other member has the next entry."""
+        applied: int = self._raft.applied_index
+        if self._raft.majority == 1 and applied < self._journal.flushed_index:
+            return True
+        return any(peer.match > applied for peer in self.peers.values())
 
     def voting(self) -> list[str]:
         """Other members that count and were heard lately."""
@@ -159,15 +166,19 @@ class Leading:
         self._send_to(list(self.peers))
 
     def send_to_majority(self) -> None:
-        """The same for just enough members to commit: those that were first to acknowledge."""
+        """The same for just enough members to commit."""
+        self._send_to(self._fastest())
+
+    def _fastest(self) -> list[str]:
+        """Just enough members for a majority: those that were first to answer."""
         ranked = [
-            (-peer.match, peer.heard_at, one)
+            (-peer.match, -peer.round, peer.heard_at, one)
             for one, peer in self.peers.items()
             if peer.connected and peer.stage is Stage.REPLICATE and self._counts(one)
         ]
         ranked.sort()
         needed = self._raft.majority - self._raft.own_disk_counts
-        self._send_to([one for _, _, one in ranked[:needed]])
+        return [one for _, _, _, one in ranked[:needed]]
 
     def _send_to(self, peer_ids: list[str]) -> None:
         if not self._outbox.clear:
@@ -189,6 +200,11 @@ class Leading:
                     break
                 peer.sent(end, size)
                 peer.told_commit = self._raft.commit_index
+
+    def probes(self, peer_id: str) -> bool:
+        """Whether it is still to be found where that peer's log agrees with this one."""
+        peer = self.peers.get(peer_id)
+        return peer is not None and peer.stage is Stage.PROBE
 
     def is_catching_up(self) -> bool:
         """Whether a peer is to get more of the log as soon as it acknowledges."""
@@ -218,11 +234,20 @@ class Leading:
 
     def beat(self, now: float) -> None:
         """Sends a heartbeat to every peer with a connection."""
+        self._beat_at = now + self._heartbeat_secs
+        self._beat_to(list(self.peers))
+        self._round_of_all = self._round
+
+    def beat_majority(self) -> None:
+        """The same for just enough members to confirm reads. If one of them does not answer, the
+        next `turn` asks all."""
+        self._beat_to(self._fastest())
+
+    def _beat_to(self, peer_ids: list[str]) -> None:
         raft = self._raft
         self._round += 1
-        self._round_due = False
-        self._beat_at = now + self._heartbeat_secs
-        for peer_id, peer in self.peers.items():
+        for peer_id in peer_ids:
+            peer = self.peers[peer_id]
             if not peer.connected:
                 continue
             named = peer.named if peer.loss and raft.commit_index >= peer.named else 0
@@ -247,7 +272,7 @@ class Leading:
         false if no majority was heard for too long: this node must then step down (A6)."""
         self._heard_at = now
         self.follow_members(now)
-        if now >= self.due() or self._round_due:
+        if now >= self.due() or self._reads_wait_beyond(self._round_of_all):
             self.beat(now)
         heard = [
             peer.heard_at
@@ -397,7 +422,14 @@ class Leading:
             return
         index = max(raft.commit_index, raft.noop_index)
         self._reads.append((self._round + 1, index, reader))
-        self._round_due = True
+
+    @property
+    def has_new_reads(self) -> bool:
+        """Whether reads wait for a heartbeat to be sent."""
+        return self._reads_wait_beyond(self._round)
+
+    def _reads_wait_beyond(self, number: int) -> bool:
+        return bool(self._reads) and self._reads[-1][0] > number
 
     def answer_reads(self, now: float) -> None:
         """After a tick: calls the readers that may read the state now."""

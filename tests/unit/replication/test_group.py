@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.replication.driver import SHORT_ROUNDS_SECS
 from cluster.replication.raft.messages import LeaderHeartbeat
 from cluster.storage.log.log_records import entry_key
 from tests.unit.replication.group_rig import Group, refusals
@@ -18,7 +19,7 @@ MakeGroup = Callable[..., Group]
 def test_three_nodes_elect_commit_and_apply(group: Group) -> None:
     leader = group.elect("n1")
     group.submit("n1", range(1, 50))
-    group.tick(0.05, steps=2)
+    group.tick(2 * SHORT_ROUNDS_SECS, steps=2)
     assert leader.accepted() == set(range(1, 50))
     assert leader.raft.last_index == 51
     assert {node.raft.applied_index for node in group.nodes.values()} == {51}
@@ -275,7 +276,7 @@ def test_a_follower_that_restarts_in_mid_stream_goes_on(group: Group) -> None:
     group.submit("n1", range(1, 20))
     group["n3"].log.finish()
     group.submit("n1", range(20, 30))
-    group.tick(0.025)
+    group.tick(SHORT_ROUNDS_SECS)
     on_disk = group["n3"].disk.head.last
     assert on_disk < group["n1"].raft.last_index
     group.crash("n3")

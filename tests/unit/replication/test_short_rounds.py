@@ -103,3 +103,47 @@ def test_a_command_that_may_wait_goes_alone_if_none_follows(group, row):
     leader.driver.propose_with_next(SubmitTask(b"w" * 16, "q"), leader, "waits")
     group.tick(LINGER_SECS)
     assert "waits" in leader.accepted()
+
+
+def read(group, count=1):
+    """The answers to so many reads at the leader, one after the other."""
+    answers = []
+    for _ in range(count):
+        group["n1"].driver.read(answers.append)
+        group.flow()
+    return answers
+
+
+def test_a_row_of_reads_asks_only_a_majority(group, row):
+    assert read(group) == [True]
+    group.hold("n1", row[0])
+    assert read(group, 5) == [True] * 5
+    assert not group.waiting("n1", row[0])
+
+
+def test_a_row_of_reads_leaves_nobody_without_heartbeats(group, row):
+    for _ in range(100):
+        assert read(group, 3) == [True] * 3
+        group.tick(SHORT_ROUNDS_SECS)
+        assert group[row[0]].driver.leader == "n1"
+    assert group["n1"].raft.term == 1
+
+
+def test_a_member_that_hangs_delays_one_read_until_the_next_whole_round(group, row):
+    group.tick(2 * SHORT_ROUNDS_SECS, steps=2)
+    read(group, 2)
+    peers = group["n1"].consensus.leading.peers
+    group.isolate(max(peers, key=lambda name: peers[name].round))
+    delayed = read(group)
+    assert not delayed
+    group.tick(SHORT_ROUNDS_SECS)
+    assert delayed == [True]
+    assert read(group, 5) == [True] * 5
+
+
+def test_a_leader_that_is_cut_off_confirms_no_read_of_a_row(group, row):
+    read(group, 2)
+    group.isolate("n1")
+    answers = read(group, 3)
+    group.tick(3, steps=30)
+    assert answers == [False] * 3
