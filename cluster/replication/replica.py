@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from operator import attrgetter
+from typing import Any, cast
 
 import structlog
 
@@ -207,9 +208,8 @@ class Replica:
         assert self._core is not None
         return self._core.driver
 
-    @property
-    def _core(self) -> Core | None:
-        return self._keeper.core
+    # Each request reads it several times, and `attrgetter` runs no function in Python.
+    _core = cast("Core | None", property(attrgetter("_keeper.core")))
 
     def _formed(self) -> None:
         if self._membership is not None and self._membership.listed:

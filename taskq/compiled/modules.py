@@ -29,19 +29,23 @@ _PACKAGES = {
     ),
     "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive spread",
-    "cluster.replication": "driver",
+    "cluster.replication": "driver peer_trust",
     "cluster.replication.links": "links",
     "cluster.replication.log": "journal log_writer",
+    "cluster.replication.members": "roster",
     "cluster.replication.peers": "frames receiving sending",
     "cluster.replication.raft": (
-        "clock consensus elections following leading majority messages outbox progress"
+        "clock consensus digests elections followers following leading majority messages outbox"
+        " progress transfer"
     ),
     "cluster.replication.state": "newest_id overlay packing",
-    "cluster.server.connections": "session",
+    "cluster.server.connections": "session sessions",
     "cluster.server.dispatch": "dispatcher",
-    "cluster.server.requests": "account intake",
+    "cluster.server.requests": "account backlog counters intake turns",
     "cluster.server.waiting": "parked_claims wait_clock",
-    "cluster.storage.log": "log_plan",
+    "cluster.storage.folder": "held_folder witness",
+    "cluster.storage.leveldb": "batches",
+    "cluster.storage.log": "flags log_plan log_records",
 }
 
 MODULES = tuple(

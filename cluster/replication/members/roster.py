@@ -38,8 +38,8 @@ class Log(Protocol):
 class Roster:
     """See the module. `base`: the set in the state, or the founding set.
 
-    `number` grows when the newest set changes. `others` and `majority` belong to the newest set,
-    and `is_member` tells whether this node is in it.
+    `newest`: the set in force. `number` grows when it changes. `others` and `majority` belong to
+    it, and `is_member` tells whether this node is in it.
     """
 
     def __init__(self, node_id: str, base: Voters) -> None:
@@ -52,19 +52,15 @@ class Roster:
 
     def _take(self) -> None:
         self.number += 1
-        members = self._sets[-1].members
+        self.newest = self._sets[-1]
+        members = self.newest.members
         self.others = tuple(sorted(one for one in members if one != self._node_id))
         self.majority = len(members) // 2 + 1
         self.is_member = self._node_id in members and self.newest.entry >= self.dismissed_index
 
-    @property
-    def newest(self) -> Voters:
-        """The set in force."""
-        return self._sets[-1]
-
     def at(self, index: int) -> Voters:
         """The set as of an entry that this process has applied."""
-        for one in reversed(self._sets):
+        for one in self._sets[::-1]:
             if one.entry <= index:
                 return one
         return self._sets[0]

@@ -77,8 +77,7 @@ class FrameReader:
         end = position + 4 + length
         if end > len(buffer):
             return None
-        with memoryview(buffer) as view:
-            payload = bytes(view[position + HEAD_SIZE : end])
+        payload = memoryview(buffer)[position + HEAD_SIZE : end].tobytes()
         self._position = end
         return kind, payload
 

@@ -210,12 +210,14 @@ def decode(data: bytes | memoryview) -> Message:
         raise ValueError(f"invalid Raft message: {error}") from error
     if len(fields) != len(types):
         raise ValueError(f"{shape.__name__} with {len(fields)} fields instead of {len(types)}")
-    for value, wanted in zip(fields, types, strict=True):
-        if type(value) is not wanted or (type(value) is int and not 0 <= value <= _NUMBER_MAX):
+    for position, value in enumerate(fields):
+        if type(value) is not types[position] or (
+            type(value) is int and not 0 <= value <= _NUMBER_MAX
+        ):
             raise ValueError(f"{shape.__name__} with the field {value!r:.40}")
     if shape is Append:
         _check_entries(fields[-1])
-    made: Any = shape(*fields)
+    made: Any = tuple.__new__(shape, fields)  # the call of a `NamedTuple` takes twice as long
     return made  # type: ignore[no-any-return]
 
 

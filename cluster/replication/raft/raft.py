@@ -16,6 +16,7 @@ a set of members (`voters.py`). The members in force are always those of the new
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from operator import attrgetter
 from time import monotonic
 from typing import Any
 
@@ -52,6 +53,16 @@ _APPLY_SIZE = 4 * MIB
 Callback = Callable[[Any, bool], None]
 
 
+def _view(path: str) -> Any:
+    """A property that reads this attribute without running a function in Python."""
+    return property(attrgetter(path))
+
+
+def _alias(name: str) -> Any:
+    """A second name for an attribute."""
+    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
+
+
 class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     """A member of the group; see the module.
 
@@ -66,6 +77,25 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     Raises LogConflict.
     """
+
+    # Each entry reads these some dozen times, so they are plain attributes. PySyncObj reads and
+    # writes them by its own names.
+    term: int
+    role: int  # FOLLOWER, CANDIDATE or LEADER. A leader may not be ready yet: `is_leader`
+    commit_index: int  # the last entry that is known to be committed
+    applied_index: int
+    _SyncObj__raftCurrentTerm = _alias("term")
+    _SyncObj__raftState = _alias("role")
+    _SyncObj__raftCommitIndex = _alias("commit_index")
+    _SyncObj__raftLastApplied = _alias("applied_index")
+
+    last_index: int = _view("journal.last_index")  # flushed or not
+    last_term: int = _view("journal.last_term")
+    # Of the newest set of members in the log (A10). A node that is not in it does not campaign and
+    # has no vote.
+    others: tuple[str, ...] = _view("roster.others")
+    majority: int = _view("roster.majority")
+    is_member: bool = _view("roster.is_member")
 
     def __init__(
         self,
@@ -88,7 +118,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         self._clock = clock
         self.node_id = node_id
         self.roster = roster
-        self._noop_index = 0
+        self.noop_index = 0  # the entry with which this leader's term began
+        self.leader = ""  # node id of the leader of the current term, or empty
         self.journal = journal  # before the constructor, which looks at every attribute
         # Indices that other members hold on disk, for `_advance_commit`; `leading.py` sets it.
         self.held_by_others: Callable[[], list[int]] = list
@@ -118,15 +149,15 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         elif len(journal) == 0:
             journal.add(NO_OP, 1, 0)
         term = max(journal.getCurrentTerm(), journal[-1][2])
-        self._SyncObj__raftCurrentTerm = term
+        self.term = term
         self._SyncObj__votedForNodeId = journal.getVotedForNodeId()
         self._SyncObj__needLoadDumpFile = False
         # Entry 1 is PySyncObj's own first no-op: applied by definition, in every log.
-        self._SyncObj__raftLastApplied = max(applied_index, 1)
+        self.applied_index = max(applied_index, 1)
         # The commit index on disk is advisory: the log may have been cut behind it.
         commit = min(journal.getRaftCommitIndex(), journal.last_index)
-        self._SyncObj__raftCommitIndex = max(commit, applied_index, 1)
-        journal.setRaftCommitIndex(self._SyncObj__raftCommitIndex)
+        self.commit_index = max(commit, applied_index, 1)
+        journal.setRaftCommitIndex(self.commit_index)
 
     def _continues(self, journal: LogJournal, index: int, term: int) -> bool:
         """Whether the log continues the state. A node that was given a snapshot may hold another
@@ -144,59 +175,13 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     @property
     def is_leader(self) -> bool:
         """A6: leader, and its own no-op is applied, so that it knows everything before it."""
-        state: int = self._SyncObj__raftState
-        return state == LEADER and self._SyncObj__raftLastApplied >= self._noop_index
-
-    @property
-    def applied_index(self) -> int:
-        """Index of the last applied entry."""
-        index: int = self._SyncObj__raftLastApplied
-        return index
-
-    @property
-    def commit_index(self) -> int:
-        """Index of the last entry known to be committed."""
-        index: int = self._SyncObj__raftCommitIndex
-        return index
-
-    @property
-    def term(self) -> int:
-        """The current term."""
-        term: int = self._SyncObj__raftCurrentTerm
-        return term
-
-    @property
-    def last_index(self) -> int:
-        """Index of the last entry of the log, flushed or not."""
-        return self.journal.last_index
-
-    @property
-    def last_term(self) -> int:
-        """Its term; 0 for an empty log, which only the constructor sees."""
-        return self.journal.last_term
-
-    @property
-    def role(self) -> int:
-        """FOLLOWER, CANDIDATE or LEADER. A leader may not be ready yet: `is_leader`."""
-        role: int = self._SyncObj__raftState
-        return role
-
-    @property
-    def leader(self) -> str:
-        """Node id of the leader of the current term, or empty."""
-        node: Node | None = self._SyncObj__raftLeader
-        return "" if node is None else str(node.id)
+        return self.role == LEADER and self.applied_index >= self.noop_index
 
     @property
     def vote(self) -> str | None:
         """The node that has this node's vote in the current term."""
         vote: str | None = self._SyncObj__votedForNodeId
         return vote
-
-    @property
-    def noop_index(self) -> int:
-        """The entry with which this leader's term began."""
-        return self._noop_index
 
     def term_at(self, index: int) -> int:
         """The term of an entry; 0 if the log begins after it, because the state includes it."""
@@ -246,22 +231,6 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         return index <= self.last_index and self.term_at(index) == term
 
     # --- members (A10) ----------------------------------------------------------------------------
-
-    @property
-    def others(self) -> tuple[str, ...]:
-        """The other members."""
-        return self.roster.others
-
-    @property
-    def majority(self) -> int:
-        """How many members are a majority."""
-        return self.roster.majority
-
-    @property
-    def is_member(self) -> bool:
-        """Whether this node is in the newest set of its log. If not, it does not campaign and has
-        no vote."""
-        return self.roster.is_member
 
     @property
     def members_settled(self) -> bool:
@@ -337,15 +306,16 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     def step_down(self) -> None:
         """A follower without a leader."""
-        self._SyncObj__raftLeader = None
+        self.leader = ""
         self._SyncObj__setState(FOLLOWER)
 
     def follow(self, leader: str) -> None:
         """That node leads the current term."""
         if self.leader != leader:
             assert self.role != LEADER, f"{leader} and this node lead term {self.term}"
-            self._SyncObj__raftLeader = Node(leader)
-        self._SyncObj__setState(FOLLOWER)
+            self.leader = leader
+        if self.role != FOLLOWER:
+            self._SyncObj__setState(FOLLOWER)
 
     def give_vote(self, candidate: str) -> None:
         """On disk before the candidate hears of it (A2)."""
@@ -356,7 +326,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def campaign(self) -> None:
         """A5: becomes a candidate, outside `doTick`. Term and vote must be flushed before votes are
         requested (A2)."""
-        self._SyncObj__raftLeader = None
+        self.leader = ""
         self._SyncObj__setState(CANDIDATE)
         self._SyncObj__setCurrentTerm(self.term + 1, self.node_id)
 
@@ -365,7 +335,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         answers no reads and runs no monitors (A6)."""
         assert self.role == CANDIDATE
         self._SyncObj__onBecomeLeader()
-        self._noop_index = self._SyncObj__noopIDx
+        self.leader = self.node_id
+        self.noop_index = self._SyncObj__noopIDx
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """A3: `leading.py` sends, in the same round of the driver."""
@@ -379,7 +350,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def _onTick(self, timeToWait: float = 0.0) -> None:  # noqa: N802, N803  # PySyncObj's name
         """A2, A5: commits and applies, nothing else. The election timer, the queue, compaction, the
         dump file and the poll of PySyncObj are replaced by the driver or not used."""
-        if self._SyncObj__raftState == LEADER:
+        if self.role == LEADER:
             self._advance_commit()
         self._SyncObj__applyLogEntries()
 
@@ -406,7 +377,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def commit_to(self, index: int) -> None:
         """Entries up to `index` are committed. The commit index never goes back."""
         if index > self.commit_index:
-            self._SyncObj__raftCommitIndex = index
+            self.commit_index = index
             self.journal.setRaftCommitIndex(index)
             self._SyncObj__leaderCommitIndex = index
 
@@ -427,7 +398,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
                 first, min(ready, _APPLY_COUNT), _APPLY_SIZE
             ):
                 result = self._apply_one(index, command)
-                self._SyncObj__raftLastApplied = index
+                self.applied_index = index
                 for proposed_term, callback in waiting.pop(index, ()):
                     callback(result, proposed_term == term)
                 self._on_applied(index, term, result)

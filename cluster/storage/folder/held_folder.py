@@ -36,6 +36,7 @@ class HeldFolder:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self._path = os.fsencode(directory)  # converted once, not for each write
         self._fd = os.open(directory, _NAME_ONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         held = os.fstat(self._fd)
         self._identity = held.st_dev, held.st_ino
@@ -44,7 +45,7 @@ class HeldFolder:
         """Raises FolderGone if the folder is not at its path, and StorageFailed if that cannot be
         checked."""
         try:
-            found = os.stat(self.directory)
+            found = os.stat(self._path)
         except (FileNotFoundError, NotADirectoryError):
             raise FolderGone(self.directory, "it was deleted, moved or unmounted") from None
         except OSError as error:

@@ -7,7 +7,6 @@ written.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 from cluster.storage.log.log_records import Head, LogBatch, encode_entry, entry_key
 
@@ -16,16 +15,16 @@ from cluster.storage.log.log_records import Head, LogBatch, encode_entry, entry_
 DELETIONS_PER_BATCH = 16
 
 
-@dataclass(slots=True)
 class Plan:
     """The keys to write, without the batch record. `size`: bytes of the commands. `last_term`: the
     term of the last entry after the write."""
 
-    head: Head
-    last_term: int
-    size: int = 0
-    puts: list[tuple[bytes, bytes]] = field(default_factory=list)
-    deletes: list[bytes] = field(default_factory=list)
+    def __init__(self, head: Head, last_term: int) -> None:
+        self.head = head
+        self.last_term = last_term
+        self.size = 0
+        self.puts: list[tuple[bytes, bytes]] = []
+        self.deletes: list[bytes] = []
 
 
 def plan_batch(
@@ -79,17 +78,7 @@ def plan_batch(
         raise ValueError(f"an entry of term {plan.last_term} in a log of term {term}")
     commit = head.commit_index if batch.commit_index is None else batch.commit_index
     flags = head.flags if batch.flags is None else dict(batch.flags)
-    plan.head = Head(
-        log_id=head.log_id,
-        floor=floor,
-        first=first,
-        last=last,
-        lowest=lowest,
-        term=term,
-        commit_index=commit,
-        vote=vote,
-        flags=flags,
-    )
+    plan.head = Head(head.log_id, floor, first, last, lowest, term, commit, vote, flags)
     return plan
 
 

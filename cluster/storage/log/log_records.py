@@ -51,9 +51,9 @@ def entry_command(record: bytes) -> bytes:
     return record[_ENTRY_HEAD.size :]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Head:
-    """The log after a batch."""
+    """The log after a batch. It is never changed, but a frozen one takes far longer to make."""
 
     log_id: int
     # See `batches`.

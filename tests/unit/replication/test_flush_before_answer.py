@@ -129,7 +129,7 @@ def test_what_others_committed_is_applied_only_when_it_is_on_the_own_disk(rig: R
     clock, heard = rig.driver.clock, []
     second = encode_entry(clock.elapsed_ms, clock.wall_ms, [SubmitTask((2).to_bytes(16), "q")])
     rig.raft.propose(second, lambda result, done: heard.append(done))
-    rig.raft._SyncObj__raftCommitIndex = rig.journal.last_index
+    rig.raft.commit_index = rig.journal.last_index
     rig.raft.doTick(0)
     assert not rig.raft.behind
     assert rig.raft.applied_index == applied

@@ -35,7 +35,6 @@ ATTRIBUTES = {
     "raftCommitIndex",
     "raftCurrentTerm",
     "raftLastApplied",
-    "raftLeader",
     "raftLog",
     "raftState",
     "votedForNodeId",
@@ -75,6 +74,7 @@ def touched(tree: ast.AST) -> set[str]:
     names = {one.attr for one in ast.walk(tree) if isinstance(one, ast.Attribute)}
     names |= {one.name for one in ast.walk(tree) if isinstance(one, ast.FunctionDef)}
     names |= {str(one.value) for one in ast.walk(tree) if isinstance(one, ast.Constant)}
+    names |= {one.id for one in ast.walk(tree) if isinstance(one, ast.Name)}
     prefix = "_SyncObj__"
     return {name.removeprefix(prefix) for name in names if name.startswith(prefix)}
 
@@ -188,6 +188,7 @@ def test_apply_is_the_only_replicated_method_and_has_number_zero() -> None:
     ("finder", "snippet", "found"),
     [
         (touched, "self._SyncObj__newThing = 1", {"newThing"}),
+        (touched, "_SyncObj__newName = _alias('name')", {"newName"}),
         (touched, "def _SyncObj__tryLogCompaction(self): pass", {"tryLogCompaction"}),
         (touched, "getattr(self, '_SyncObj__conf')", {"conf"}),
         (public, "def _checkCommandsToApply(self): pass", {"_checkCommandsToApply", "__init__"}),
