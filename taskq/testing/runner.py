@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from concurrent.futures import Future
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from taskq.client.leases.held import Holding, Phase
@@ -50,7 +49,7 @@ class Runner:
     def run(self, *, replay: bool) -> int:
         """See `Broker.run`."""
         self._workload.reload()
-        host = replace(self._host, replays=replay)
+        self._host.replays = replay
         session = self._client.worker(name="Broker.run")
         session.register()
         count, queues = 0, self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
@@ -61,7 +60,7 @@ class Runner:
                     queues = self._queues_with_work()
                     if not (tasks := session.claim(queues)):
                         return count
-                count += self._run(tasks[0], host)
+                count += self._run(tasks[0])
         finally:
             session.deregister()
 
@@ -72,7 +71,7 @@ class Runner:
         others = [task.queue for task in ready if find(task.name)]
         return list(dict.fromkeys(others + own))[:CLAIM_QUEUE_COUNT_MAX]
 
-    def _run(self, claimed: ClaimedTask, host: Host) -> int:
+    def _run(self, claimed: ClaimedTask) -> int:
         """Runs a task and reports its end. Returns how many runs that were."""
         task = self._workload.accept(claimed)
         if task is None:
@@ -81,7 +80,7 @@ class Runner:
         found = self._workload.find(task.name)
         assert found is not None, "an accepted task has a function"
         one = as_one([task]) if found.rules.batch else task
-        context = Run(one, 0.0, None).context(self._extend(task), None, host)
+        context = Run(one, 0.0, None).context(self._extend(task), None, self._host)
         context.is_stuck = True  # no other task runs while this one waits
         ended = self._workload.clean.run(self._call, found, context, one.payload)
         if ended.error.startswith(KeyboardInterrupt.__name__):

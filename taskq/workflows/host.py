@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID, uuid4
@@ -21,17 +20,24 @@ Send = Callable[[Any, Done], None]
 RESUMED_HEADER = "taskq-resumed"
 
 
-@dataclass(frozen=True, slots=True)
 class Host:
     """The way to the cluster, the clock, chance, and the cache of steps. With `replays`, a run
     ends after each step."""
 
-    send: Send
-    now: Callable[[], datetime] = lambda: datetime.now(UTC)
-    new_id: Callable[[], bytes] = new_task_id
-    new_uuid: Callable[[], UUID] = uuid4
-    replays: bool = False
-    histories: Histories = field(default_factory=Histories)
+    def __init__(
+        self,
+        send: Send,
+        now: Callable[[], datetime] = lambda: datetime.now(UTC),
+        new_id: Callable[[], bytes] = new_task_id,
+        new_uuid: Callable[[], UUID] = uuid4,
+        replays: bool = False,
+    ) -> None:
+        self.send = send
+        self.now = now
+        self.new_id = new_id
+        self.new_uuid = new_uuid
+        self.replays = replays
+        self.histories = Histories()
 
 
 def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
 
 from taskq.limits import MIB
 from taskq.messages.steps import COMMAND_COUNT_MAX, Child, StepResult, Timer
@@ -14,16 +13,15 @@ _SIZE_MAX = MIB
 _STEP_SIZE = 600
 
 
-@dataclass(slots=True)
 class Batch:
     """What fits one command. The machine numbers its results first."""
 
-    results: list[StepResult] = field(default_factory=list)
-    children: list[Child] = field(default_factory=list)
-    timers: list[Timer] = field(default_factory=list)
-    drops: list[str] = field(default_factory=list)
-    count: int = 0
-    size: int = 0
+    def __init__(self) -> None:
+        self.results: list[StepResult] = []
+        self.children: list[Child] = []
+        self.timers: list[Timer] = []
+        self.drops: list[str] = []
+        self.count = self.size = 0
 
 
 class Pending(deque[Batch]):
@@ -49,10 +47,12 @@ class Pending(deque[Batch]):
         """Adds the name of a step that the next run is to make again."""
         self._room(0, bool(self and not self[-1].drops)).drops.append(name)
 
-    def keep_results(self) -> None:
-        """Forgets all but the results."""
-        for batch in self:
-            batch.children, batch.timers, batch.drops = [], [], []
+    def keep_results(self, refused: list[StepResult]) -> None:
+        """Forgets all but the results. Those of a refused command come first."""
+        results = refused + [result for batch in self for result in batch.results]
+        self.clear()
+        for result in results:
+            self.add_result(result)
 
     def _room(self, size: int, needs_new: bool = False) -> Batch:
         size += _STEP_SIZE

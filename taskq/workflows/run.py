@@ -38,7 +38,7 @@ from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
 from taskq.workflows.host import Host
-from taskq.workflows.pending import Batch, Pending
+from taskq.workflows.pending import Pending
 from taskq.workflows.values import Form, problem_of
 
 if TYPE_CHECKING:
@@ -353,8 +353,7 @@ class Run:
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
-            self.pending.appendleft(Batch(command.results, count=len(command.results)))
-            self.pending.keep_results()
+            self.pending.keep_results(command.results)
             self._halt(without_children(self._wait(0, self._counts[1] + 1)))
         else:
             self._cut_off(reply)
