@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -62,7 +63,7 @@ def main(
     else:
         with tempfile.TemporaryDirectory(prefix="taskq-peers-") as name:
             home = Path(name)
-            others = dict(tree_of(source, home) for source in against)
+            others = dict(_tree_of(source, home) for source in against)
             trees = {ours.NAME: ROOT} | {f"{ours.NAME} at {at}": others[at] for at in others}
             found = programs.absolute() if peers else None
             for part, figures in comparison.measure(
@@ -70,6 +71,13 @@ def main(
             ):
                 report(part, figures)
     print(json.dumps(whole))
+
+
+def _tree_of(source: str, home: Path) -> tuple[str, Path]:
+    try:
+        return tree_of(source, home)
+    except subprocess.CalledProcessError:
+        raise click.UsageError(f"--against: {source} is not a commit or a clone") from None
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ def check(folder: Path, programs: Iterable[str]) -> None:
     """Raises ClickException, with the commands that install them, if programs are missing."""
     if missing := [Path(name).name for name in programs if not (folder / name).exists()]:
         raise click.ClickException(
-            f"{folder} lacks {' and '.join(missing)}. Use --no-peers, or install the peers:\n"
+            f"{folder} lacks {', '.join(missing)}. Use --no-peers, or install the peers:\n"
             f"  micromamba create -p {folder} -c conda-forge 'rabbitmq-server>=4' redis-server\n"
             f"and copy nats-server 2.10 or newer, from nats.io or from Debian, into {folder}/bin"
         )

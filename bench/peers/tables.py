@@ -26,7 +26,7 @@ def tables(row: Row) -> list[str]:
     """Lines, of which the last is empty."""
     if row["part"] == "further":
         return [*_further(row), ""]
-    versions = "; ".join(f"{name} {version}" for name, version in sorted(row["versions"].items()))
+    versions = "; ".join(f"{name} ({version})" for name, version in sorted(row["versions"].items()))
     table = {"plain": _plain, "submits": _submits, "batches": _batches}[row["part"]]
     command = f"`python -m bench.peers --only {row['part']}`"
     return [f"{command} at {row['commit']}: {versions}.", "", *table(row), ""]

@@ -39,7 +39,6 @@ def page(found: Mapping[str, str]) -> str:
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
         *map(_tenants, rows.get("tenants", ())),
         *map(_stalls, rows.get("stalls", ())),
-        *map(_before, rows.get("before", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
         "",
@@ -255,19 +254,3 @@ def _where(rows: Iterable[Row]) -> list[str]:
             for name in sorted(first, key=lambda one: -first[one])
         ),
     ]
-
-
-def _before(row: Row) -> str:
-    pure, built, submit = (
-        row[load][name][figure] / row[load]["before"][figure]
-        for load, name, figure in (
-            ("life_cycles", "pure", "nodes_us"),
-            ("life_cycles", "built", "nodes_us"),
-            ("submits", "built", "p50_ms"),
-        )
-    )
-    text = (
-        f"against {row['before']}, a plain task costs {row['build']} nodes {built:.2f} x the"
-        f" processor time (pure Python: {pure:.2f} x); one submit takes {submit:.2f} x as long"
-    )
-    return line("`python -m bench.before`", text, goal("1 x", built <= 1), row["commit"])
