@@ -1,0 +1,89 @@
+"""The clients and workers of the released versions beside a suspended workflow."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from chaos.live.released import RELEASES, NoHistory
+from chaos.live.upgrade import environment
+from taskq.client.identifier import new_task_id
+from taskq.messages.flow import NewTask
+from taskq.messages.steps import Child, Wait
+from tests.integration.app.conftest import until
+from tests.integration.app.lab import Lab
+
+APP = """
+assert not hasattr(taskq.Client, "steps"), "the released version"
+app = taskq.App(queue=os.environ["Q"])
+
+@app.task(name="double")
+def double(number):
+    return 2 * number
+
+@app.task(name="order")
+def order():
+    open("ran", "w").close()
+"""
+CLIENT = """
+import sys
+assert not hasattr(taskq.Client, "steps"), "the released version"
+client, task_id = taskq.Client(), sys.argv[1]
+(listed,) = client.tasks(queue=os.environ["Q"], state="scheduled")
+status = client.status(task_id)
+assert (str(listed.id), listed.due_at, status.finished) == (task_id, None, False)
+assert [one.scheduled for one in client.queues() if one.name == os.environ["Q"]] == [1]
+assert client.stats().states["scheduled"] >= 1
+print(status.waits.text if getattr(status, "waits", None) else status.state.name)
+try:
+    client.result(task_id, timeout=0.05)
+except TimeoutError:
+    print("still running")
+print(client.cancel(task_id).requested, flush=True)
+try:
+    client.result(task_id, timeout=60)
+except taskq.TaskCancelled:
+    print("cancelled")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("version", "said"), [("0.1.0", "SCHEDULED"), ("0.2.0", "It waits: suspended.")]
+)
+def test_clients_see_it_and_workers_give_it_back(
+    tmp_path: Path, lab: Lab, version: str, said: str
+) -> None:
+    try:
+        released = environment(RELEASES[version].unpack(tmp_path / "released"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+    lab.write(old=APP, old_client=CLIENT)
+    client, session = lab.client, lab.client.worker()
+
+    order = lab.submit("order")
+    (run,) = session.claim([lab.queue])
+    payload = client.status(lab.submit("double", 21, delay=3_600).id).payload
+    client.purge_queue(lab.queue)
+    child = Child("double", NewTask(new_task_id(), lab.queue, "double", payload))
+    client.call(Wait(run.task_id, run.token, 1, 1, children=[child]))
+    worker = lab.work("old:app", "--executor=thread", **released)
+    until(lambda: client.status(order.id).waits.code == "unknown_name")
+    worker.terminate()
+    assert worker.wait(30) == 0
+    (step,) = client.steps.read(order.id).steps
+    assert (step.outcome, step.child_id) == ("ok", UUID(bytes=child.task.id))
+    assert step.value == client.result(step.child_id)
+    assert not (tmp_path / "ran").exists()
+
+    (run,) = session.claim([lab.queue], wait=30)
+    client.call(Wait(run.task_id, run.token, 0, 1))
+    program = lab.start("old_client.py", str(order.id), **released)
+    until(lambda: program.poll() is not None or "True" in lab.log())
+    for run in session.claim([lab.queue]):
+        client.call(Wait(run.task_id, run.token, 0, 2, cancelled=True))
+    assert program.wait(30) == 0, lab.log()
+    assert lab.log().splitlines() == [said, "still running", "True", "cancelled"]
+    session.deregister()

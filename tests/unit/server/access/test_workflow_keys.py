@@ -1,0 +1,117 @@
+"""What a node checks before steps go into the log: keys, webhooks, and its disk."""
+
+import pytest
+
+from taskq import commands
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.messages import schedules
+from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.steps import (
+    GRAPH_NAME,
+    SCOPE_HEADER,
+    Child,
+    FindKey,
+    LoadSteps,
+    PutSteps,
+    ReadSteps,
+    RedriveFrom,
+    Restart,
+    Signal,
+    StepResult,
+    Wait,
+)
+from tests.unit.server.access.test_scope import (
+    OUR_LEASED,
+    OURS,
+    THEIR_DEAD,
+    THEIR_LEASED,
+    THEIRS,
+    Alone,
+    Behind,
+    Filled,
+)
+from tests.unit.server.rig import task_id
+
+NEW = task_id(50)
+FORGED = {SCOPE_HEADER: "*"}
+GRAPH = NewTask(NEW, OURS, GRAPH_NAME, headers=FORGED)
+SCHEDULE = schedules.PutSchedule("s", OURS, GRAPH_NAME, every_ms=60_000, headers=FORGED)
+
+
+@pytest.fixture(params=[Alone, Behind])
+def filled(request):
+    return Filled(request.param())
+
+
+def code(reply):
+    return reply.code if isinstance(reply, Refusal) else None
+
+
+def run_of(filled, number=OUR_LEASED):
+    return task_id(number), filled.token(number)
+
+
+def test_the_steps_of_another_queue_are_not_there(filled):
+    run = run_of(filled, THEIR_LEASED)
+    for command in (
+        *(PutSteps(*run), Wait(*run, 0, 1), LoadSteps(*run), Restart(*run)),
+        *(Signal(run[0], "go", "1"), ReadSteps(run[0]), RedriveFrom(task_id(THEIR_DEAD))),
+    ):
+        assert code(filled.ask(command)) == "NOT_FOUND", command
+    assert code(filled.ask(FindKey(THEIRS, "k"))) == "PERMISSION_DENIED"
+
+
+def test_a_worker_makes_children_in_its_own_queues(filled):
+    worker, run = filled.node.peer("mail worker"), run_of(filled)
+
+    def put(queue, **terms):
+        child = Child("a", NewTask(NEW, queue, terms=terms))
+        return code(filled.node.ask(worker, PutSteps(*run, [], [child])))
+
+    assert put(THEIRS) == "PERMISSION_DENIED"
+    assert put(OURS, notify="http://receiver.test/") == "INVALID_REQUEST"  # webhooks are off
+    assert put("mail.other") is None
+    assert len(filled.node.ask(worker, LoadSteps(*run)).steps) == 1
+    producer = filled.node.peer("mail producer")
+    assert code(filled.node.ask(producer, LoadSteps(*run))) == "PERMISSION_DENIED"
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda _: [commands.SubmitTask(*GRAPH[:-1])],
+        lambda _: [commands.SubmitTasks([[NEW, OURS, GRAPH_NAME + "+steps"]])],
+        lambda _: [Enqueue([GRAPH])],
+        lambda run: [Wait(*run, 1, 1, children=[Child("a", GRAPH)])],
+        lambda _: [SCHEDULE, schedules.TriggerSchedule("s", NEW)],
+        lambda _: [
+            schedules.DeclareSchedules("mail.app", [SCHEDULE]),
+            schedules.TriggerSchedule("s"),
+        ],
+    ],
+)
+def test_a_graph_carries_the_pattern_of_its_submitter(filled, make):
+    for command in make(run_of(filled)):
+        assert code(filled.ask(command)) is None
+    (graph,) = [one for one in filled.everything().tasks if one.name.startswith(GRAPH_NAME)]
+    assert graph.headers[SCOPE_HEADER] == "mail.*"
+
+
+def test_a_graph_needs_room_for_that_header(filled):
+    headers = {str(number): "" for number in range(32)}
+    refusal = filled.ask(Enqueue([GRAPH._replace(headers=headers)]))
+    assert refusal.message == "headers: a graph of a limited key may have 31 at most"
+
+
+def test_a_full_disk_lets_workflows_end():
+    filled = Filled(Alone())
+    run = run_of(filled)
+    filled.node.rig.replica.growth_refused = lambda: refuse(ErrorCode.DISK_FULL, "full")
+    for command in (
+        PutSteps(*run, [StepResult("a", value=bytes(5_000))]),
+        Wait(*run, 1, 1, children=[Child("a", GRAPH)]),
+        Signal(run[0], "go", "1"),
+    ):
+        assert code(filled.ask(command)) == "DISK_FULL"
+    assert code(filled.ask(PutSteps(*run, [StepResult("a", value=b"small")]))) is None
+    assert code(filled.ask(Wait(*run, 0, 1))) is None
