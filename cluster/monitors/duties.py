@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.monitors import leases, queues, retention, time_mark
+from cluster.monitors import leases, queues, retention, time_mark, workflows
 from cluster.monitors.runner import Duty
 from cluster.monitors.schedules import ScheduleMonitor
 
@@ -22,4 +22,5 @@ def standard_duties() -> list[Duty]:
         Duty("retention", retention.Pace().propose, retention.wake_ms, retention.warning),
         Duty("time mark", time_mark.propose, time_mark.wake_ms),
         Duty("queues", queues.propose, queues.wake_ms, queues.warning),
+        Duty("workflows", queues.propose, queues.wake_ms, workflows.warning),
     ]

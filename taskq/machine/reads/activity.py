@@ -31,7 +31,8 @@ class Activity(NamedTuple):
 def activity_of(queue: Queue) -> Activity:
     """What goes on in a queue."""
     counts = queue.by_state
-    return Activity(counts.waiting, counts.leased, -counts.new, counts.completed, queue.failed)
+    waiting = counts.waiting - queue.suspended
+    return Activity(waiting, counts.leased, -counts.new, counts.completed, queue.failed)
 
 
 def oldest_sequence(state: State, queue: Queue) -> int | None:

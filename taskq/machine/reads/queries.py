@@ -388,7 +388,7 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
     workers = len(state.workers) - len(state.workers.gateway_ids())
     known = (len(state.queues), workers, state.elapsed, state.wall)
     durations = (list(counters.durations), counters.duration_sum_ms)
-    workflows = steps.suspended, steps.open_size + steps.begun_size
+    workflows = steps.suspended, steps.live_size
     return Stats(states, totals, *durations, *sizes, *known, "", "", 0, 0, *workflows)
 
 

@@ -113,11 +113,10 @@ def why_held_back(state: State, task: Task) -> Refusal | None:
     counts, settings = state.step_counts, state.settings
     if not counts.is_used:
         return None
-    size = counts.open_size + counts.begun_size
     if counts.begun >= settings.suspended_max:
         text = f"{counts.begun} workflows are suspended or about to go on (suspended_max)"
-    elif size >= settings.steps_size_max:
-        text = f"workflows that have not ended take {size} bytes (steps_max_bytes)"
+    elif counts.live_size >= settings.steps_size_max:
+        text = f"workflows that have not ended take {counts.live_size} bytes (steps_max_bytes)"
     else:
         return None
     is_workflow = state.steps.is_workflow(state, task)

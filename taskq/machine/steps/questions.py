@@ -21,6 +21,8 @@ from taskq.results import Cause, WaitCode
 
 # Steps in a page for a run.
 LOAD_COUNT = LIST_LIMIT_MAX
+# Steps in a page for people. Each may cost a read of its child.
+_SHOWN_COUNT: Final = 200
 # A page ends with the step that exceeds this.
 _PAGE_SIZE: Final = 2 * MIB
 # The values of these kinds are encoded as their task's payload is. Those of all others are JSON.
@@ -48,7 +50,9 @@ def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPa
     task = state.tasks.load(question.task_id)
     if task is None or not covers(limit, task.queue):
         return no_task(question.task_id)
-    page = _page(state, task, _head_of(state, task), question.after, question.limit)
+    page = _page(
+        state, task, _head_of(state, task), question.after, min(question.limit, _SHOWN_COUNT)
+    )
     hidden = HIDE_ARGS_HEADER in task.headers
     shown = []
     for step in page.steps:

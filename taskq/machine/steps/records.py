@@ -93,7 +93,7 @@ class Head:
     signal_count: int = 0
     signal_size: int = 0
     open_children: int = 0
-    # The last wait. `wanted_told` is 0 once it is over.
+    # The last wait. `wanted_told` is 0 once a count has been reached.
     wanted_ended: int = 0
     wanted_told: int = 0
     note: str = ""

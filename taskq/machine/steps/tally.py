@@ -13,7 +13,6 @@ from taskq.machine.steps.records import (
     ERASED,
     ERASURE,
     HEAD,
-    OPEN,
     SIGNAL,
     STEP,
     TIMER,
@@ -66,8 +65,6 @@ class StepTally:
         if head.phase != ERASED:
             told = head.id, head.phase, head.cancel > 0
             left["the heads of steps do not match their tasks"] -= hash(told)
-        if head.phase == OPEN and head.wanted_told and head.told >= head.wanted_told:
-            left["a task waits for a count that it has reached"] += 1
 
     def _take_step(self, task_id: bytes, position: bytes, step: Stored) -> None:
         left, named = self._left, hash(name_key(task_id, step.name, step.kind) + position)

@@ -118,7 +118,8 @@ class StepCounts:
     )
 
     def __init__(self, record: bytes | None) -> None:
-        present, totals, lows = ([0] * 7, [0] * 3, [0] * 4) if record is None else unpack(record)
+        fields: list[list[int]] = [[0] * 7, [0] * 3, [0] * 4] if record is None else unpack(record)
+        present, totals, lows = fields
         self.begun: int = present[0]
         self.begun_size: int = present[1]
         self.suspended: int = present[2]
@@ -138,6 +139,11 @@ class StepCounts:
         """The counts of what the state has now."""
         sizes = [self.open_size, self.finished_size, self.dead_size]
         return [self.begun, self.begun_size, self.suspended, self.names, *sizes]
+
+    @property
+    def live_size(self) -> int:
+        """Bytes of the steps of tasks that have not ended, and of the `begun` tasks themselves."""
+        return self.open_size + self.begun_size
 
     def add_size(self, phase: int, size: int) -> None:
         """Counts bytes of steps: 0 as open, 1 as finished, 2 as dead, others not at all."""

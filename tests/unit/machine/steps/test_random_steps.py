@@ -86,7 +86,7 @@ class Lives(Runs):
             *[lambda: flow.Enqueue([self.new_task()])] * 2,
             *[lambda: steps.PutSteps(*run, **self.some_steps(), drops=[pick(NAMES)])] * 3,
             *[lambda: steps.Wait(*run, number(3), 1 + number(4), **self.some_steps())] * 3,
-            lambda: steps.Wait(*run, 0, 9, pick([True, False]), pause_ms=pick([0, 4])),
+            lambda: steps.Wait(*run, 0, 1 + number(3), pick([True, False]), pause_ms=pick([0, 4])),
             lambda: steps.Signal(task_id, "go", pick("123")),
             lambda: steps.Restart(*run, pick([b"", bytes(2_000)]), [number(9), number(9)]),
             lambda: steps.RedriveFrom(task_id, pick(["", *NAMES[:4]])),

@@ -69,6 +69,7 @@ def test_a_suspended_task_is_scheduled_without_a_time(runs):
     assert runs.machine.ask(commands.GetStats(), Scope("q*")).suspended == 1
     assert runs.machine.ask(commands.ListQueues()).queues[0].suspended == 1
     assert runs.machine.ask(commands.ExplainQueues(["q"])).causes[0].code == "suspended"
+    assert runs.machine.activity_of("q").waiting == 0
     assert runs.outcome("run_now", run.task_id) == (0, ["wrong_state"])
 
 
