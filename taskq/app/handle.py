@@ -12,6 +12,7 @@ from taskq.client.calls.moment import Duration
 from taskq.client.handle import BaseHandle
 from taskq.client.pipeline.block import wait_for_pipeline_async
 from taskq.client.pipeline.sender import Pipelined
+from taskq.client.read_ahead import Ticket
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
 from taskq.client.submission import Result
@@ -49,7 +50,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
     def __init__(
         self,
         client: Client,
-        task_id: bytes | Pipelined,
+        task_id: bytes | Ticket,
         decode: Decode | None,
         app: App | None = None,
         joined: bool = False,
@@ -105,7 +106,7 @@ class Handle(_AppHandle[Result]):
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, or NotFound.
         """
-        data = self._client.result(self._id, timeout=timeout)
+        data = self._client._result_of(self._task, timeout)
         value: Any = None if data is None else (self._decode or self._decoder(self.status()))(data)
         return cast("Result", value)
 

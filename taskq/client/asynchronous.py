@@ -34,6 +34,7 @@ from taskq.client.operations.actions import AsyncActions, purge_queue, stop_work
 from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import awaited, next_page, streamed_async
 from taskq.client.operations.task_names import task_names
+from taskq.client.read_ahead import ReadAhead
 from taskq.client.submission import (
     SubmitArguments,
     TaskSpec,
@@ -122,6 +123,7 @@ class AsyncClient:
         tls = given_tls(ssl_context, ca_file, cert_file, key_file)
         self.channel = Channel(url, seconds_of(timeout, "timeout"), name, tls)
         self._submitter = Submitter()
+        self._read_ahead = ReadAhead()  # for the blocking face
 
     def __repr__(self) -> str:
         return f"<AsyncClient {self.channel}>"

@@ -34,6 +34,7 @@ from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import streamed, waited
 from taskq.client.operations.task_names import task_names
 from taskq.client.pipeline.block import Pipeline, current_pipeline, wait_for_pipeline
+from taskq.client.read_ahead import FETCH_SECONDS, Ticket, collected, fetched_result
 from taskq.client.request import request
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
@@ -58,7 +59,7 @@ _DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
-    return TaskHandle(client, handle._id, handle._joined)
+    return client._submitted(Ticket(handle._identity()))
 
 
 def _handles(
@@ -160,7 +161,7 @@ class Client:
         channel = self.core.channel
         given = None if timeout is None else seconds_of(timeout, "timeout")
         if (pipeline := current_pipeline(channel)) is not None:
-            return TaskHandle(self, pipeline._put(command, given, bool(retry_full)))
+            return self._submitted(pipeline._put(command, given, bool(retry_full)))
         seconds = channel.timeout if given is None else given
         if type(command) is NewTask and current_run.get(None) is not None:
             submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
@@ -171,7 +172,10 @@ class Client:
                 reply = request(channel, alone, seconds, retry_full=bool(retry_full))
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
-        return TaskHandle(self, *task_in(reply))
+        return self._submitted(Ticket(task_in(reply)))
+
+    def _submitted(self, ticket: Ticket) -> TaskHandle:
+        return TaskHandle(self, self.core._read_ahead.submitted(ticket))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They
@@ -186,9 +190,22 @@ class Client:
 
     @documented_as(AsyncClient.result)
     def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
-        channel, task = self.core.channel, task_id_bytes(task_id)
-        wait_for_pipeline(channel)
-        began = time.monotonic()
+        return self._result_of(task_id_bytes(task_id), timeout)
+
+    def _result_of(self, task: bytes | Ticket, timeout: Duration | None) -> bytes | None:
+        wait_for_pipeline(self.core.channel)
+        if isinstance(task, bytes):
+            return self._wait_for_result(task, timeout, time.monotonic())
+        task_id, _ = task.task()
+        began, fetched = time.monotonic(), None
+        if timeout is None or seconds_of(timeout, "timeout") >= 2 * FETCH_SECONDS:
+            fetched = fetched_result(task, self.core.channel)
+        result = fetched[0] if fetched else self._wait_for_result(task_id, timeout, began)
+        collected(task, result)
+        return result
+
+    def _wait_for_result(self, task: bytes, timeout: Duration | None, began: float) -> bytes | None:
+        channel = self.core.channel
         stall = result_stall_timeout(channel.timeout, timeout)
         if timeout is None or seconds_of(timeout, "timeout"):
             view = channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)

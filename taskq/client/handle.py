@@ -12,7 +12,7 @@ from taskq.client.views import CancelStatus, TaskStatus
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient  # noqa: F401  # named in a base class
     from taskq.client.blocking import Client  # noqa: F401
-    from taskq.client.pipeline.sender import Pipelined
+    from taskq.client.read_ahead import Ticket
 
 
 AnyClient = TypeVar("AnyClient")
@@ -23,7 +23,7 @@ class BaseHandle(Generic[AnyClient]):
 
     __slots__ = ("_client", "_joined", "_task")
 
-    def __init__(self, client: AnyClient, task_id: bytes | Pipelined, joined: bool = False) -> None:
+    def __init__(self, client: AnyClient, task_id: bytes | Ticket, joined: bool = False) -> None:
         self._client = client
         self._task = task_id
         self._joined = joined
@@ -54,9 +54,8 @@ class BaseHandle(Generic[AnyClient]):
         return hash(self._identity()[0])
 
     def __repr__(self) -> str:
-        task = self._task
-        is_open = not isinstance(task, bytes) and task.may_join and task.answer is None
-        return f"<{type(self).__name__} {'of an unanswered submit' if is_open else self.id}>"
+        is_known = isinstance(self._task, bytes) or self._task.has_identity()
+        return f"<{type(self).__name__} {self.id if is_known else 'of an unanswered submit'}>"
 
 
 class AsyncTaskHandle(BaseHandle["AsyncClient"]):
@@ -91,7 +90,7 @@ class TaskHandle(BaseHandle["Client"]):
 
     def result(self, timeout: Duration | None = None) -> bytes | None:
         """Waits for the result; see `Client.result`."""
-        return self._client.result(self._id, timeout=timeout)
+        return self._client._result_of(self._task, timeout)
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""

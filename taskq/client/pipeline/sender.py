@@ -18,6 +18,7 @@ from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
 from taskq.client.features.terms import with_upgrade_hint
+from taskq.client.read_ahead import Ticket
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ConnectionFailed, OutcomeUnknown, QueueFull, TaskqError, Unavailable
@@ -48,12 +49,13 @@ class FailedSubmit(NamedTuple):
     error: Annotated[TaskqError, "what a submit outside of a pipeline would have raised"]
 
 
-class Pipelined:
-    """One submit. `answer`: its task's id and whether that is an earlier task, or the error."""
+class Pipelined(Ticket):
+    """A submit whose answer comes later."""
 
-    __slots__ = ("answer", "command", "how", "id", "may_join", "position", "sender", "size")
+    __slots__ = ("command", "how", "id", "may_join", "position", "sender", "size")
 
     def __init__(self, sender: Sender, command: Submit, seconds: float, retry_full: bool) -> None:
+        super().__init__(None)
         assert command.id is not None
         terms = command.terms if type(command) is NewTask else {}
         self.sender = sender
@@ -65,7 +67,6 @@ class Pipelined:
         self.how = seconds, retry_full, terms.get("notify")
         self.position = sender.count
         self.size = len(command.payload) + sum(map(len, command.headers.values()))
-        self.answer: tuple[bytes, bool] | TaskqError | None = None
 
     def _is_answered(self) -> bool:
         return self.answer is not None
@@ -82,6 +83,9 @@ class Pipelined:
         if self.answer is None:
             raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
         raise copy(self.answer)
+
+    def has_identity(self) -> bool:
+        return not self.may_join or self._is_answered()
 
     def identity(self) -> tuple[bytes, bool]:
         """As `task`, but it waits only for a submit with a unique key. One that has failed keeps

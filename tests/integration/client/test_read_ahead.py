@@ -1,0 +1,94 @@
+"""Results that are collected in the order of their submits come in batches."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from unittest.mock import Mock
+
+import pytest
+
+import taskq
+from taskq import commands as c
+from taskq.client import read_ahead
+from taskq.results import TaskState
+from tests.integration.client.scripted_node import ThreadedNode
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    monkeypatch.setattr(read_ahead, "FETCH_SECONDS", 30.0)
+    monkeypatch.setattr(read_ahead, "FRESH_SECONDS", 30.0)
+
+
+@pytest.fixture
+def node():
+    threaded = ThreadedNode()
+    yield threaded.node
+    threaded.stop()
+
+
+@pytest.fixture
+def client(node):
+    with taskq.Client(node.url) as client:
+        client._wait_for_result = Mock(wraps=client._wait_for_result)
+        yield client
+
+
+def completed(client, node, count, size=0):
+    with client.pipeline():
+        handles = [client.submit("q") for _ in range(count)]
+    for handle in handles:
+        node.ended[handle.id.bytes] = TaskState.COMPLETED
+        node.results[handle.id.bytes] = handle.id.bytes + bytes(size)
+    return handles
+
+
+def test_each_result_is_asked_for_once_and_few_alone(client, node):
+    handles = completed(client, node, 300)
+    assert [one.result() for one in handles] == [one.id.bytes for one in handles]
+    assert node.count(c.QueryStatus) == 300
+    assert client._wait_for_result.call_count == read_ahead.ROW_MIN
+
+
+@pytest.mark.parametrize(("step", "size"), [(-1, 0), (2, 0), (1, 300_000)])
+def test_nothing_is_fetched_for_another_order_or_large_results(client, node, step, size):
+    handles = completed(client, node, 12, size)
+    for handle in handles[::step]:
+        handle.result()
+    assert node.count(c.QueryStatus) == client._wait_for_result.call_count
+
+
+def test_only_completed_tasks_are_remembered(client, node):
+    handles = completed(client, node, 8)
+    node.ended[handles[5].id.bytes] = TaskState.DEAD
+    del node.ended[handles[6].id.bytes]
+    for handle in handles[:5]:
+        handle.result()
+    node.ended[handles[5].id.bytes] = TaskState.COMPLETED  # after a redrive
+    node.ended[handles[6].id.bytes] = TaskState.CANCELLED
+    assert handles[5].result() == handles[5].id.bytes
+    with pytest.raises(taskq.TaskCancelled):
+        handles[6].result()
+
+
+def test_a_result_is_kept_for_one_call_and_a_short_time(client, node, monkeypatch):
+    handles = completed(client, node, 8)
+    for handle in handles[:5]:
+        handle.result()
+    node.tasks.clear()
+    assert handles[5].result()
+    with pytest.raises(taskq.NotFound):
+        handles[5].result()
+    monkeypatch.setattr(read_ahead, "FRESH_SECONDS", -1.0)
+    with pytest.raises(taskq.NotFound):
+        handles[6].result()
+
+
+def test_a_handle_keeps_no_other_alive(client):
+    first, second = client.submit("q"), client.submit("q")
+    ticket = weakref.ref(second._task)
+    del second
+    gc.collect(0)
+    assert ticket() is None
+    assert first._task.next() is None
