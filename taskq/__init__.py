@@ -73,6 +73,7 @@ from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.worker import Worker
 from taskq.workflows.children import first, first_async, gather, gather_async
 from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
+from taskq.workflows.graphs.building import Graph, Part, chain, group
 from taskq.workflows.signals import Signal
 from taskq.workflows.steps import now, restart, sleep, sleep_async, step, step_async, uuid
 
@@ -104,6 +105,7 @@ __all__ = [
     "Failure",
     "Failures",
     "FoundTask",
+    "Graph",
     "Handle",
     "HeartbeatReply",
     "InvalidRequest",
@@ -118,6 +120,7 @@ __all__ = [
     "NotFound",
     "OutcomeUnknown",
     "Pair",
+    "Part",
     "Pause",
     "PendingSubmit",
     "PermissionDenied",
@@ -163,11 +166,13 @@ __all__ = [
     "WorkerLost",
     "WorkerSession",
     "WorkerStatus",
+    "chain",
     "current_task",
     "first",
     "first_async",
     "gather",
     "gather_async",
+    "group",
     "now",
     "raw",
     "restart",

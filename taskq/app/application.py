@@ -26,9 +26,15 @@ from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from taskq.app.arguments import Arguments
-from taskq.app.given_options import GivenOptions
+from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
-from taskq.app.options import BatchOptions, DecoratorOptions, decorator_options, run_rules
+from taskq.app.options import (
+    BatchOptions,
+    CallOptions,
+    DecoratorOptions,
+    decorator_options,
+    run_rules,
+)
 from taskq.app.periodic import Periodic, send_declaration
 from taskq.app.task import Submission, Task
 from taskq.app.workflow import Workflow
@@ -66,6 +72,8 @@ from taskq.typed.signature import Types
 from taskq.worker.worker import Worker
 from taskq.workflows.apps import APPS
 from taskq.workflows.blocking import refuse_in_workflow
+from taskq.workflows.graphs.building import Graph
+from taskq.workflows.graphs.running import graph_workflow
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -351,6 +359,12 @@ class App:
         """`submit` for asyncio code."""
         return await self.by_name(name).submit_async(*args, **kwargs)
 
+    @takes(CallOptions, default=UNCHANGED)
+    def graph(self, **options: Any) -> Graph[None]:
+        """A new, empty [graph](graphs.md). The keywords are options of the graph's own task."""
+        graph: Graph[None] = Graph(self)
+        return graph.options(**options) if options else graph
+
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
         """What `Task.submit` does."""
         client = self.client
@@ -460,6 +474,10 @@ class App:
     def worker_rules(self, name: str) -> Rules:
         """What the task of this name says about its runs."""
         return self._tasks[name].rules
+
+    def worker_graph(self) -> Task[..., Any]:
+        """The built-in workflow that runs graphs."""
+        return graph_workflow(self)
 
     def worker_hooks(self) -> Hooks:
         """The hooks of all tasks."""

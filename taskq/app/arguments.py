@@ -8,7 +8,9 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any
 
+from taskq.app.open_spec import HasPlaceholders
 from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
+from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types, is_plain
 from taskq.typed.untyped import UNTYPED
@@ -39,10 +41,13 @@ class Arguments:
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The payload. Raises TypeError where the function does not take such arguments, or where
-        the codec cannot carry one, whose name and place the message says."""
+        the codec cannot carry one, whose name and place the message says; HasPlaceholders if that
+        is all that is wrong."""
         bound = self.by_name(args, kwargs)
         if self.raw:
             (payload,) = bound.values() if len(bound) == 1 else (None,)
+            if isinstance(payload, Placeholder):
+                raise HasPlaceholders(self._title, payload)
             if not isinstance(payload, bytes | bytearray | memoryview):
                 raise TypeError(f"{self._title}: a raw task takes one argument, bytes")
             return bytes(payload)
@@ -56,7 +61,10 @@ class Arguments:
             body["args"] = args
         if kwargs:
             body["kwargs"] = kwargs
-        return self.codec.encode(body)
+        try:
+            return self.codec.encode(body)
+        except TypeError:  # `data` has refused all else
+            raise HasPlaceholders(self._title, body) from None
 
     def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """The arguments as plain data. Raises TypeError."""
@@ -175,7 +183,11 @@ class Arguments:
 
     def result(self, data: bytes) -> Any:
         """What the function has returned."""
-        return data if self.raw else read_result(data, self.codec, self._types)
+        return data if self.raw else self.result_of(self.codec.decode(data))
+
+    def result_of(self, data: Any) -> Any:
+        """The same from decoded data."""
+        return data if self.raw else self._types.shape(self.codec.key_types).read_result(data)
 
     def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """The arguments by their parameters; `*args` is a tuple, `**kwargs` a dict. Raises

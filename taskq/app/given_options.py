@@ -9,7 +9,7 @@ from typing import Any, Final
 from taskq.app.arguments import Arguments
 from taskq.app.keys import Keys, LaneArgument, check_keys
 from taskq.app.options import CallOptions, part_ms
-from taskq.app.tags import as_list, check_names, fixed_tags
+from taskq.app.tags import as_list, check_names, fixed_tags, is_name
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
@@ -40,8 +40,10 @@ _CALL = options_of(CallOptions)
 _DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
 # These go into a spec only if its call has a unique key, or a lane.
 _OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
+# These may depend on the arguments of a call.
+KEY_OPTIONS = (*_OF_UNIQUE, *_OF_LANE, "tags")
 # These go into a spec as they are.
-_DIRECT = {"queue", *OPTIONS} - {"headers", "tags", *_OF_UNIQUE, *_OF_LANE}
+_DIRECT = {"queue", *OPTIONS} - {"headers", *KEY_OPTIONS}
 
 
 class GivenOptions:
@@ -93,6 +95,31 @@ class GivenOptions:
         cleared = [name for name, value in changes.items() if value is None]
         dropped = {other: None for name in cleared for other in _DEPENDENTS.get(name, ())}
         return GivenOptions({**self._given, **dropped, **changes})
+
+    def reads(self, arguments: Arguments) -> bool:
+        """Whether the unique key, the lane or a tag is made of the arguments."""
+        return (
+            not (self.unique in (None, False) or isinstance(self.unique, str))
+            or any(map(callable, (self.lane, *self.tags)))
+            or isinstance(self.lane, LaneArgument)
+            or any(is_name(tag, arguments) for tag in self.tags)
+        )
+
+    def key_changes(self, defined: GivenOptions | None, title: str) -> dict[str, Any]:
+        """The options with which a task of this definition gets the same keys and tags. Raises
+        TypeError if another process could not make them."""
+        own, given = ({}, {}) if defined is None else (defined._given, self._given)
+        names = [name for name in (*KEY_OPTIONS, "hide_args") if name in given]
+        changes = {name: given[name] for name in names if given[name] is not own.get(name)}
+        if defined is not None and changes.get("tags") is not None:
+            changes["tags"] = [tag for tag in self.tags if tag not in defined.tags]
+        values = (changes.get("unique"), changes.get("lane"), *(changes.get("tags") or ()))
+        if defined is None or any(map(callable, values)):
+            raise TypeError(
+                f"{title}: an argument is a placeholder, so pass fixed values for unique, lane and "
+                "tags, or set them in the task's decorator"
+            )
+        return changes
 
     def check(self, title: str, arguments: Arguments) -> None:
         """Raises TypeError or ValueError, naming the option, or InvalidRequest."""

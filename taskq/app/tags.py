@@ -67,7 +67,8 @@ class _Name(str):
     __slots__ = ()
 
 
-def _is_name(tag: Any, arguments: Arguments) -> bool:
+def is_name(tag: Any, arguments: Arguments) -> bool:
+    """Whether an item of the option stands for an argument."""
     return isinstance(tag, _Name) or (isinstance(tag, str) and tag in arguments.parameters)
 
 
@@ -75,12 +76,12 @@ def fixed_tags(items: Sequence[Any], arguments: Arguments, *, hidden: bool) -> l
     """The tags that are the same for each call. Raises TypeError or ValueError, also if a tag would
     show one of the `hidden` arguments."""
     for tag in items:
-        if hidden and _is_name(tag, arguments):
+        if hidden and is_name(tag, arguments):
             raise ValueError(
                 f"tags: {tag!r} would show an argument that hide_args hides. To show it, use a "
                 f'function: tags=lambda {tag}: f"{tag}:{{{tag}}}"'
             )
-    fixed = [one for one in items if not (callable(one) or _is_name(one, arguments))]
+    fixed = [one for one in items if not (callable(one) or is_name(one, arguments))]
     return [as_label(one, "tags") for one in fixed]
 
 
@@ -92,7 +93,7 @@ def tags_of_call(items: Sequence[Any], arguments: Arguments, call: Call) -> list
         if callable(tag):
             value = json_data(sets_as_lists(call.call(tag)), "tags: its value")
             made.append([*filter(None, _texts(value))])
-        elif _is_name(tag, arguments):
+        elif is_name(tag, arguments):
             made.append([f"{tag}:{text}" for text in _texts(call.argument("tags", tag))])
     # A long list must not take the room of the tags behind it.
     wanted = dict.fromkeys(one for some in sorted(made, key=len) for one in some)

@@ -21,6 +21,7 @@ from taskq.app.child import AsyncChildHandle, ChildHandle, ChildSubmit, outside_
 from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.keys import Keys
+from taskq.app.open_spec import HasPlaceholders, OpenSpec
 from taskq.app.options import CallOptions
 from taskq.app.tags import tags_of_call
 from taskq.client.keywords import takes
@@ -143,7 +144,8 @@ class Submission(Generic[P, Result]):
     def spec(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec[Result]: ...
 
     def spec(self, /, *args: Any, **kwargs: Any) -> TaskSpec:
-        """The task as `App.submit_many` and `gather` take it. Raises TypeError as `submit` does."""
+        """The task as `App.submit_many`, `gather` and graphs take it. Raises TypeError as `submit`
+        does."""
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         return spec
@@ -160,10 +162,16 @@ class Submission(Generic[P, Result]):
         carried: Mapping[str, str] | None = None,
     ) -> TaskSpec:
         """`spec` without hooks. `carried` are the headers of the context variables."""
-        payload = self._arguments.pack(args, kwargs)
-        spec = self._settings.spec(self._name, payload, self._arguments.headers)
+        try:
+            payload = self._arguments.pack(args, kwargs)
+            spec = self._settings.spec(self._name, payload, self._arguments.headers)
+        except HasPlaceholders as unpacked:
+            spec = self._open_spec(unpacked.body)
+        spec._source = self  # type: ignore[attr-defined]
         if carried:
             spec.headers = {**carried, **(spec.headers or {})}
+        if isinstance(spec, OpenSpec) and spec.keys is not None:
+            return spec
         if self._settings.has_keys:
             values = self._app.hooks.carry.in_keys(spec.headers or {})
             self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
@@ -171,6 +179,13 @@ class Submission(Generic[P, Result]):
             keys = Keys(self._name, self._arguments, args, kwargs, {})
             spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
         return spec
+
+    def _open_spec(self, body: Any) -> OpenSpec:
+        settings, keys = self._settings, None
+        if settings.reads(self._arguments):
+            task = self._app._tasks.get(self._name)
+            keys = settings.key_changes(None if task is None else task._settings, self._name)
+        return OpenSpec.of(settings.spec(self._name, b"", self._arguments.headers), body, keys)
 
     def spec_of_data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         """`spec` for arguments in their JSON form. A function in `unique`, `lane` or `tags` gets

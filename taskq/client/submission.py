@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -41,7 +41,8 @@ _WIRE = {
 
 @keywords
 class _Content:
-    __slots__ = ()
+    # Only in a spec that a task of an app has made: that task, with its options. It is no field.
+    __slots__ = ("_source",)
 
     queue: str
     payload: bytes = b""
@@ -78,7 +79,12 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
 
     def command(self) -> Submit:
         """The command, with an id. Raises what `make_command` raises."""
-        return make_command(self.queue, self.payload, self.name, _options_set_in(self))
+        return make_command(self.queue, self.payload, self.name, options_set_in(self))
+
+    def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
+        """Without the task that has made it, which belongs to this process."""
+        own = {one.name: getattr(self, one.name) for one in fields(self)}
+        return getattr(self, "__dict__", None) or None, own
 
     def __setstate__(self, state: tuple[dict[str, Any] | None, dict[str, Any]]) -> None:
         """A spec that an older version has pickled lacks the options that came later."""
@@ -99,7 +105,7 @@ def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:
     return names["options_set_in"]  # type: ignore[no-any-return]
 
 
-_options_set_in = _compile_options_set_in()
+options_set_in = _compile_options_set_in()
 
 
 def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, Any]) -> Submit:
@@ -114,7 +120,7 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
         if plain is not None:
             return plain
     payload = payload if type(payload) is bytes else as_bytes(payload, "payload")
-    fields = [None, queue, name, payload, *_DEFAULTS]
+    values = [None, queue, name, payload, *_DEFAULTS]
     terms: dict[str, str] = {}
     if not _ALIASES.isdisjoint(options):
         options = without_aliases(options, OPTIONS)
@@ -125,15 +131,15 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
         if value is default:
             continue
         if position is not None:
-            fields[position] = convert(value, option)
+            values[position] = convert(value, option)
         elif text := str(convert(value, option)):
             terms[wire] = text
     if options.get("delay") is not None and options.get("run_at") is not None:
         raise ValueError("delay: cannot be combined with run_at or at")
-    fields[0] = fields[0] or new_task_id()
+    values[0] = values[0] or new_task_id()
     # Checked before it is sent: a node refuses the whole frame if one of its tasks is invalid.
     try:
-        command: SubmitTask = _row.make(*fields) or _row.parse(all_exact(fields))
+        command: SubmitTask = _row.make(*values) or _row.parse(all_exact(values))
     except ValueError as error:
         raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
     return with_terms(command, terms) if terms else command

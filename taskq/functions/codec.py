@@ -18,6 +18,7 @@ from typing import Any
 
 import msgpack
 
+from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch
 from taskq.typed.untyped import UNTYPED
 
@@ -43,7 +44,8 @@ class Codec:
     def flaw(self, value: Any, where: str) -> str:
         """What of `value` cannot be carried, in words that begin with its place; "" for nothing.
 
-        `where` is how the value is called, for example the name of an argument.
+        `where` is how the value is called, for example the name of an argument. A placeholder is no
+        flaw, but `encode` refuses it.
         """
         found = _flaw(self, value, 0)
         return f"{where}{found[0]} {found[1]}" if found else ""
@@ -116,7 +118,8 @@ def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
         return _flaw_of_many(codec, value, depth + 1)
     if isinstance(value, bytes):
         return None if codec is MSGPACK else ("", 'is bytes, which need codec="msgpack"')
-    return "", f"is a {type(value).__name__}, which {codec.name} cannot carry"
+    text = f"is a {type(value).__name__}, which {codec.name} cannot carry"
+    return None if isinstance(value, Placeholder) else ("", text)
 
 
 def _flaw_of_int(codec: Codec, value: int) -> _Flaw:

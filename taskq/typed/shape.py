@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from taskq.typed.placeholder import Placeholder
+
 
 class Mismatch(Exception):
     """A value does not fit its shape. The text is the place and the problem, such as
@@ -62,6 +64,8 @@ def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
     try:
         return convert(value)
     except Mismatch as mismatch:
+        if isinstance(value, Placeholder):
+            return value
         mismatch.place = place + mismatch.place
         raise
 

@@ -1,4 +1,4 @@
-"""The apps of this process. A `TaskSpec` names a task, and a signal a key, but neither an app."""
+"""The apps of this process. A name of a task, or the key that a signal goes to, names no app."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from taskq.functions.context import current_step, current_workflow
+from taskq.messages.steps import GRAPH_NAME
 
 if TYPE_CHECKING:
     from taskq.app.application import App
-    from taskq.app.task import Task
+    from taskq.app.task import Submission, Task
+    from taskq.client.submission import TaskSpec
 
 # In the order in which they were made.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()
@@ -19,7 +21,14 @@ def find_task(app: App | None, name: str) -> Task[..., Any] | None:
     """The task of this name: that of `app`, or else of the latest app that has one."""
     if app is not None and name in app._tasks:
         return app._tasks[name]
+    if app is not None and name == GRAPH_NAME:
+        return app.worker_graph()
     return next((one._tasks[name] for one in reversed(list(APPS)) if name in one._tasks), None)
+
+
+def source_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | None:
+    """The task that has made a spec. For a copy, or one made by hand, that of its name."""
+    return getattr(spec, "_source", None) or find_task(app, spec.name)
 
 
 def app_for(given: App | None) -> App:

@@ -14,6 +14,7 @@ from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.functions.function import is_raw
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
 from taskq.telemetry.points import sending
@@ -27,6 +28,7 @@ from taskq.workflows.waits import Children, Choice
 
 if TYPE_CHECKING:
     from taskq.app.handle import AsyncHandle, Handle
+    from taskq.app.task import Submission
 
 R = TypeVar("R")
 H = TypeVar("H", bound="Handle[Any] | AsyncHandle[Any]")
@@ -85,9 +87,12 @@ def result_of(run: Run, stored: Step, form: Form) -> Any:
 
 def form_of(run: Run, spec: TaskSpec[Any]) -> Form:
     """How the result of a task is read."""
+    source: Submission[..., Any] | None = getattr(spec, "_source", None)
+    if source is not None:
+        return source._arguments.form
     codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
     task = find_task(run.definition.app, spec.name)
-    if codec is None or task is None:
+    if codec is None or task is None or is_raw(task.function):
         return Form(codec)
     return form_of_task(codec, task.rules.types)
 
@@ -170,7 +175,6 @@ class _Gathering:
     def results(self, steps: Sequence[Step]) -> list[Any]:
         run = self._run
         failed = [step.name for step in steps if step.outcome != OK]
-        forms: dict[tuple[str, Any], Form] = {}
         results: list[Any] = []
         for step, spec in zip(steps, self.specs, strict=True):
             if (error := error_of(step)) is not None:
@@ -178,10 +182,7 @@ class _Gathering:
                 if self._raises:
                     raise error
                 continue
-            key = spec.name, (spec.headers or {}).get(CONTENT_TYPE_HEADER)
-            if key not in forms:
-                forms[key] = form_of(run, spec)
-            results.append(result_of(run, step, forms[key]))
+            results.append(result_of(run, step, form_of(run, spec)))
         return results
 
 

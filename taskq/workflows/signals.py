@@ -20,7 +20,7 @@ from taskq.functions.codec import JSON
 from taskq.functions.context import current_step, current_workflow
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
 from taskq.typed.shape import Mismatch
-from taskq.workflows.apps import app_for, find_task
+from taskq.workflows.apps import app_for, source_of
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import H, named
 from taskq.workflows.conductor import conductor_of
@@ -208,7 +208,7 @@ def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Addr
     if isinstance(to, TaskSpec):
         if to.unique is None:
             raise ValueError(f"to: {to.name} has no unique key; pass a handle or an id")
-        task = None if app is not None else find_task(None, to.name)
+        task = None if app is not None else source_of(None, to)
         return (app_for(app) if task is None else task._app).client, (to.queue, to.unique)
     if not isinstance(to, UUID | str):
         raise TypeError(f"to: must be a handle, an id, a spec or a key, not {type(to).__name__}")

@@ -29,12 +29,13 @@ from taskq.fields import (
     kinds_of,
     record_in,
 )
-from taskq.functions.codec import CONTENT_TYPE_HEADER
+from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.messages.flow import PutLimit
-from taskq.messages.steps import Step
+from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
+from taskq.workflows.graphs.plan import reading
 
 # Far more than any message has.
 _NAME_COUNT_MAX = 200
@@ -166,6 +167,9 @@ def command_of(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) 
         if not isinstance(kind, Maybe):
             raise ValueError(f"{name_in(REST, shape, name)}: is required")
         values[name] = None
+    if values.get("task", values.get("name")) == GRAPH_NAME and makes_task(shape):
+        codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
+        yield from reading(values["payload"], codec, values["queue"])
     return shape(**values)
 
 

@@ -7,6 +7,7 @@ The parent and each pool process load the same one; neither knows what an app is
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from taskq.functions.function import Call, Ended, run, run_coroutine
@@ -24,7 +25,7 @@ from taskq.functions.target import (
     target_of_object,
 )
 from taskq.messages.schedules import DeclareRelease
-from taskq.messages.steps import STEPS_SUFFIX
+from taskq.messages.steps import GRAPH_NAME, STEPS_SUFFIX
 from taskq.results import ClaimedTask
 from taskq.typed.signature import Types
 from taskq.worker.functions.batch import BatchCall
@@ -38,7 +39,8 @@ class TaskSource(Protocol):
     """Something that has functions by task name: `taskq.App`.
 
     It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
-    its functions. True says that it has such a function now.
+    its functions. True says that it has such a function now. With `worker_graph() -> Task`, it
+    also runs graphs.
     """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
@@ -141,9 +143,18 @@ class Workload:
     def find(self, name: str) -> Runnable | None:
         """What runs a task of this name; None for a name that is not registered."""
         found = self._only or self._by_name.get(name) or self._former.get(name)
+        if found is None and name == GRAPH_NAME:
+            return self._graph
         if found is None and self._source is not None and self._discover and self._discover(name):
             return self._add(self._source, name, self._source.worker_functions()[name])
         return found
+
+    @cached_property
+    def _graph(self) -> Runnable | None:
+        if self._source is None or not hasattr(self._source, "worker_graph"):
+            return None
+        graph = self._source.worker_graph()
+        return Runnable(graph.function, False, graph.rules._replace(hooks=self.hooks), WorkflowCall)
 
     def accept(self, task: ClaimedTask, cluster_id: str = "") -> ClaimedTask | None:
         """A claimed task as its function is to get it; None if there is no such function. Only a

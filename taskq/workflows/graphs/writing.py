@@ -1,0 +1,247 @@
+"""From a graph to the submit of its plan. Graphs inside it are flattened."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from taskq.app.arguments import Arguments
+from taskq.app.given_options import GivenOptions
+from taskq.app.open_spec import OpenSpec
+from taskq.app.task import Submission
+from taskq.client.identifier import task_id_bytes
+from taskq.client.submission import TaskSpec, options_set_in
+from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
+from taskq.limits import HIDE_ARGS_HEADER
+from taskq.messages.steps import GRAPH_NAME
+from taskq.typed.placeholder import Placeholder
+from taskq.typed.shape import Shape
+from taskq.typed.signature import Types
+from taskq.workflows.apps import APPS, app_for, source_of
+from taskq.workflows.graphs.plan import RESULT_KEY, check_size, check_step, filled
+from taskq.workflows.values import Form
+
+if TYPE_CHECKING:
+    from taskq.app.application import App
+    from taskq.workflows.graphs.building import Graph, Part
+
+# Where a value comes from: the index of a part of the plan, a list of such, or None.
+_Origin = Any
+
+
+def _plan(parts: Any, result: Any) -> None:
+    """The signature that hooks and unique keys see."""
+
+
+_PLAN_TYPES = Types(_plan)
+
+
+class Writer:
+    """Writes one plan. With `is_bare`, no hook sees a part, and no variable is carried.
+
+    Raises TypeError or ValueError.
+    """
+
+    def __init__(self, graph: Graph[Any], *, is_bare: bool = False) -> None:
+        self._graph, self._is_bare = graph, is_bare
+        self._parts: list[dict[str, Any]] = []
+        self._sources: list[Submission[..., Any] | None] = []
+        self._codec = JSON
+        self._steps: dict[str, None] = {}
+        # The indices that later parts need.
+        self._needed: set[int] = set()
+        # For each part of a graph: its value, and the indices that have ended when it has.
+        self._written: dict[Part[Any], tuple[_Origin, list[int]]] = {}
+        self._result, _ = self._add_graph(graph, [], None)
+
+    def submission(self) -> tuple[Submission[..., Any], dict[str, Any]]:
+        """The graph as a task, and its keyword arguments."""
+        app = self._app()
+        given: dict[str, Any] = {"queue": self._queue(app)}
+        carried = {} if self._is_bare else app.hooks.carry.headers()
+        for part in self._parts:
+            if headers := part.pop("headers", None):
+                if HIDE_ARGS_HEADER in headers:
+                    given["hide_args"] = True
+                # The graph passes its own on. So they are not part of its unique key twice.
+                if own := {key: one for key, one in headers.items() if carried.get(key) != one}:
+                    part["headers"] = own
+        arguments = _PlanArguments(self._codec, self._reader(self._result))
+        submission: Submission[..., Any] = Submission(
+            app, GRAPH_NAME, arguments, GivenOptions(given)
+        )
+        for options in self._graph._options:
+            submission = submission.options(**options)
+        return submission, {"parts": self._parts, "result": _marked(self._result)}
+
+    def _app(self) -> App:
+        apps = list(dict.fromkeys(one._app for one in self._sources if one is not None))
+        app = self._graph._app or (apps[0] if apps else self._any_app())
+        if any(other.worker_url() != app.worker_url() for other in apps):
+            raise ValueError(f"{GRAPH_NAME}: its parts must be tasks of one cluster")
+        return app
+
+    def _any_app(self) -> App:
+        """For a chain or group in which no app has a part."""
+        try:
+            return app_for(None)
+        except TypeError:
+            if self._parts or not APPS:
+                raise TypeError("no app has these tasks; add them to app.graph()") from None
+            return list(APPS)[-1]  # an empty graph has the same result in every cluster
+
+    def _queue(self, app: App) -> str:
+        """A queue that workers of the app serve: another program could not run the graph."""
+        own = (part for part in self._parts if part["name"] in app._tasks)
+        queue: str = next((part["queue"] for part in own), "")
+        return queue or next(iter(app.worker_queues()), app._queue)
+
+    def _reader(self, origin: _Origin) -> Callable[[Any], Any]:
+        """What makes the values of the result from its data."""
+        if isinstance(origin, list):
+            readers = [self._reader(one) for one in origin]
+            return lambda data: [read(one) for read, one in zip(readers, data, strict=True)]
+        source = None if origin is None else self._sources[origin]
+        return (lambda data: data) if source is None else source._arguments.result_of
+
+    # --- flattening -------------------------------------------------------------------------------
+
+    def _add_graph(
+        self, graph: Graph[Any], after: list[int], fed: Part[Any] | None
+    ) -> tuple[_Origin, list[int]]:
+        """`fed` is the part whose result goes to tasks that were given without arguments."""
+        first, own = len(self._parts), set(graph._parts)
+        for part in graph._parts:
+            needs = [index for other in part._after for index in self._find(other)[1]]
+            if own.isdisjoint(part._after):  # else that one comes after them
+                needs += after
+            self._written[part] = self._add(part._work, part._name, needs, part._fed or fed)
+        ends = [index for index in range(first, len(self._parts)) if index not in self._needed]
+        return filled(graph._result, lambda part: self._find(part)[0]), ends or after
+
+    def _add(
+        self, work: Any, name: str | None, after: list[int], fed: Part[Any] | None
+    ) -> tuple[_Origin, list[int]]:
+        args = () if fed is None else (Placeholder(fed),)
+        if isinstance(work, Submission):
+            work = work.s(*args) if self._is_bare else work.spec(*args)
+        elif callable(work):
+            work, fed = work(*args), None
+        if isinstance(work, type(self._graph)):
+            if name is None and not work._options:
+                return self._add_graph(work, after, fed)
+            work = work.s() if self._is_bare else work.spec()
+        if not isinstance(work, TaskSpec):
+            problem = f"must return task.spec(...) or a graph, not {type(work).__name__}"
+            raise TypeError(f"a function in a chain {problem}; is it a task of an app?")
+        self._add_spec(work, name, after)
+        return len(self._parts) - 1, [len(self._parts) - 1]
+
+    def _find(self, part: Part[Any]) -> tuple[_Origin, list[int]]:
+        if part not in self._written:
+            raise ValueError(
+                f"{part!r} belongs to another graph. A graph with a name or options of its own "
+                "cannot use the parts around it"
+            )
+        return self._written[part]
+
+    # --- one part ---------------------------------------------------------------------------------
+
+    def _add_spec(self, spec: TaskSpec[Any], name: str | None, after: list[int]) -> None:
+        source = source_of(self._graph._app, spec)
+        part: dict[str, Any] = {"name": spec.name, "queue": spec.queue}
+        if name is None and source is not None:
+            name = source._step
+        if name is not None:
+            check_step(name, self._steps)
+            part["step"], self._steps[name] = name, None
+        inputs: set[int] = set()
+        part |= self._body(spec, inputs)
+        if others := [index for index in dict.fromkeys(after) if index not in inputs]:
+            part["after"] = others
+        if isinstance(spec, OpenSpec) and spec.keys is not None:
+            part["keys"] = _plain(spec.keys)
+        self._needed.update(inputs, after)
+        self._parts.append(part | _plain(options_set_in(spec)))
+        self._sources.append(source)
+
+    def _body(self, spec: TaskSpec[Any], inputs: set[int]) -> dict[str, Any]:
+        """The fields with the arguments. Adds the parts whose results they take to `inputs`."""
+        codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
+        if codec is not JSON:
+            self._codec = MSGPACK
+        body: dict[str, Any]
+        if isinstance(spec, OpenSpec):
+            body = spec.body if codec is not None else {"payload": spec.body}
+        elif codec is None or not hasattr(spec, "_source"):
+            spec.command()  # nothing has checked it yet
+            return {"payload_base64": base64.b64encode(spec.payload).decode()}
+        else:
+            body = codec.decode(spec.payload) if spec.payload else {}
+            if spec.name == GRAPH_NAME or RESULT_KEY.encode() not in spec.payload:
+                return body
+        body = filled(body, lambda part: _marked(self._find(part)[0], inputs), escapes=True)
+        return body
+
+
+def _marked(origin: _Origin, indices: set[int] | None = None) -> Any:
+    """As a plan refers to a value."""
+    if isinstance(origin, list):
+        return [_marked(one, indices) for one in origin]
+    if origin is None:
+        return None
+    if indices is not None:
+        indices.add(origin)
+    return {RESULT_KEY: origin}
+
+
+def _plain(options: Mapping[str, Any]) -> dict[str, Any]:
+    plain: dict[str, Any] = {}
+    for name, value in options.items():
+        if isinstance(value, timedelta):
+            plain[name] = value.total_seconds()
+        elif name == "task_id":
+            plain[name] = str(UUID(bytes=task_id_bytes(value)))
+        elif isinstance(value, set | frozenset):
+            plain[name] = json_data(sorted(value, key=str), name)
+        elif name != "headers":
+            plain[name] = json_data(value, name)
+        elif value:
+            plain[name] = dict(value)
+    return plain
+
+
+class _Results(Shape):
+    def __init__(self, read: Callable[[Any], Any]) -> None:
+        self._read = read
+
+    def read(self, data: Any) -> Any:
+        return self._read(data)
+
+
+class _PlanArguments(Arguments):
+    """The arguments of one graph. Its result has the types of the parts that it is made of."""
+
+    def __init__(self, codec: Codec, read: Callable[[Any], Any]) -> None:
+        super().__init__(GRAPH_NAME, _PLAN_TYPES, codec)
+        self._read = read
+
+    def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """The parts have been checked one by one."""
+        payload = self.codec.encode({"kwargs": kwargs})
+        check_size(len(payload), len(kwargs["parts"]))
+        return payload
+
+    @cached_property
+    def form(self) -> Form:
+        return Form(self.codec, _Results(self.result_of))
+
+    def result_of(self, data: Any) -> Any:
+        try:
+            return self._read(data)
+        except (TypeError, ValueError):  # it has joined another graph with its unique key
+            return data
