@@ -27,6 +27,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "result": "tasks.task",
         "tasks": "tasks.tasks",
         "search": "tasks.tasks",
+        "signal": "submit.signal",
         "cancel": "tasks.actions",
         "redrive": "tasks.actions",
         "run-now": "tasks.actions",

@@ -34,7 +34,9 @@ def queue_rows(
     """A table of queues with their depth by tier."""
     from taskq.cli.terminal.table import table
 
-    counted = ("high", "normal", "low", "scheduled", "retrying", "running", "dead")
+    # Only a cluster with workflows gets their column.
+    suspended = ("suspended",) if any(queue.suspended for queue in queues) else ()
+    counted = ("high", "normal", "low", "scheduled", *suspended, "retrying", "running", "dead")
     rows = [
         (
             queue.name,
@@ -45,7 +47,8 @@ def queue_rows(
                     queue.ready_high,
                     queue.ready_normal,
                     queue.ready_low,
-                    queue.scheduled,
+                    queue.scheduled - queue.suspended,
+                    *(queue.suspended for _ in suspended),
                     queue.retrying,
                     queue.leased,
                     queue.dead,
@@ -57,7 +60,7 @@ def queue_rows(
         for queue in queues
     ]
     columns = ("queue", "waiting for", *counted, "lease", "ageing")
-    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high")
+    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended)
     return table(title, columns, rows, numbers=(*counted, "lease", "ageing"), spare=spare)
 
 
@@ -135,7 +138,7 @@ def resume_queue(client: Client, name: str, as_json: bool) -> None:
 def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Cancel all waiting and scheduled tasks of a queue. Running tasks continue.
 
-    Tasks that begin to wait while the question is open stay.
+    Tasks that begin to wait while the question is open stay. Suspended workflows count as waiting.
     """
     found = [queue for queue in client.queues() if queue.name == name]
     waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)

@@ -38,6 +38,14 @@ def stats_document(
     return document
 
 
+def by_state(stats: Stats) -> dict[str, int]:
+    """The counts for people: suspended workflows, if there are any, apart from scheduled tasks."""
+    if not stats.suspended:
+        return stats.states
+    scheduled = stats.states["scheduled"] - stats.suspended
+    return {"scheduled": 0, "suspended": stats.suspended, **stats.states} | {"scheduled": scheduled}
+
+
 @click.command("stats", cls=Command)
 @pass_client
 def stats_command(client: Client, as_json: bool) -> None:
@@ -60,11 +68,12 @@ def stats_command(client: Client, as_json: bool) -> None:
     if not limited:
         cluster += [
             ("waiting", size_text(stats.waiting_size)),
+            ("workflows", size_text(stats.step_size) if stats.step_size else ""),
             ("finished", size_text(stats.finished_size)),
             ("dead", size_text(stats.dead_size)),
             ("mean run", duration_text(stats.duration_sum_ms / 1000 / ran) if ran else ""),
         ]
-    states = [(state_text(name), count_text(count)) for name, count in stats.states.items()]
+    states = [(state_text(name), count_text(count)) for name, count in by_state(stats).items()]
     totals = [(name.replace("_", " "), count_text(count)) for name, count in stats.totals.items()]
     title = "Tasks of the key's queues" if limited else "Tasks by state"
     tables = [table(title, ("state", "now"), states, numbers=("now",))]

@@ -1,4 +1,4 @@
-"""Reads and checks the JSON of `--json-args`."""
+"""Reads and checks JSON on the command line: `--json-args`, and the value of a signal."""
 
 from __future__ import annotations
 
@@ -19,19 +19,23 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
         text = text[1:-1]  # cmd.exe does not remove single quotes
     if not text:
         raise ValueError("is empty; a call without arguments is []")
-    text = _as_utf8(text)
-    try:
-        values = json.loads(text, object_pairs_hook=_object)
-    except json.JSONDecodeError as error:
-        raise ValueError(f"not JSON: {error}{_hint(text)}") from None
-    except RecursionError:
-        raise ValueError("is nested too deeply") from None
+    values = parse_value(_as_utf8(text))
     if not isinstance(values, list | dict):
         raise ValueError("must be a list of positional arguments or an object of keyword arguments")
-    flaw = JSON.flaw(values, "the value")
-    if flaw:
-        raise ValueError(flaw)
     return values
+
+
+def parse_value(text: str, hint: str = "") -> Any:
+    """Any value of JSON. Raises ValueError; `hint` replaces the advice in it."""
+    try:
+        value = json.loads(text, object_pairs_hook=_object)
+    except json.JSONDecodeError as error:
+        raise ValueError(f"not JSON: {error}{hint or _hint(text)}") from None
+    except RecursionError:
+        raise ValueError("is nested too deeply") from None
+    if flaw := JSON.flaw(value, "the value"):
+        raise ValueError(flaw)
+    return value
 
 
 def _as_utf8(text: str) -> str:

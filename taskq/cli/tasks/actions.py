@@ -81,13 +81,16 @@ def _select_and_act(
 @click.option(
     "--force",
     is_flag=True,
-    help="With ids: cancel a running task immediately, without waiting for its worker.",
+    help="With ids: cancel a running task or a workflow at once, without waiting for its code.",
 )
 def cancel_command(client: Client, given: tuple[Given, ...], force: bool, **how: Any) -> None:
     """Cancel tasks.
 
     A waiting task is cancelled at once. A running task is asked to stop; if it completes before it
     stops, its result counts. With --force it is cancelled at once, and its result is refused.
+
+    A workflow that has begun is asked to stop, too, so that it can undo its steps; its children are
+    cancelled. --force ends it and its children without running their code.
     """
     _check(given, how["where"], how["every"])
     if given:
@@ -114,7 +117,8 @@ def _cancel_each(client: Client, task_ids: tuple[UUID, ...], *, force: bool, as_
         print_json({"tasks": answers, "errors": errors})
     else:
         for told in answers:
-            asked = "; its worker was asked to stop" if told["requested"] else ""
+            who = "its worker" if told["state"] == "leased" else "the workflow"
+            asked = f"; {who} was asked to stop" if told["requested"] else ""
             print_text(f"{told['id']} {told['state']}{asked}")
     raise click.exceptions.Exit(code)
 

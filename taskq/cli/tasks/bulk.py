@@ -165,7 +165,7 @@ class Run:
         """Prints what was done, and ends the command: with 1 if tasks were refused."""
         text = f"{counted(self.done - self.stopping, 'task')} {self._verb.done}"
         if self.stopping:
-            text += f"; {counted(self.stopping, 'running task')} asked to stop"
+            text += f"; {counted(self.stopping, 'task')} asked to stop"
         document = {"action": self._verb.action.value, "selected": self._total, "done": self.done}
         rest = {"stopping": self.stopping, "skipped": self.skipped, "errors": self.errors}
         text = text if self.exact else f"At least {text}"

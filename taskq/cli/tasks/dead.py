@@ -23,7 +23,7 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.failures import show_dead_by_error, show_failures
-from taskq.cli.tasks.task import show_status, task_document
+from taskq.cli.tasks.task import report_task, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
 from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line, working
@@ -33,13 +33,15 @@ from taskq.client.operations.search import cluster_time
 from taskq.client.operations.steps import waited
 from taskq.client.views import TaskStatus
 from taskq.commands import GetCluster
-from taskq.errors import TaskqError
+from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.functions.failure import first_line
 from taskq.messages.actions import LEVEL
 from taskq.results import TaskState
 
 # Ids in one request. It limits the work of one log entry.
 CHUNK_COUNT = 500
+# Refusals that say nothing about the other tasks.
+_OF_ONE_TASK = (ErrorCode.NOT_FOUND, ErrorCode.WRONG_STATE, ErrorCode.ALREADY_EXISTS)
 
 
 @click.group("dead", cls=CommandGroup)
@@ -123,11 +125,9 @@ def show_dead(client: Client, given: Given, as_json: bool) -> None:
     if status.state is not TaskState.DEAD:
         text = f"Task {task_id} is not dead. Its state is {status.state.name.lower()}"
         raise Failure(f"{text}; taskq status {task_id} shows more.")
-    if as_json:
-        print_json(task_document(status))
-        return
-    show_status(status)
-    _show_earlier_errors(status)
+    report_task(client, status, as_json=as_json)
+    if not as_json:
+        _show_earlier_errors(status)
 
 
 def _show_earlier_errors(status: TaskStatus) -> None:
@@ -144,6 +144,10 @@ def _show_earlier_errors(status: TaskStatus) -> None:
 @click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
+@click.option(
+    "--from", "step", metavar="STEP", help="Run a workflow again from this step, and all after it."
+)
+@click.option("--from-start", is_flag=True, help="Run all steps of a workflow again.")
 @pass_client
 @click.pass_context
 def redrive_dead(
@@ -152,15 +156,35 @@ def redrive_dead(
     given: tuple[Given, ...],
     queue: str | None,
     every: bool,
+    step: str | None,
+    from_start: bool,
     as_json: bool,
 ) -> None:
     """Make dead tasks ready again.
 
-    They keep their ids and their history. Their counters start at zero.
+    They keep their ids and their history. Their counters start at zero. A workflow repeats only
+    the step that failed, unless you pass --from or --from-start. These two also take the id of a
+    cancelled workflow that has keep_args.
     """
+    if step == "" or (step is not None and from_start):
+        raise click.UsageError("--from requires a step's name, and excludes --from-start.")
     wanted = _chosen(client, given, queue, every)
-    answers = _in_chunks(client.redrive, wanted, "redriven")
+    if step is None and not from_start:
+        answers = _in_chunks(client.redrive, wanted, "redriven")
+    else:
+        answers = _in_chunks(partial(_redrive_from, client, step or ""), wanted, "redriven", 1)
     ctx.exit(_tell("redriven", wanted, answers, as_json))
+
+
+def _redrive_from(client: Client, step: str, ids: list[UUID]) -> list[TaskqError | None]:
+    """As `Client.redrive`, for one task."""
+    try:
+        client.steps.redrive(*ids, from_step=step)
+    except RequestRefused as error:
+        if error.code not in _OF_ONE_TASK:
+            raise
+        return [error]
+    return [None]
 
 
 @dead_command.command("delete")
@@ -210,11 +234,13 @@ def _chosen(client: Client, given: tuple[Given, ...], queue: str | None, every: 
     return list(found)
 
 
-def _in_chunks(request: Any, wanted: list[UUID], done_word: str) -> list[TaskqError | None]:
+def _in_chunks(
+    request: Any, wanted: list[UUID], done_word: str, count: int = CHUNK_COUNT
+) -> list[TaskqError | None]:
     answers: list[TaskqError | None] = []
     with working(done_word, len(wanted)) as work:
-        for first in range(0, len(wanted), CHUNK_COUNT):
-            some = request(wanted[first : first + CHUNK_COUNT])
+        for first in range(0, len(wanted), count):
+            some = request(wanted[first : first + count])
             answers += some
             work.reach(work.done + some.count(None))
     return answers

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskq.cli.terminal.output import PIPE_WIDTH, console, show, state_text
+from taskq.cli.terminal.output import PIPE_WIDTH, console, show, state_name, state_text
 from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client.operations.search import FoundTask
 from taskq.client.views import TaskStatus
@@ -68,7 +68,7 @@ def _show_table(
     rows = [
         (
             task.id,
-            state_text(task.state.name.lower()),
+            state_text(state_name(task)),
             task.queue,
             task.name,
             task.priority,
@@ -93,7 +93,7 @@ def _show_lines(
 
     lines = [Text(title, style="bold")]
     for task, more in zip(tasks, details, strict=True):
-        state = task.state.name.lower()
+        state = state_name(task)
         rest = f"{' ' * (9 - len(state))}  {task.queue}  {age_text(task.submitted_at)} ago"
         lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (rest, "dim"))]
         name = visible_line(task.name)

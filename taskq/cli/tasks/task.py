@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
@@ -23,10 +24,12 @@ from taskq.cli.terminal.output import (
     note,
     print_json,
     show,
+    state_name,
     state_text,
     to_json,
     write_bytes,
 )
+from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, date_text, moment_text, size_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus, outcome_of
@@ -44,16 +47,16 @@ def tier_text(priority: int) -> str:
     return f"{priority} ({'normal' if priority >= TIER_NORMAL_MIN else 'low'})"
 
 
-def show_status(status: TaskStatus) -> None:
-    """Shows a task as two tables: its fields, and its attempts."""
+def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
+    """Shows a task as tables: its fields, its `steps`, and its attempts."""
     from taskq.cli.terminal.table import pairs, table
 
-    state = state_text(status.state.name.lower())
+    state = state_text(state_name(status))
     if status.cancel_requested and not status.finished:
         state.append("  (cancellation requested)", style="magenta")
     due = None if status.finished or status.due_at == status.submitted_at else status.due_at
     ran = ""
-    if status.started_at and status.ended_at:
+    if status.started_at and status.ended_at and not status.has_steps:
         ran = duration_text((status.ended_at - status.started_at).total_seconds())
     shown = [
         ("state", state),
@@ -61,6 +64,8 @@ def show_status(status: TaskStatus) -> None:
         ("reason", status.reason),
         ("queue", status.queue),
         ("name", status.name),
+        ("parent", status.parent or ""),
+        ("unique key", status.terms.get("unique", "")),
         ("tags", ", ".join(status.tags)),
         ("priority", tier_text(status.priority)),
         ("arguments", "hidden" if status.payload_hidden else status.args or ""),
@@ -68,16 +73,18 @@ def show_status(status: TaskStatus) -> None:
         ("headers", ", ".join(f"{name}={value}" for name, value in status.headers.items())),
         ("submitted", date_text(status.submitted_at)),
         ("due", date_text(due)),
-        ("started", date_text(status.started_at)),
+        ("last run" if steps else "started", date_text(status.started_at)),
         ("ended", date_text(status.ended_at)),
         ("ran for", ran),
-        ("attempt", f"{status.attempt}" if status.attempt else "none yet"),
+        ("attempt", f"{status.attempt}" if status.attempt else "" if steps else "none yet"),
         ("retries", f"{status.retries} of {status.max_retries}"),
         ("lost leases", count_text(status.lease_expiries) if status.lease_expiries else ""),
         ("worker", status.worker),
         ("result", "yes: taskq result " + str(status.id) if status.has_result else ""),
     ]
     parts: list[Any] = [pairs(f"Task {status.id}", shown)]
+    if steps:
+        parts += ["", *steps]
     if status.attempts:
         rows = [
             (
@@ -107,18 +114,35 @@ def show_status(status: TaskStatus) -> None:
 
 @click.command("status", cls=Command)
 @click.argument("given", metavar="ID", type=TASK_ID)
-@click.option("--no-args", is_flag=True, help="Do not show the arguments of the task.")
+@click.option("--no-args", is_flag=True, help="Do not show arguments, or the values of steps.")
+@click.option(
+    "--all", "every", is_flag=True, help="Show every step of a workflow and its children."
+)
 @pass_client
-def status_command(client: Client, given: Given, no_args: bool, as_json: bool) -> None:
+def status_command(client: Client, given: Given, no_args: bool, every: bool, as_json: bool) -> None:
     """Show the state and history of a task, and why it waits.
 
-    A unique prefix of the id is enough.
+    A unique prefix of the id is enough. A workflow is shown with its steps and children.
     """
     status = client.status(whole(client, given), args=not no_args)
+    report_task(client, status, as_json=as_json, every=every, values=not no_args)
+
+
+def report_task(
+    client: Client, status: TaskStatus, *, as_json: bool, every: bool = False, values: bool = True
+) -> None:
+    """Prints a task with its steps."""
+    steps: Any = {} if as_json else []
+    if status.has_steps:
+        from taskq.cli.tasks.tree import Reader, steps_document, steps_table
+
+        with status_line() as tell:
+            reader = Reader(client, tell, whole=every, values=values)
+            steps = (steps_document if as_json else steps_table)(reader, status)
     if as_json:
-        print_json(task_document(status))
+        print_json(task_document(status) | steps)
     else:
-        show_status(status)
+        show_status(status, steps)
 
 
 def task_document(status: TaskStatus) -> dict[str, Any]:
@@ -145,7 +169,7 @@ def result_now(client: Client, task_id: UUID) -> bytes | None:
     """The result of a task that has ended. Raises Failure if it has not."""
     view = client.call(QueryStatus(task_id.bytes))
     if view.state not in FINAL_STATES:
-        state = TaskState(view.state).name.lower()
+        state = "suspended" if view.suspended else TaskState(view.state).name.lower()
         text = f"Task {task_id} has not finished: it is {state}. Pass --wait to wait for it."
         raise Failure(text, exits.TIMED_OUT)
     return outcome_of(view)

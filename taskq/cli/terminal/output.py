@@ -143,6 +143,14 @@ _STATE_STYLES = {
     "dead": "red",
     "cancelled": "magenta",
     "expired": "magenta",
+    # Of workflows and their steps.
+    "suspended": "blue",
+    "waiting": "blue",
+    "timed out": "yellow",
+    "unread": "yellow",
+    "failed": "red",
+    "refused": "red",
+    "too large": "red",
 }
 
 
@@ -151,6 +159,11 @@ def state_text(name: str) -> Any:
     from rich.text import Text
 
     return Text(name, style=_STATE_STYLES.get(name, ""))
+
+
+def state_name(task: Any) -> str:
+    """The state of a task for people, who are told a suspended one from a scheduled one."""
+    return "suspended" if task.suspended else str(task.state.name.lower())
 
 
 def debugging() -> bool:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from rich.text import Text
 
 from taskq.cli.members.cluster import leader_text, verdict
+from taskq.cli.queues.stats import by_state
 from taskq.cli.terminal.graph import BAR_SIZE, Cell, Column, bar, curve, rows_of, short
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.cli.top.top_look import RATES, Look, Rates
@@ -31,6 +32,8 @@ CURVE_SIZE = 20
 SENTENCE_LINES_MAX = 3
 # On a wide terminal, tables with few columns stay this narrow.
 MEMBERS_WIDTH_MAX = 100
+# From this width on, the queues have room for a column of suspended workflows.
+_SUSPENDED_WIDTH_MIN = 76
 
 STATES = ("ready", "scheduled", "retrying", "leased", "dead")
 _LABELS = {"leased": "running", "leases_lost": "leases lost"}
@@ -119,11 +122,9 @@ def _wrapped(text: str, style: str, width: int) -> list[Text]:
 
 def _tasks(stats: Stats, rates: Rates) -> list[Text]:
     """States on the left, rates on the right, row by row."""
-    lines = []
+    lines, counts = [], by_state(stats)
     for state, name in zip(STATES, RATES, strict=True):
-        count = stats.states.get(state, 0)
-        line = Text().append(f"  {_LABELS.get(state, state):<10}", style="dim")
-        line.append(f"{count_text(count):>13}", style="red" if state == "dead" and count else "")
+        line = _state(state, counts.get(state, 0))
         line.append(f"      {_LABELS.get(name, name):<11}", style="dim")
         now = rates.now.get(name)
         style = _RATE_STYLES.get(name, "bold")
@@ -133,7 +134,13 @@ def _tasks(stats: Stats, rates: Rates) -> list[Text]:
         if len(past) > 1:  # a single block shows no change
             line.append(curve(past, CURVE_SIZE), style=_RATE_STYLES.get(name, "cyan"))
         lines.append(line)
-    return lines
+    return [*lines, _state("suspended", stats.suspended)] if stats.suspended else lines
+
+
+def _state(state: str, count: int) -> Text:
+    style = "red" if state == "dead" and count else ""
+    line = Text().append(f"  {_LABELS.get(state, state):<10}", style="dim")
+    return line.append(f"{count_text(count):>13}", style=style)
 
 
 def _rate_text(rate: float) -> str:
@@ -173,7 +180,7 @@ def _known(value: int | None, as_text: Callable[[int], str]) -> str:
 
 def depth(queue: QueueStatus) -> int:
     """The number of tasks in a queue that wait for a worker or for their time."""
-    return queue.ready + queue.scheduled + queue.retrying
+    return queue.ready + queue.scheduled - queue.suspended + queue.retrying
 
 
 def _queues(look: Look, width: int, room: int) -> list[Text]:
@@ -182,7 +189,9 @@ def _queues(look: Look, width: int, room: int) -> list[Text]:
     queues = look.queues
     if not queues:
         return [Text("  queue", style="bold"), Text("  none yet", style="dim")]
-    names = ("high", "normal", "low", "sched.", "running", "dead")
+    has_room = width >= _SUSPENDED_WIDTH_MIN
+    suspended = ("susp.",) if has_room and any(queue.suspended for queue in queues) else ()
+    names = ("high", "normal", "low", "sched.", *suspended, "running", "dead")
     columns = [Column("queue", 0, left=True), Column("waiting", BAR_SIZE, left=True)]
     columns += [Column(name, max(6, len(name))) for name in names]
     ordered = nsmallest(room, queues, key=lambda queue: (-depth(queue), -queue.leased, queue.name))
@@ -193,8 +202,8 @@ def _queues(look: Look, width: int, room: int) -> list[Text]:
         waiting = Text(bar(depth(queue) / deepest), style="blue")
         if not queue.paused and look.reasons.get(queue.name) in _REASONS:
             waiting = Text(_REASONS[look.reasons[queue.name]], style="red")
-        later = queue.scheduled + queue.retrying
-        counts = (queue.ready_high, queue.ready_normal, queue.ready_low, later, queue.leased)
+        later = [depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
+        counts = (queue.ready_high, queue.ready_normal, queue.ready_low, *later, queue.leased)
         cells = [Text(short(count), style="" if count else "dim") for count in counts]
         dead = Text(short(queue.dead), style="red" if queue.dead else "dim")
         rows.append((name, waiting, *cells, dead))

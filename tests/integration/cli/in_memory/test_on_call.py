@@ -143,7 +143,7 @@ def test_a_cancel_follows_a_task_that_starts(broker: Broker, taskq: Any, person:
     client.worker().claim(["q"])
     person.meanwhile = lambda: (broker.advance(1), client.worker().claim(["q"]))
     outcome = taskq("cancel", "--queue", "q")
-    assert outcome.stdout == "1 task cancelled; 2 running tasks asked to stop.\n"
+    assert outcome.stdout == "1 task cancelled; 2 tasks asked to stop.\n"
     assert second.status().cancel_requested
 
 

@@ -1,0 +1,96 @@
+"""`taskq signal`: gives a workflow a signal."""
+
+from __future__ import annotations
+
+import os
+import sys
+from uuid import UUID, uuid4
+
+import click
+
+from taskq.cli import exits
+from taskq.cli.command import Command, Failure, concerns, pass_client
+from taskq.cli.completion import queue_names
+from taskq.cli.submit.arguments import parse_value
+from taskq.cli.tasks.task_id import TASK_ID, whole
+from taskq.cli.terminal.output import print_answer
+from taskq.client import Client
+from taskq.errors import OutcomeUnknown
+from taskq.functions.codec import JSON
+from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
+
+
+@click.command("signal", cls=Command)
+@click.argument("words", metavar="[ID] NAME [VALUE]", nargs=-1)
+@click.option("--unique", metavar="KEY", help="Instead of ID: the task that has this unique key.")
+@click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
+@click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
+@click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
+@pass_client
+def signal_command(
+    client: Client,
+    words: tuple[str, ...],
+    unique: str | None,
+    queue: str | None,
+    key: str | None,
+    is_text: bool,
+    as_json: bool,
+) -> None:
+    """Send a signal to a workflow.
+
+    VALUE is JSON, by default null; - reads it from standard input. The workflow keeps the signal
+    until it waits for it.
+
+    \b
+    taskq signal 019c8f3e-52a4 approved '{"by": "Ann"}' --key click-5
+    taskq signal --queue orders --unique order-17 approved --text Ann
+    """
+    if (unique is None) != (queue is None):
+        raise click.UsageError("--unique and --queue must be given together.")
+    rest = words if unique is not None else words[1:]
+    if not 1 <= len(rest) <= 2:
+        raise click.UsageError("Specify ID or --unique, the signal's name, and at most one value.")
+    name, key = rest[0], uuid4().hex if key is None else key
+    _check(name, key)
+    value = _value(rest[1], is_text) if rest[1:] else JSON.encode(None)
+    task_id: UUID
+    if unique is not None and queue is not None:
+        task_id = client.steps.holder(queue, unique)
+    else:
+        task_id = whole(client, TASK_ID.convert(words[0], None, click.get_current_context()))
+    concerns(task_id)
+    try:
+        is_new = client.steps.signal(task_id, name, value, key=key)
+    except OutcomeUnknown as error:
+        again = f"It counts only once if you send it again to {task_id} with --key {key}"
+        raise Failure(f"The signal may have arrived: {error}. {again}.", exits.UNKNOWN) from None
+    text = f"Signal {name} sent to task {task_id}."
+    if not is_new:
+        text = f"Task {task_id} already has the signal {name} with this key; nothing has changed."
+    print_answer({"id": task_id, "name": name, "key": key, "known": not is_new}, text, as_json)
+
+
+def _check(name: str, key: str) -> None:
+    for hint, text in (("NAME", name), ("--key", key)):
+        if not (0 < len(text) <= NAME_SIZE_MAX and text.isprintable()):
+            problem = f"must have 1 to {NAME_SIZE_MAX} printable characters"
+            raise click.BadParameter(problem, param_hint=hint)
+    if SEPARATOR in name:
+        raise click.BadParameter(f"must not contain {SEPARATOR}", param_hint="NAME")
+
+
+def _value(given: str, is_text: bool) -> bytes:
+    data = sys.stdin.buffer.read(2 * VALUE_SIZE_MAX + 1) if given == "-" else os.fsencode(given)
+    too_large = f"is too large: a signal may have {VALUE_SIZE_MAX:,} bytes"
+    try:
+        if len(data) > 2 * VALUE_SIZE_MAX:
+            raise ValueError(too_large)
+        text = data.decode("utf-8-sig")
+        value = JSON.encode(text if is_text else parse_value(text, "; for a string, pass --text"))
+        if len(value) > VALUE_SIZE_MAX:
+            raise ValueError(too_large)
+    except UnicodeDecodeError:
+        raise click.BadParameter("is not UTF-8 text", param_hint="VALUE") from None
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="VALUE") from None
+    return value

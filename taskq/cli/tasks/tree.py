@@ -1,0 +1,200 @@
+"""The steps of a workflow for `taskq status`, with those of its children: a tree, or a document."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from taskq.cli.terminal.output import state_text, to_json
+from taskq.cli.terminal.quantity import counted, moment_text, size_text
+from taskq.client import Client
+from taskq.client.features.steps import StepStatus, TaskSteps
+from taskq.client.views import TaskStatus
+from taskq.errors import NotFound
+from taskq.functions.codec import codec_of
+from taskq.limits import KIB
+from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX
+from taskq.results import WaitCode
+from taskq.text.duration import duration_text
+from taskq.text.visible import visible_line
+from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, counts_text, outline
+
+# Without --all, the steps of so many children are read, and so many of their steps in all.
+CHILD_COUNT_MAX = 100
+NESTED_COUNT_MAX = STEP_COUNT_MAX
+# Without --all, the entries of the task, of a child and of a gather that are drawn; and the rows
+# after which no further child is opened.
+_TOP_COUNT, _NESTED_COUNT, _PART_COUNT, _ROW_COUNT = 40, 12, 6, 80
+_NAME_LENGTH, _TEXT_LENGTH = 48, 80
+
+
+class Reader:
+    """Reads the steps of a task, and of its children within bounds. `whole`: without bounds.
+    `values=False` leaves values out. `tell` gets the progress."""
+
+    def __init__(
+        self, client: Client, tell: Callable[[str], None], *, whole: bool, values: bool
+    ) -> None:
+        self.client = client
+        self.whole = whole
+        # False once the steps of a child were left out.
+        self.is_complete = True
+        self._tell = tell
+        self._value_size = 0 if not values else VALUE_SIZE_MAX if whole else KIB
+        self._child_count = self._nested_count = 0
+
+    def read(self, task_id: UUID) -> TaskSteps:
+        """Raises NotFound."""
+        return self.client.steps.read(task_id, value_size=self._value_size)
+
+    def of_child(self, step: StepStatus | None) -> TaskSteps | None:
+        """None if the step is no child with steps, or if the bounds are reached."""
+        if step is None or step.child_id is None or not step.child_has_steps:
+            return None
+        is_enough = self._child_count >= CHILD_COUNT_MAX or self._nested_count >= NESTED_COUNT_MAX
+        if is_enough and not self.whole:
+            self.is_complete = False
+            return None
+        self._child_count += 1
+        self._tell(f"Reading the steps of child {self._child_count:,}")
+        try:
+            found = self.read(step.child_id)
+        except NotFound:
+            return None
+        self._nested_count += len(found.steps)
+        return found
+
+
+def steps_document(reader: Reader, status: TaskStatus) -> dict[str, Any]:
+    """What `--json` adds for a task with steps."""
+
+    def documents(task: TaskSteps | None) -> list[dict[str, Any]] | None:
+        if task is None:
+            return None
+        return [_document(one) | {"steps": documents(reader.of_child(one))} for one in task.steps]
+
+    task = reader.read(status.id)
+    steps = documents(task)
+    return {"steps": steps, "steps_size": task.size, "steps_complete": reader.is_complete}
+
+
+def _document(step: StepStatus) -> dict[str, Any]:
+    document: dict[str, Any] = to_json(step) | {"value": None, "value_base64": None}
+    del document["content_type"]
+    if step.value:
+        codec = codec_of(step.content_type or None)
+        if codec is not None and len(step.value) == step.size:
+            with suppress(ValueError, TypeError, RecursionError):
+                value = codec.decode(step.value)
+                if (
+                    json.loads(json.dumps(value, allow_nan=False, ensure_ascii=False).encode())
+                    == value
+                ):
+                    return document | {"value": value}
+        document["value_base64"] = base64.b64encode(step.value).decode()
+    return document
+
+
+class _Row(NamedTuple):
+    branch: str
+    entry: Entry | Gap
+
+
+def steps_table(reader: Reader, status: TaskStatus) -> list[Any]:
+    """The tree as a table, and a line about what it leaves out."""
+    from rich.text import Text
+
+    from taskq.cli.terminal.table import table
+
+    task = reader.read(status.id)
+    is_suspended = status.waits is not None and status.waits.code == WaitCode.SUSPENDED
+    note = status.waits.note if status.waits and is_suspended else ""
+    tree = _Tree(reader)
+    rows = list(tree.rows(outline(task, status.submitted_at, note), "", _TOP_COUNT))
+    if not rows:
+        return []
+    why = _reasons(reader, [row.entry for row in rows])
+    now = task.time or datetime.now().astimezone()
+    columns = ("step", "kind", "state", "began", "took", "task", "result")
+    title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
+    cells = [_cells(row, why, now) for row in rows]
+    spare = ("began", "kind", "task")
+    keep = ("step", "state", "began", "task")
+    parts: list[Any] = [table(title, columns, cells, numbers=("took",), keep=keep, spare=spare)]
+    if task.hidden:
+        parts.append(Text("The values are hidden, as the arguments are.", style="dim"))
+    if tree.is_abridged or not reader.is_complete:
+        parts.append(Text("Some steps are left out; --all shows every one.", style="dim"))
+    return parts
+
+
+class _Tree:
+    def __init__(self, reader: Reader) -> None:
+        self.is_abridged = False
+        self._reader = reader
+        self._count = 0
+
+    def rows(self, entries: Sequence[Entry], indent: str, count: int) -> Iterator[_Row]:
+        shown = list(entries) if self._reader.whole else abridged(entries, count)
+        self._count += len(shown)
+        for place, one in enumerate(shown, 1):
+            is_last = place == len(shown)
+            yield _Row(indent + ("└ " if is_last else "├ "), one)
+            if isinstance(one, Gap):
+                self.is_abridged = True
+            else:
+                yield from self._below(one, indent + ("  " if is_last else "│ "))
+
+    def _below(self, entry: Entry, indent: str) -> Iterator[_Row]:
+        if not (entry.parts or (entry.step is not None and entry.step.child_has_steps)):
+            return
+        if self._count >= _ROW_COUNT and not self._reader.whole:
+            self.is_abridged = True
+        elif entry.parts:
+            yield from self.rows(entry.parts, indent, _PART_COUNT)
+        elif (child := self._reader.of_child(entry.step)) is not None:
+            yield from self.rows(outline(child, entry.began), indent, _NESTED_COUNT)
+
+
+def _reasons(reader: Reader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
+    """Why the open children wait."""
+    steps = [one.step for one in shown if isinstance(one, Entry) and one.step and not one.number]
+    ids = [step.child_id for step in steps if step.child_id is not None]
+    reasons = zip(ids, reader.client.explain(ids) if ids else [], strict=True)
+    return {task_id: reason.text for task_id, reason in reasons if reason is not None}
+
+
+def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, ...]:
+    one = row.entry
+    if isinstance(one, Gap):
+        more = f"{row.branch}… {counted(len(one.entries), 'more step')}"
+        return more, "", "", "", "", "", counts_text(one.entries)
+    child_id = None if one.step is None else one.step.child_id
+    text = one.text or why.get(child_id, "")
+    if one.due is not None and one.state == WAITING:
+        text = f"until {moment_text(one.due)}"
+    if one.step is not None and one.step.child_name not in ("", one.name):
+        text = f"{one.step.child_name}: {text}" if text else one.step.child_name
+    took = ""
+    if one.began is not None and one.kind not in ("signal", "cancel") and one.state != "unfinished":
+        took = duration_text(round(max(((one.ended or now) - one.began).total_seconds(), 0), 3))
+    name = row.branch + _cut(one.name, _NAME_LENGTH)
+    began = moment_text(one.began)
+    return (
+        name,
+        one.kind,
+        state_text(one.state),
+        began,
+        took,
+        child_id or "",
+        _cut(text, _TEXT_LENGTH),
+    )
+
+
+def _cut(text: str, length: int) -> str:
+    return visible_line(text if len(text) <= length else f"{text[: length - 1]}…")

@@ -1,0 +1,93 @@
+"""The workflows of a shop: what the command line and the page show in tests and pictures."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from types import SimpleNamespace
+
+import taskq
+
+approved = taskq.Signal("approved", str)
+
+
+def orders(app: taskq.App) -> SimpleNamespace:
+    """Adds the workflows to an app. `charges` has the orders that were charged; the label of those
+    in `broken` cannot be printed."""
+    charges: list[int] = []
+    broken: set[int] = set()
+
+    def charge_card(number: int) -> dict[str, str]:
+        charges.append(number)
+        return {"payment": f"pay-{number}"}
+
+    def print_label(number: int) -> str:
+        if number in broken:
+            raise ConnectionError("the printer is out of paper")
+        return f"label-{number}"
+
+    @app.task(name="shop.mail", max_retries=0)
+    def mail(to: str) -> str:
+        if to.endswith(".invalid"):
+            raise ValueError(f"no such domain: {to}")
+        return f"sent to {to}"
+
+    @app.task(name="shop.invoice", queue="billing")
+    def invoice(number: int) -> str:
+        return f"invoice-{number}.pdf"
+
+    @app.workflow(name="shop.pack")
+    def pack(number: int) -> str:
+        taskq.step("weigh", lambda: 1.5)
+        return f"parcel-{number}"
+
+    @app.workflow(name="shop.order", max_retries=0, keep_args=True)
+    def order(number: int) -> str:
+        taskq.step("charge", charge_card, number)
+        try:
+            by = approved.wait(timeout=timedelta(days=3))
+        except taskq.CancelRequested:
+            taskq.step("refund", lambda: True)
+            raise
+        bill = invoice.options(step="invoice").submit(number)
+        parcel = pack.options(step="pack").submit(number).result()
+        bill.result()
+        taskq.gather("mails", [mail.spec(to) for to in (f"{by}@example.org", "store@example.org")])
+        taskq.step("label", print_label, number)
+        return parcel
+
+    @app.workflow(name="shop.newsletter")
+    def newsletter(count: int) -> int:
+        readers = [f"reader{n}@example.{'invalid' if n == 777 else 'org'}" for n in range(count)]
+        sent = taskq.gather("mails", [mail.spec(to) for to in readers], errors="return")
+        taskq.sleep("rest", timedelta(hours=1))
+        return len(sent)
+
+    @app.workflow(name="shop.count")
+    def count(steps: int) -> None:
+        for number in range(steps):
+            taskq.step(f"shelf {number}", lambda: 7)
+        approved.wait()
+
+    found = {"order": order, "newsletter": newsletter, "count": count, "mail": mail}
+    return SimpleNamespace(**found, charges=charges, broken=broken)
+
+
+@contextmanager
+def at_work(url: str) -> Iterator[SimpleNamespace]:
+    """The shop on a real node, with a worker in a thread."""
+    with taskq.App(url, queue="shop") as app:
+        shop = orders(app)
+        shop.app, worker = app, app.worker(executor="thread")
+        loop = asyncio.new_event_loop()
+        thread = threading.Thread(target=loop.run_until_complete, args=(worker.serve(),))
+        thread.start()
+        try:
+            yield shop
+        finally:
+            loop.call_soon_threadsafe(worker.stop)
+            thread.join()
+            loop.close()
