@@ -15,6 +15,7 @@ from prometheus_client.core import (
 from cluster.server.monitoring.flow_metrics import flow_metrics
 from cluster.server.monitoring.name_metrics import name_metrics
 from cluster.server.monitoring.node_metrics import cumulative
+from cluster.server.monitoring.step_metrics import TOTALS, step_metrics
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
 from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX
@@ -56,6 +57,7 @@ class TaskMetrics:
         yield from self._sizes(stats)
         yield from flow_metrics(replica.machine, replica.wall_ms())
         yield from name_metrics(replica.machine)
+        yield from step_metrics(replica.machine, stats)
         about = "Run time of completed tasks."
         buckets = cumulative(_BOUNDS, stats.durations)
         seconds = stats.duration_sum_ms / 1000
@@ -118,10 +120,9 @@ def _tasks(stats: Stats) -> Iterator[Metric]:
     for outcome in OUTCOMES:
         total.add_metric([outcome], stats.totals[outcome])
     yield total
-    pending = states["ready"] + states["scheduled"] + states["retrying"]
-    yield GaugeMetricFamily(
-        "tq_tasks_pending", "Tasks that are ready, scheduled or retrying.", value=pending
-    )
+    pending = states["ready"] + states["scheduled"] + states["retrying"] - stats.suspended
+    about = "Tasks that are ready, scheduled or retrying, without suspended workflows."
+    yield GaugeMetricFamily("tq_tasks_pending", about, value=pending)
     about = "Leased tasks."
     yield GaugeMetricFamily("tq_tasks_in_progress", about, value=states["leased"])
     by_state = GaugeMetricFamily("tq_tasks_by_state", "Tasks by state.", labels=["state"])
@@ -129,7 +130,7 @@ def _tasks(stats: Stats) -> Iterator[Metric]:
         by_state.add_metric([state], count)
     yield by_state
     for name, count in stats.totals.items():
-        if name not in OUTCOMES:
+        if name not in OUTCOMES and name not in TOTALS:
             about = f"Total count of {name.replace('_', ' ')}."
             yield CounterMetricFamily(f"tq_{name}", about, value=count)
 

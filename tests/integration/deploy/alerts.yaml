@@ -544,6 +544,35 @@ tests:
       - eval_time: 50m
         alertname: TaskqDueTimesMissed
 
+  - name: workflows come close to either limit, through an election
+    interval: 15s
+    input_series:
+      - series: tq_workflows_waiting{namespace="taskq",pod="taskq-0"}
+        values: 90x14 stale
+      - series: tq_workflows_waiting{namespace="taskq",pod="taskq-1"}
+        values: _x18 90x10 10x70
+      - series: tq_workflows_waiting_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x14 stale
+      - series: tq_workflows_waiting_limit{namespace="taskq",pod="taskq-1"}
+        values: _x18 100x80
+      - series: tq_step_bytes{namespace="taskq",pod="taskq-1"}
+        values: _x18 10x30 90x50
+      - series: tq_step_bytes_limit{namespace="taskq",pod="taskq-1"}
+        values: _x18 100x80
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TaskqWorkflowsNearlyFull
+        exp_alerts: &nearly_full
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: The workflows of taskq in taskq are close to their limit
+              description: At broker.suspended_max or broker.steps_max_bytes, new workflows are refused with QUEUE_FULL.
+      - eval_time: 11m
+        alertname: TaskqWorkflowsNearlyFull
+      - eval_time: 19m
+        alertname: TaskqWorkflowsNearlyFull
+        exp_alerts: *nearly_full
+
   - name: an election does not restart the clocks of alerts
     interval: 15s
     input_series:

@@ -200,6 +200,16 @@ spec:
           annotations:
             summary: The queues of taskq in {{ $labels.namespace }} are nearly full
             description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+        - alert: TaskqWorkflowsNearlyFull
+          expr: >-
+            last_over_time(max by (namespace) (tq_workflows_waiting / tq_workflows_waiting_limit)[2m:15s]) > 0.8
+            or last_over_time(max by (namespace) (tq_step_bytes / tq_step_bytes_limit)[2m:15s]) > 0.8
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: The workflows of taskq in {{ $labels.namespace }} are close to their limit
+            description: At broker.suspended_max or broker.steps_max_bytes, new workflows are refused with QUEUE_FULL.
         - alert: TaskqQueuesRunOut
           expr: last_over_time(max by (namespace) (tq_queues_lasting / tq_queues_limit)[2m:15s]) > 0.8
           for: 5m
