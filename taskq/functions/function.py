@@ -214,7 +214,7 @@ def run(
     `interruption` may raise RunStopped in the function, and is closed when that has ended.
     """
     call = kind(function, payload, headers, rules)
-    with running(current_run.get(None)) as told, own_scope():
+    with running(current_run.get(None), rules.workflow is not None) as told, own_scope():
         try:
             try:
                 value = _call(call, interruption)
@@ -266,7 +266,7 @@ async def run_coroutine(
 ) -> Ended:
     """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
     call = kind(function, payload, headers, rules)
-    with running(current_run.get(None)) as told, own_scope():
+    with running(current_run.get(None), rules.workflow is not None) as told, own_scope():
         try:
             ended = call.returned(await with_connections(_awaitable(call)))
         except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome

@@ -20,6 +20,8 @@ ERROR_TYPE = "error.type"
 TASK_NAME = "messaging.taskq.task.name"
 TASK_ATTEMPT = "messaging.taskq.task.attempt"
 TASK_STATE = "messaging.taskq.task.state"
+STEP_NAME = "messaging.taskq.step.name"
+WAITS_FOR = "messaging.taskq.workflow.waits_for"
 REFUSED_COUNT = "messaging.taskq.batch.refused_count"
 
 # Characters that a value may have.

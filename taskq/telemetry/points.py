@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
     from taskq.client.current_run import WaitingRun
+    from taskq.functions.context import TaskContext
     from taskq.functions.function import Ended
     from taskq.results import ClaimedTask
 
@@ -69,15 +70,15 @@ def _has_provider(trace: ModuleType) -> bool:
     return get is not None and not isinstance(get(), trace.ProxyTracerProvider)
 
 
-def sending(commands: list[Any], client_id: str) -> Sent:
+def sending(commands: list[Any], client_id: str, *, of_children: bool = False) -> Sent:
     """Tasks are submitted: a `SubmitTask` for each, or the error that keeps it out. Send `commands`
-    of what this returns: their headers have the context."""
+    of what this returns: their headers have the context. `of_children`: a workflow makes them."""
     if not is_configured():
         return Sent(commands)
     from taskq.telemetry.guard import GuardedSend
     from taskq.telemetry.sends import RecordedSend
 
-    return GuardedSend(commands, lambda: RecordedSend(commands, client_id))
+    return GuardedSend(commands, lambda: RecordedSend(commands, client_id, of_children))
 
 
 def traced(command: Value) -> Value:
@@ -104,14 +105,34 @@ def receiving(queues: Sequence[str], client_id: str) -> Told:
     return Guarded(lambda: RecordedReceipt(queues, client_id))
 
 
-def running(run: WaitingRun | None) -> Told:
+def running(run: WaitingRun | None, is_workflow: bool = False) -> Told:
     """The function of a task is called, None outside of a worker. The outcome is an `Ended`."""
     if run is None or not is_configured():
         return _UNOBSERVED
     from taskq.telemetry.guard import Guarded
     from taskq.telemetry.runs import RecordedRun
 
-    return Guarded(lambda: RecordedRun(run))
+    return Guarded(lambda: RecordedRun(run, is_workflow))
+
+
+def stepping(task: TaskContext, name: str) -> Told:
+    """The function of a step is called. A step that has its result already does not come here."""
+    if not is_configured():
+        return _UNOBSERVED
+    from taskq.telemetry.guard import Guarded
+    from taskq.telemetry.steps import RecordedStep
+
+    return Guarded(lambda: RecordedStep(task, name))
+
+
+def waited(task: TaskContext, note: str, began_ms: int, ended_ms: int) -> None:
+    """A workflow runs again after it was suspended for `note`. The times are the cluster's."""
+    if is_configured():
+        from taskq.telemetry.guard import harmless
+        from taskq.telemetry.steps import record_wait
+
+        with harmless():
+            record_wait(task, note, began_ms, ended_ms)
 
 
 def run_ended(task: ClaimedTask, ended: Ended, secs: float) -> None:

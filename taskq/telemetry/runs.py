@@ -1,5 +1,8 @@
 """The span of a run. It begins a trace of its own, and is linked to the submit. As its child, a
-retry on the next day would make a trace that lasts a day."""
+retry on the next day would make a trace that lasts a day.
+
+The runs of a workflow and of its children are the exception: one trace is to show all of it.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,8 @@ from opentelemetry.util.types import AttributeValue
 from taskq.results import ClaimedTask
 from taskq.telemetry import attributes, instruments, spans
 from taskq.telemetry.points import Told, Value
+from taskq.telemetry.trace_context import IN_TRACE
+from taskq.workflows.host import RESUMED_HEADER
 
 if TYPE_CHECKING:
     from taskq.client.current_run import WaitingRun
@@ -33,10 +38,12 @@ class RecordedRun(Told):
 
     __slots__ = ("_process", "_span", "_token")
 
-    def __init__(self, run: WaitingRun) -> None:
+    def __init__(self, run: WaitingRun, is_workflow: bool = False) -> None:
         task = cast("TaskContext", run)
         self._process = os.getpid()
-        self._span = _begin(task.queue, task.id.bytes, task.name, task.attempt, task.headers)
+        self._span = _begin(
+            task.queue, task.id.bytes, task.name, task.attempt, task.headers, is_workflow
+        )
 
     def __enter__(self) -> RecordedRun:
         within = trace.set_span_in_context(self._span)
@@ -46,7 +53,7 @@ class RecordedRun(Told):
     def __call__(self, value: Value) -> Value:
         ended = cast("Ended", value)
         if not ended.ok:
-            _fail(self._span, attributes.type_in(ended.error), ended.error)
+            spans.fail_with(self._span, attributes.type_in(ended.error), ended.error, ended.error)
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -54,7 +61,7 @@ class RecordedRun(Told):
         # A function may fork; the span is the parent's.
         if os.getpid() == self._process:
             if error is not None:
-                _fail(self._span, attributes.type_of(error), str(error))
+                spans.fail_with(self._span, attributes.type_of(error), str(error), str(error))
             self._span.end()
 
 
@@ -64,6 +71,7 @@ def _begin(
     name: str,
     attempt: int,
     headers: Mapping[str, str],
+    is_workflow: bool,
     start_ns: int | None = None,
 ) -> Span:
     more: dict[str, AttributeValue] = {
@@ -72,28 +80,22 @@ def _begin(
     }
     if name:
         more[attributes.TASK_NAME] = attributes.cut(name)
-    links = spans.link_to(headers, {})
+    if is_workflow or IN_TRACE in headers:
+        parent, links = spans.within_workflow(task_id, headers), []
+    else:
+        parent, links = Context(), spans.link_to(headers, {})
     return spans.begin(
-        "process", queue, SpanKind.CONSUMER, more, links, parent=Context(), start_ns=start_ns
-    )
-
-
-def _fail(span: Span, error_type: str, text: str) -> None:
-    spans.fail(span, error_type, text.partition("\n")[0])
-    span.add_event(
-        "exception",
-        {
-            "exception.type": error_type,
-            "exception.message": attributes.cut(text.partition("\n")[0]),
-            "exception.stacktrace": attributes.cut_front(text, attributes.TRACEBACK_LENGTH_MAX),
-        },
+        "process", queue, SpanKind.CONSUMER, more, links, parent=parent, start_ns=start_ns
     )
 
 
 def record_dead_run(task: ClaimedTask, reason: str, secs: float) -> None:
     """See `points.process_died`."""
     start_ns = time.time_ns() - int(secs * 1e9)
-    span = _begin(task.queue, task.task_id, task.name, task.attempt, task.headers, start_ns)
+    is_workflow = RESUMED_HEADER in task.headers
+    span = _begin(
+        task.queue, task.task_id, task.name, task.attempt, task.headers, is_workflow, start_ns
+    )
     spans.fail(span, PROCESS_DIED, reason)
     span.end()
 

@@ -14,17 +14,18 @@ from opentelemetry.util.types import AttributeValue
 from taskq.errors import TaskqError
 from taskq.telemetry import attributes, instruments, spans
 from taskq.telemetry.points import Sent, Value
-from taskq.telemetry.trace_context import Outgoing, with_context
+from taskq.telemetry.trace_context import Outgoing, with_context, within_context
 
 
 class RecordedSend(Sent):
     """See `points.sending`. Called with the answers to a batch: for each an id or an error."""
 
-    __slots__ = ("_answers", "_began", "_client_id", "_queue", "_span")
+    __slots__ = ("_answers", "_began", "_client_id", "_of_children", "_queue", "_span")
 
-    def __init__(self, commands: list[Any], client_id: str) -> None:
+    def __init__(self, commands: list[Any], client_id: str, of_children: bool = False) -> None:
         super().__init__(commands)
         self._client_id = client_id
+        self._of_children = of_children
         self._answers: Sequence[object] = ()
         tasks = self._tasks()
         self._queue = attributes.only(task.queue for task in tasks)
@@ -37,10 +38,9 @@ class RecordedSend(Sent):
         self._began = time.perf_counter()
         self._span = self._begin(tasks)
         carried = spans.headers_of(self._span)
+        add = within_context if self._of_children else with_context
         self.commands = [
-            one._replace(headers=with_context(one.headers, carried))
-            if isinstance(one, Outgoing)
-            else one
+            one._replace(headers=add(one.headers, carried)) if isinstance(one, Outgoing) else one
             for one in self.commands
         ]
         return self

@@ -6,11 +6,21 @@ Imported only after the program has configured a tracer provider, as are all tha
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from hashlib import sha256
 from importlib import metadata
 
 from opentelemetry import trace
 from opentelemetry.context import Context
-from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, StatusCode
+from opentelemetry.trace import (
+    Link,
+    NonRecordingSpan,
+    Span,
+    SpanContext,
+    SpanKind,
+    Status,
+    StatusCode,
+    TraceFlags,
+)
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from opentelemetry.util.types import AttributeValue
 
@@ -52,6 +62,48 @@ def begin(
         attributes={**attributes.operation(name, queue), **more},
         links=links,
         start_time=start_ns,
+    )
+
+
+def begin_inner(
+    name: str,
+    more: Mapping[str, AttributeValue],
+    parent: Context | None = None,
+    start_ns: int | None = None,
+) -> Span:
+    """A span that is no operation of messaging."""
+    return _tracer.start_span(attributes.cut(name), parent, attributes=more, start_time=start_ns)
+
+
+def within_workflow(task_id: bytes, headers: Mapping[str, str]) -> Context:
+    """The parent of all runs and waits of a workflow: its submit. If that had no context, one is
+    made of the task's id, so that it is the same in every worker."""
+    parent = context_in(headers)
+    if parent is None:
+        digest = sha256(task_id).digest()
+        trace_id, span_id = int.from_bytes(digest[:16]), int.from_bytes(digest[16:24])
+        # Asked as for a new trace. A sampler that goes by the parent would never be asked.
+        sampler = getattr(trace.get_tracer_provider(), "sampler", None)
+        is_sampled = (
+            sampler is None
+            or sampler.should_sample(Context(), trace_id, "workflow").decision.is_sampled()
+        )
+        flags = TraceFlags.SAMPLED if is_sampled else TraceFlags.DEFAULT
+        parent = SpanContext(trace_id, span_id, is_remote=True, trace_flags=TraceFlags(flags))
+    return trace.set_span_in_context(NonRecordingSpan(parent), Context())
+
+
+def fail_with(span: Span, error_type: str, text: str, details: str) -> None:
+    """Marks a span as failed by an exception. `details`: its traceback."""
+    line = text.partition("\n")[0]
+    fail(span, error_type, line)
+    span.add_event(
+        "exception",
+        {
+            "exception.type": error_type,
+            "exception.message": attributes.cut(line),
+            "exception.stacktrace": attributes.cut_front(details, attributes.TRACEBACK_LENGTH_MAX),
+        },
     )
 
 

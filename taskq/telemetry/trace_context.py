@@ -16,6 +16,8 @@ Outgoing = SubmitTask | NewTask
 
 TRACEPARENT = "traceparent"
 TRACESTATE = "tracestate"
+# Marks the child of a workflow: its runs belong to the trace that its `traceparent` names.
+IN_TRACE = "taskq-in-trace"
 
 # https://www.w3.org/TR/trace-context/#traceparent-header: version, trace, span, flags. A later
 # version may append more.
@@ -46,6 +48,13 @@ def with_context(headers: dict[str, str], context: Mapping[str, str]) -> dict[st
     if fits and _STATE.fullmatch(state):
         carried[TRACESTATE] = state
     return carried
+
+
+def within_context(headers: dict[str, str], context: Mapping[str, str]) -> dict[str, str]:
+    """The same for the child of a workflow."""
+    carried = with_context(headers, context)
+    fits = carried is not headers and len(carried) < HEADER_COUNT_MAX
+    return {**carried, IN_TRACE: "1"} if fits else carried
 
 
 def context_of(received: Iterable[tuple[str, str | bytes]]) -> dict[str, str]:

@@ -34,6 +34,7 @@ from taskq.messages.steps import (
     StepsStored,
     Wait,
 )
+from taskq.telemetry.points import waited
 from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
@@ -113,6 +114,7 @@ class Run:
         self._used: set[str] = set()
         self._counts = (0, 0)  # `ended` and `told` at the last read
         self._pages: list[StepPage] = []
+        self._has_read = False
         self._cancelled: CancelRequested | None = None
         # By id, errors that no retry would mend, each with the steps that hold it.
         self._final: dict[int, tuple[BaseException, Sequence[str]]] = {}
@@ -359,6 +361,9 @@ class Run:
             self._cut_off(reply)
 
     def _add_page(self, page: StepPage) -> None:
+        if page.waited_wall_ms and not self._has_read:
+            waited(self.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
+        self._has_read = True
         self._pages.append(page)
         if page.after is None:
             pages, self._pages = self._pages, []

@@ -15,6 +15,7 @@ from taskq.client.calls.moment import Duration
 from taskq.functions.context import RunningStep, current_step, current_workflow
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import VALUE_SIZE_MAX, Step, StepResult
+from taskq.telemetry.points import stepping
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, exchange, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
@@ -165,11 +166,13 @@ class _Attempt:
         run = self._run
         running = RunningStep(self._name, run.history.generation, run)
         self._tokens = current_workflow.set(None), current_step.set(running)
+        self._observed = stepping(run.context, self._name).__enter__()
         self._began = time.monotonic()
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
         self._duration_ms = round((time.monotonic() - self._began) * 1000)
+        self._observed.__exit__(None, error, None)
         current_workflow.reset(self._tokens[0])
         current_step.reset(self._tokens[1])
         if not isinstance(error, Exception):
