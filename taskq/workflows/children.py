@@ -46,7 +46,7 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
         commands = [
             one if spec.task_id else one._replace(id=run.host.new_id()) for spec, one in pairs
         ]
-    with sending(commands, run.context.name) as sent:
+    with sending(commands, run.context.name, of_children=True) as sent:
         for name, command in zip(specs, sent.commands, strict=True):
             run.pending.add_child(Child(name, NewTask(*command)))
     run.has_urgent = True
