@@ -18,4 +18,6 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
         urls = dict.fromkeys(("TASKQ_URL", "CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"), node.url)
         somebody = reader(PATH=beside(), **urls)
         somebody.follow((DOCS / "from-celery.md").read_text("utf-8"))
-    assert {"python with_celery.py", "python with_taskq.py"} <= set(somebody.commands)
+    assert {f"python {name}.py" for name in ("with_celery", "with_taskq", "canvas")} <= set(
+        somebody.commands
+    )

@@ -1,0 +1,19 @@
+"""docs/graphs.md, followed by a reader in an empty folder."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+
+import pytest
+
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed: NOT tested")
+@pytest.mark.slow
+def test_the_page(reader: Callable[..., Reader]) -> None:
+    somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
+    somebody.follow((DOCS / "graphs.md").read_text("utf-8"))
+    assert {"python publish.py", "python shapes.py"} <= set(somebody.commands)
