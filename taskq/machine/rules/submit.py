@@ -46,7 +46,9 @@ def submit(state: State, draft: Draft) -> Refusal | None:
     task = draft.task
     if state.tasks.knows(task.id):
         return None
-    refusal = why_invalid(state, draft) or why_no_room(state, task)
+    refusal = why_invalid(state, draft) or why_full(state, 1, task.size)
+    if refusal is None and state.step_counts.is_used:
+        refusal = why_held_back(state, task)
     if refusal is not None:
         return refusal
     queue = ensure_queue(state, task.queue)
@@ -101,11 +103,6 @@ def why_too_large(state: State, size: int, head_size: int) -> Refusal | None:
         text = f"payload, name and headers: {size + head_size} bytes do not fit a claim's frame"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
     return None
-
-
-def why_no_room(state: State, task: Task) -> Refusal | None:
-    """Why a new task does not fit just now, or None."""
-    return why_full(state, 1, task.size) or why_held_back(state, task)
 
 
 def why_held_back(state: State, task: Task) -> Refusal | None:

@@ -39,7 +39,6 @@ from taskq.machine.rules.submit import (
     why_full,
     why_held_back,
     why_invalid,
-    why_no_room,
 )
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, SCHEDULED, Task, shown
@@ -115,7 +114,8 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
         return key_is_taken(hold.newest)
     if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
         return answer
-    refusal = None if new.parent else why_no_room(state, new)  # its parent has asked for room
+    # The parent of a child has asked for room.
+    refusal = None if new.parent else why_full(state, 1, new.size) or why_held_back(state, new)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
     refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
     queue = refusal or ensure_queue(state, new.queue)
