@@ -9,20 +9,20 @@ from typing import Any
 from taskq.client.leases.contact import PAUSE_SECS, is_temporary
 from taskq.client.leases.held import Held, Phase
 from taskq.client.leases.link import WorkerLink
-from taskq.errors import ErrorCode, QueueFull, StaleToken, TaskqError
+from taskq.errors import ErrorCode, QueueFull, StaleToken
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.workflows.host import Done
 
 
 def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done) -> None:
-    """On the worker's loop. Calls `done` with the reply or a TaskqError."""
+    """On the worker's loop. Calls `done` with the reply or an exception."""
     holding = held.get(command.token)
     if holding is None or holding.phase is not Phase.OPEN:
         done(lease_lost())
         return
     try:
         future = link.request(command)
-    except TaskqError as error:
+    except Exception as error:  # noqa: BLE001 - the run must not wait for ever
         done(error)
     else:
         future.add_done_callback(partial(_answered, link, held, command, done))
@@ -34,7 +34,7 @@ def _answered(
     error = lease_lost() if future.cancelled() else future.exception()
     if error is None:
         done(future.result())
-    elif not is_temporary(error) or (isinstance(error, QueueFull) and _has_children(command)):
+    elif _has_children(command) if isinstance(error, QueueFull) else not is_temporary(error):
         done(error)
     else:
         secs = max(PAUSE_SECS, getattr(error, "retry_after", 0.0))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from _thread import get_ident
 from collections.abc import Callable
 from types import CoroutineType
 from typing import Any
@@ -29,10 +30,14 @@ def workflow_run(caller: str) -> Run:
 def blocking_run(caller: str, instead: str = "") -> Run:
     """The same, for a `caller` that would block an event loop."""
     run: Run | None = current_workflow.get(None)
-    if run is not None and run.conductor is None:
+    if run is not None and run.thread_id == get_ident():
         return run
-    text = f"{caller}() would block a coroutine; await {instead or f'{caller}_async(...)'}"
-    raise workflow_run(caller).final(RuntimeError(text))
+    run = workflow_run(caller)
+    if run.conductor is None:
+        text = f"{caller}() works only in the workflow's own thread; use children, or asyncio"
+    else:
+        text = f"{caller}() would block a coroutine; await {instead or f'{caller}_async(...)'}"
+    raise run.final(RuntimeError(text))
 
 
 def refuse_in_workflow(caller: str) -> None:
@@ -46,7 +51,7 @@ def drive(run: Run, function: Callable[[], Any]) -> Any:
     """Calls the function of a workflow. Returns what it has returned, or raises what `outcome`
     raises. If that is a coroutine, it returns one that goes on with the run."""
     value, error = None, None
-    token = current_workflow.set(run)
+    token, run.thread_id = current_workflow.set(run), get_ident()
     try:
         exchange(run)
         value = function()
@@ -83,12 +88,11 @@ def exchange(run: Run) -> None:
 
 
 def _send_all(run: Run) -> None:
-    while (command := run.request()) is not None:
-        try:
-            reply = _ask(run, command)
-        except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
-            reply = error
-        run.answered(command, reply)
+    try:
+        while (command := run.request()) is not None:
+            run.answered(command, _ask(run, command))
+    except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
+        run.cut_off(error)
 
 
 def _ask(run: Run, command: Any) -> Any:

@@ -93,7 +93,7 @@ def watch(loop: asyncio.AbstractEventLoop) -> None:
 
     def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
         run = current_workflow.get(None)
-        if run is None or run.conductor is None:
+        if run is None or run.conductor is None or run.conductor.loop is not own:
             return make(own, coroutine, **options)
         return run.conductor.branch(coroutine, lambda branch: make(own, branch, **options))
 

@@ -80,7 +80,7 @@ def error_of(stored: Step) -> TaskError | None:
 
 def result_of(run: Run, stored: Step, form: Form) -> Any:
     """What a child that has ended returns or raises."""
-    if (error := error_of(stored)) is not None:
+    if stored.outcome != OK and (error := error_of(stored)) is not None:
         raise run.final(error, (stored.name,))
     return None if stored.value is None else run.value(stored, form)
 
@@ -241,6 +241,10 @@ class ChildOfRun:
     def result(self, timeout: Duration | None) -> Any:
         """See `Handle.result`."""
         run = blocking_run("result", "the handle")
+        stored = run.history.steps.get(self.name)
+        if stored and stored.number and timeout is None and not (run.cancel or run.is_halted):
+            self._wait_count += 1  # as in most of a replay, there is nothing to decide
+            return result_of(run, stored, self.form)
         race, end = self.needs(timeout)
         if race is not None:
             wait(run, race)

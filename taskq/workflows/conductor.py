@@ -48,7 +48,7 @@ class Conductor:
 
     def __init__(self, run: Run) -> None:
         self.run = run
-        run.conductor = self
+        run.conductor, run.thread_id = self, 0
         self._branches: dict[asyncio.Task[Any], Branch] = {}
         self._waiting: dict[Waiter, tuple[int, Need]] = {}
         # The waiters that have a turn, as of this version of the run.
@@ -67,10 +67,10 @@ class Conductor:
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Awaits the function of a workflow. Returns or raises what `outcome` does."""
-        run, self._loop = self.run, asyncio.get_running_loop()
+        run, self.loop = self.run, asyncio.get_running_loop()
         main = asyncio.current_task()
         assert main is not None, "a coroutine runs in a task"
-        watch(self._loop)
+        watch(self.loop)
         value, error = None, None
         token = current_workflow.set(run)
         try:
@@ -132,7 +132,7 @@ class Conductor:
         if self.is_alone and not run.is_halted and need.number(run):
             return run.take(need)
         await self.check()
-        waiter = self._loop.create_future()
+        waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
         self._enter(waiter)
         self._poke()
@@ -153,7 +153,7 @@ class Conductor:
         """Waits until the run requests nothing more."""
         run = self.run
         if self._is_asking or run.wants_read or (run.wants_flush and run.pending):
-            self._exchanging.append(waiter := self._loop.create_future())
+            self._exchanging.append(waiter := self.loop.create_future())
             self._poke()
             await waiter
         else:
@@ -164,7 +164,7 @@ class Conductor:
         if self.run.is_halted:
             if not self._unwound.is_set():
                 self._poke()
-                await self._loop.create_future()
+                await self.loop.create_future()
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
@@ -187,7 +187,7 @@ class Conductor:
         self._quiet_count = 0
         if not self._is_looking:
             self._is_looking = True
-            self._loop.call_soon(self._look)
+            self.loop.call_soon(self._look)
 
     def _look(self) -> None:
         run = self.run
@@ -203,10 +203,10 @@ class Conductor:
         elif run.is_halted:
             if not self._working_count:
                 self._unwind()
-        elif self._waiting and run.has_branches and self._quiet_count < QUIET_ROUNDS:
+        elif self._waiting and not self.is_alone and self._quiet_count < QUIET_ROUNDS:
             self._quiet_count += 1
             self._is_looking = True
-            self._loop.call_soon(self._look)
+            self.loop.call_soon(self._look)
         elif self._waiting:
             self._decide()
 
@@ -260,7 +260,7 @@ class Conductor:
         for need in needs:
             need.arm(run)
         if self._poll is None:
-            self._poll = self._loop.call_later(self._poll_secs, self._read)
+            self._poll = self.loop.call_later(self._poll_secs, self._read)
         run.wants_flush = bool(run.pending)
         return run.wants_flush
 
@@ -288,7 +288,7 @@ class Conductor:
 
         def done(reply: Any) -> None:
             with contextlib.suppress(RuntimeError):  # the loop was closed
-                self._loop.call_soon_threadsafe(self._answered, command, reply)
+                self.loop.call_soon_threadsafe(self._answered, command, reply)
 
         try:
             self.run.host.send(command, done)

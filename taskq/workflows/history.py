@@ -56,7 +56,7 @@ class History:
         first = pages[0]
         if (first.origin, first.generation) != (self.origin, self.generation):
             self._clear(first.origin, first.generation)
-        self.last, self.size = first.last, first.size + first.count * _STEP_SIZE
+        self.last, self.size = first.last, first.size + (first.count + 2) * _STEP_SIZE
         steps = [step for page in pages for step in page.steps if not step.dropped]
         signals = [step for step in steps if step.kind == SIGNAL and step.number <= first.last]
         for step in sorted(signals, key=lambda one: one.number):
@@ -87,7 +87,7 @@ class Histories:
     """A worker's cache. A run takes its history out, so that no two runs share one. Any thread may
     call it."""
 
-    SIZE_MAX = 64 * 1024 * 1024
+    SIZE_MAX = 16 * 1024 * 1024
 
     def __init__(self) -> None:
         # The one that was used last is at the end. Each operation on a dict is atomic.
@@ -101,10 +101,10 @@ class Histories:
     def keep(self, key: object, history: History) -> None:
         """Gives it back, for the next run of its task."""
         self._by_key[key] = history
-        self._added_size += history.size + _STEP_SIZE
+        self._added_size += history.size
         if self._added_size > self.SIZE_MAX // 4:
             self._added_size, room = 0, self.SIZE_MAX
             for other, one in reversed(self._by_key.copy().items()):
-                room -= one.size + _STEP_SIZE
+                room -= one.size
                 if room < 0 and one is not history:
                     self._by_key.pop(other, None)

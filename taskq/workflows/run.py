@@ -87,7 +87,8 @@ class Run:
         self.host = host
         self.history = history or History()
         self.pending = Pending()
-        # Drives the run of a coroutine.
+        # The thread of a plain function, or what drives the run of a coroutine.
+        self.thread_id = 0
         self.conductor: Conductor | None = None
         # Whether that coroutine has ever had asyncio tasks of its own.
         self.has_branches = False
@@ -358,7 +359,7 @@ class Run:
             self.pending.keep_results(command.results)
             self._halt(without_children(self._wait(0, self._counts[1] + 1)))
         else:
-            self._cut_off(reply)
+            self.cut_off(reply)
 
     def _add_page(self, page: StepPage) -> None:
         if page.waited_wall_ms and not self._has_read:
@@ -378,7 +379,7 @@ class Run:
             self.cancel = reply.cancel
             self.version += 1
 
-    def _cut_off(self, error: BaseException) -> None:
+    def cut_off(self, error: BaseException) -> None:
         """The run does not know what is stored, and must not go on."""
         self._is_cut_off = True
         self.pending.clear()

@@ -7,13 +7,16 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
 from taskq.functions.context import RunningStep, current_step, current_workflow
-from taskq.functions.hooks.around import is_coroutine
+from taskq.functions.hooks.around import in_thread, is_coroutine
+from taskq.functions.hooks.django import close_connections
+from taskq.functions.soft_limit import SoftTimeout
 from taskq.messages.steps import VALUE_SIZE_MAX, Step, StepResult
 from taskq.telemetry.points import stepping
 from taskq.typed.shape import Mismatch
@@ -131,10 +134,17 @@ async def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     if is_coroutine(getattr(function, "function", function)):  # a task has one
         value = function(*args, **kwargs)
     else:
-        value = await asyncio.to_thread(function, *args, **kwargs)
+        value = await in_thread(partial(_with_own_connections, function, args, kwargs))
     while inspect.iscoroutine(value) or asyncio.isfuture(value):
         value = await value
     return value
+
+
+def _with_own_connections(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    try:
+        return function(*args, **kwargs)
+    finally:
+        close_connections()
 
 
 def _form(run: Run, function: object, returns: Any) -> Form:
@@ -189,6 +199,8 @@ class _Attempt:
         run, error = self._run, self.error
         if error is not None and run.will_retry(error):
             if not run.is_concluded:  # else the function has ended without this step
+                if (note := f"(in the step {self._name!r})") not in getattr(error, "__notes__", ()):
+                    error.add_note(note)
                 run.fail(error)
             return
         result = self._success() if error is None else self._failure(error)
@@ -197,7 +209,7 @@ class _Attempt:
         run.wants_flush = True
 
     def _failure(self, error: Exception) -> StepResult:
-        return StepResult(self._name, STEP, None, type(error).__name__[:200], stored_text(error))
+        return StepResult(self._name, STEP, None, _type_name(error), stored_text(error))
 
     def _success(self) -> StepResult:
         if inspect.iscoroutine(self.value):
@@ -233,6 +245,11 @@ class _Attempt:
         name, kind, value, error_type, error, *_ = self._result
         number, outcome = run.numbers[name], "failed" if error_type else OK
         return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
+
+
+def _type_name(error: Exception) -> str:
+    """A coroutine gets a private subclass of SoftTimeout."""
+    return (SoftTimeout if isinstance(error, SoftTimeout) else type(error)).__name__[:200]
 
 
 def now(name: str) -> datetime:

@@ -171,6 +171,11 @@ def on_loop(
     return event.unwrap()
 
 
+async def in_thread(function: Callable[[], Any]) -> Any:
+    """Calls a plain function in a daemon thread of its own."""
+    return await _in_thread(lambda _: function(), function)
+
+
 async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> Any:
     """Runs a plain hook in a thread, and its `call_next` in this asyncio task."""
     loop = asyncio.get_running_loop()

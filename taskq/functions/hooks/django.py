@@ -18,9 +18,17 @@ _idle: list[Any] = []
 
 def with_connections(run: Awaitable[Any]) -> Awaitable[Any]:
     """The run, with connections of its own."""
-    if "django.db" in sys.modules and sys.modules["django.conf"].settings.configured:
-        return _in_own_thread(run)
-    return run
+    return _in_own_thread(run) if _is_used() else run
+
+
+def close_connections() -> None:
+    """Closes those of a thread that is about to end."""
+    if _is_used():
+        sys.modules["django.db"].connections.close_all()
+
+
+def _is_used() -> bool:
+    return "django.db" in sys.modules and bool(sys.modules["django.conf"].settings.configured)
 
 
 async def _in_own_thread(run: Awaitable[Any]) -> Any:

@@ -349,6 +349,8 @@ class PoolChild:
     # --- the steps of workflows -----------------------------------------------------------------
 
     def _ask(self, command: Any, done: Done) -> None:
+        if os.getpid() != self._process:
+            os._exit(0)  # a step has forked; its result is the parent's
         number, message = next(self._numbers), MESSAGE_OF[type(command)]
         self._asked[number] = message.reply, done
         self._parent.send([pipe.ASK, number, message.code, command])

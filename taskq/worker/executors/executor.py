@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import os
 from typing import Any, NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
@@ -115,8 +116,11 @@ def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
 
 def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
     """What workflows in this process reach the cluster with, from any thread."""
+    process = os.getpid()
 
     def send(command: Any, done: Done) -> None:
+        if os.getpid() != process:
+            os._exit(0)  # a step has forked; its result is the parent's
         loop.call_soon_threadsafe(runs.ask, command, done)
 
     return Host(send)

@@ -100,6 +100,7 @@ class Workload:
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
         self.hooks = ProcessHooks(Hooks())
         if self._source is not None:
+            self._source.worker_functions()  # loads the modules that may add hooks
             self.hooks = ProcessHooks(self._source.worker_hooks())
             self.reload()
             if not self._by_name and self._discover is None:

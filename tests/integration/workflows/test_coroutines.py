@@ -5,8 +5,10 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
+import uvloop
 
 import taskq
 from tests.integration.workflows.conftest import deploy, error_of, state_of
@@ -269,3 +271,70 @@ def test_the_wrong_form_is_named(app, broker):
     broker.run(app)
     assert "sleep() would block a coroutine; await sleep_async(...)" in error_of(handle)
     assert "a coroutine needs step_async" in error_of(awaits)
+
+
+def test_plain_steps_run_side_by_side_in_threads(app, broker):
+    together = threading.Barrier(40, timeout=30)
+
+    @app.workflow
+    async def many():
+        steps = [taskq.step_async(f"step {number}", together.wait) for number in range(40)]
+        return sorted(await asyncio.gather(*steps))
+
+    handle = many.submit()
+    broker.run(app)
+    assert handle.result(0) == list(range(40))
+
+
+def test_a_result_reaches_its_branch_while_another_works(app, broker):
+    @app.workflow
+    async def both():
+        heard = asyncio.Event()
+
+        async def work() -> bool:
+            await go.send_async(handle, "Ann")
+            return await heard.wait()
+
+        async def listen():
+            await go.wait_async()
+            heard.set()
+
+        await asyncio.gather(listen(), taskq.step_async("work", work))
+
+    handle = both.submit()
+    assert broker.run(app) == 1
+    assert state_of(handle) == "COMPLETED"
+
+
+def test_a_soft_time_limit_fails_the_step(app, broker):
+    @app.workflow(soft_timeout=0.01, max_retries=0)
+    async def slow():
+        await taskq.step_async("slow", asyncio.sleep, 30)
+
+    handle = slow.submit()
+    broker.run(app)
+    assert "step 'slow' failed with SoftTimeout" in error_of(handle)
+
+
+def test_on_uvloop_with_a_task_factory_of_the_program(app, broker, monkeypatch):
+    made = []
+
+    def factory(loop, coroutine, **options):
+        made.append(coroutine)
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    @app.on_process_start
+    async def start():
+        asyncio.get_running_loop().set_task_factory(factory)
+
+    @app.workflow
+    async def two():
+        return await asyncio.gather(go.wait_async(), taskq.step_async("a", later, 1))
+
+    handle = two.submit()
+    monkeypatch.setattr(asyncio, "new_event_loop", uvloop.new_event_loop)
+    broker.run(app)
+    go.send(handle, "Ann")
+    broker.run(app)
+    assert handle.result(0) == ["Ann", 1]
+    assert "Signal.wait_async" in {getattr(one, "__qualname__", "") for one in made}

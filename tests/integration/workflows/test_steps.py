@@ -6,14 +6,19 @@ from __future__ import annotations
 
 import functools
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from decimal import Decimal
 
 import pytest
+import sentry_sdk
 
 import taskq
+from taskq.messages.steps import LoadSteps
+from taskq.testing.runner import Runner
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 
@@ -29,6 +34,11 @@ def pay() -> Payment:
 
 def decline(text="no funds"):
     raise LookupError(text)
+
+
+def in_another_thread():
+    with ThreadPoolExecutor() as pool:
+        pool.submit(copy_context().run, taskq.step, "b", int).result()
 
 
 def test_a_step_runs_once_and_other_code_at_every_wake(app, broker, work):
@@ -89,6 +99,7 @@ def test_a_replay_follows_each_step(app, broker):
         (lambda: taskq.step("b", str, returns=int), "its result is a str, not an int"),
         (lambda: taskq.sleep("b", -1), "step 'b': duration: must be a finite time"),
         (lambda: taskq.sleep("b", datetime(2030, 1, 1)), "has no time zone"),
+        (in_another_thread, "works only in the workflow's own thread"),
         (lambda: taskq.restart(1, 2), "too many positional arguments"),
     ],
 )
@@ -265,7 +276,7 @@ def test_each_step_has_the_retries_of_the_task_and_one_key(app, broker, work):
     handle = order.submit()
     for _ in range(4):
         work()
-        assert state_of(handle) == "RETRYING"
+        assert "LookupError: no funds\n(in the step '" in handle.status().attempts[-1].error
         broker.advance(10)
     work()
     assert handle.result(0) == "ab"
@@ -389,9 +400,6 @@ def test_a_run_without_its_lease_stores_nothing_and_stops(app, broker):
 
 
 def test_a_first_run_reads_nothing_and_later_ones_only_what_is_new(app, broker, monkeypatch):
-    from taskq.messages.steps import LoadSteps
-    from taskq.testing.runner import Runner
-
     requests, ask = [], Runner._ask
 
     def noting(runner, command):
@@ -412,3 +420,27 @@ def test_a_first_run_reads_nothing_and_later_ones_only_what_is_new(app, broker, 
     broker.run(app)
     waits = ["Wait", "TaskResult"]
     assert requests == ["PutSteps", *waits, 2, *waits, 1, *waits, 1, "TaskResult"]
+
+
+def test_sentry_hears_of_failures_only(app, broker):
+    events = []
+
+    @app.workflow(max_retries=1, backoff=1)
+    def order():
+        taskq.sleep("nap", 1)
+        taskq.step("charge", decline)
+
+    client = sentry_sdk.Client(
+        "http://key@127.0.0.1:1/1",
+        before_send=lambda event, hint: events.append(hint["exc_info"][0]),
+        default_integrations=False,
+        auto_enabling_integrations=False,
+    )
+    with sentry_sdk.isolation_scope() as scope:
+        scope.set_client(client)
+        order.submit()
+        for _ in range(3):
+            broker.run(app)
+            broker.advance(2)
+    client.close()
+    assert events == [LookupError, taskq.StepFailed]

@@ -66,6 +66,15 @@ def hangs():
         note("stopped")
         raise
 
+def fork():
+    if os.fork():
+        os.wait()
+
+@app.workflow(name="forks")
+def forks():
+    taskq.step("fork", fork)
+    return taskq.step("after", int, 7)
+
 @app.workflow(name="killed")
 def killed():
     for number in range(4):
@@ -88,6 +97,7 @@ def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
     lab.write(shop=SHOP)
     lab.work("shop:app", "--executor", executor, "--concurrency", "1", "--cancel-grace", "0.1")
     assert lab.result("tree", 2) == 2_400_000
+    assert lab.result("forks") == 7
 
     handle = lab.submit("branches")
     until(lambda: (why := handle.status().waits) and why.text.count("the signal") == 1)
