@@ -53,7 +53,10 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             return f"It has been running for {ran} on worker {cause.worker_name or cause.worker}."
         case WaitCode.SUSPENDED:
             end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
-            return f"It is waiting for {cause.note or 'the result of a step'}{end}."
+            # The note is as old as the wait, and some of several children may have ended since.
+            is_of_many = cause.used and ("children" in cause.note or "parts" in cause.note)
+            left = f" ({cause.used:,} not ended yet)" if is_of_many else ""
+            return f"It is waiting for {cause.note or 'the result of a step'}{left}{end}."
         case WaitCode.NO_LEADER:
             return "This node knows no leader, so it hands out no task."
     return _held_text(cause, until)

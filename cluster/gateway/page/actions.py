@@ -1,5 +1,5 @@
-"""What people do from the page: act on tasks, pause and resume queues, stop workers, and
-steer schedules, limits, lanes and blocks.
+"""What people do from the page: act on tasks and workflows, pause and resume queues, stop workers,
+and steer schedules, limits, lanes and blocks.
 
 The node writes a line of the audit log for each command of an admin. It writes none for what
 programs do all day, such as a cancellation: the line for one from the page is written here.
@@ -21,6 +21,7 @@ from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
 from cluster.gateway.page.filters import filter_from
 from cluster.gateway.page.groups import select_group
+from cluster.gateway.rest.json_text import is_short, read_json, write_json
 from taskq.commands import (
     CancelTask,
     DeleteDead,
@@ -33,6 +34,7 @@ from taskq.limits import WALL_MS_MAX
 from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
+from taskq.messages.steps import RedriveFrom, Signal
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import TaskState
 
@@ -89,10 +91,25 @@ async def stop_worker(asker: Asker, asked: Asked) -> dict[str, Any]:
 
 
 async def cancel(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Cancels `task`, or asks its worker to stop."""
-    task_id = _text(asked, "task")
-    reply = await _audited(asker, CancelTask(id_of(task_id)), {"task_id": task_id})
+    """Cancels `task`, or asks it to stop; with `force` it ends at once."""
+    task_id, force = _text(asked, "task"), asked.get("force") is True
+    about = {"task_id": task_id, "force": True} if force else {"task_id": task_id}
+    reply = await _audited(asker, CancelTask(id_of(task_id), force), about)
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
+
+
+async def signal(asker: Asker, asked: Asked) -> dict[str, Any]:
+    """Sends `task` the signal `name`. Its `value` is a text of JSON, and is not logged."""
+    about = {"task_id": _text(asked, "task"), "name": asked.get("name"), "key": asked.get("key")}
+    data = _text({"value": "null", **asked}, "value").encode()
+    if not is_short(data):
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "the value is too long: use `taskq signal`")
+    try:
+        value = write_json(read_json(data))
+    except ValueError:
+        text = 'the value must be JSON, such as "Ann" with its quotes, 17 or {"by": "Ann"}'
+        raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
+    return {"known": (await _audited(asker, command_of(Signal, about, value=value), about)).known}
 
 
 async def redrive(asker: Asker, asked: Asked) -> dict[str, Any]:
@@ -129,6 +146,8 @@ ACTIONS: dict[str, Action] = {
     "cancel": cancel,
     "redrive": redrive,
     "delete": delete,
+    "signal": signal,
+    "redrive_from": _sending(RedriveFrom),
     "pause_schedule": _sending(PauseSchedule),
     "resume_schedule": _sending(ResumeSchedule),
     "trigger_schedule": trigger_schedule,

@@ -31,7 +31,9 @@ def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:
     on it gives `as_of`, the time at which it was read."""
     found = converted(row, PAGE)
     text = None if row.payload is None else shown_arguments(row.payload, row.size, row.headers)
-    return {name: found[name] for name in (*_FIELDS, "tags", "due", "cancel_requested")} | {
+    return {
+        name: found[name] for name in (*_FIELDS, "tags", "due", "cancel_requested", "suspended")
+    } | {
         "error": _line(row.reason),
         "arguments": text and _line(text),
         "arguments_hidden": row.payload_hidden,

@@ -22,7 +22,7 @@ from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
-from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, counts_text, outline
+from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline
 
 # Without --all, the steps of so many children are read, and so many of their steps in all.
 CHILD_COUNT_MAX = 100
@@ -173,7 +173,7 @@ def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, 
     one = row.entry
     if isinstance(one, Gap):
         more = f"{row.branch}… {counted(len(one.entries), 'more step')}"
-        return more, "", "", "", "", "", counts_text(one.entries)
+        return more, "", "", "", "", "", one.text
     child_id = None if one.step is None else one.step.child_id
     text = one.text or why.get(child_id, "")
     if one.due is not None and one.state == WAITING:

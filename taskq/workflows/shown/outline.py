@@ -19,6 +19,7 @@ from taskq.functions.codec import codec_of
 from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES
+from taskq.workflows.graphs.plan import OUTLINE_KIND
 from taskq.workflows.history import (
     CANCEL,
     CANCEL_POINT,
@@ -35,8 +36,6 @@ from taskq.workflows.history import (
 COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
 SLEEP = "sleep"
-# The kind of the step in which a graph keeps its edges.
-PLAN = "graph"
 _TIMEOUT = f"{SEPARATOR}timeout"
 _AWAITED = re.compile(r'the signal "([^/]+?)"(?= or | and |$)')
 
@@ -70,6 +69,12 @@ class Gap(NamedTuple):
 
     entries: Sequence[Entry]
 
+    @property
+    def text(self) -> str:
+        """Their states."""
+        first, *others = {one.state for one in self.entries}
+        return counts_text(self.entries) if others else first
+
 
 def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> list[Entry]:
     """The entries in the order in which they began. `note`: what the task waits for."""
@@ -97,7 +102,7 @@ class _Outline:
         # When the task last did something.
         self._moved = submitted_at
         for step in task.steps:
-            if step.kind != PLAN:
+            if step.kind != OUTLINE_KIND:
                 self._add(step)
         for entry in self.entries:
             if entry.parts:
@@ -216,9 +221,10 @@ def overall_state(entries: Iterable[Entry]) -> str:
 
 
 def counts_text(entries: Iterable[Entry]) -> str:
-    """ "998 completed, 2 dead"."""
-    counts = Counter(one.state for one in entries)
-    return ", ".join(f"{count:,} {state}" for state, count in counts.most_common())
+    """ "2 dead, 998 completed"."""
+    counts = Counter(one.state for one in entries).most_common()
+    counts.sort(key=lambda pair: pair[0] not in FAILURES)
+    return ", ".join(f"{count:,} {state}" for state, count in counts)
 
 
 def value_text(step: StepStatus) -> str:

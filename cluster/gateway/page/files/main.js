@@ -60,7 +60,7 @@ let timer = 0, round = 0;
 function route() {
   const [first, name, asked] = current();
   if (first === "queues" && name) return ["queue", { ...asked, queue: name }];
-  if (first === "tasks" && name) return ["task", { id: name }];
+  if (first === "tasks" && name) return ["task", { ...asked, id: name }];
   return [first === "search" || TABS.some(([path]) => path && path === first) ? first : "overview", asked];
 }
 

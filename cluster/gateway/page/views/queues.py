@@ -104,7 +104,11 @@ async def queue_rows(
 
 def _row(one: QueueView, cause: Cause, hour: HistorySeries) -> dict[str, Any]:
     # The counts are a moment older than the cause: its tasks may all be running by now.
-    waits = ready(one) > 0 and cause.code not in (WaitCode.NONE, WaitCode.SCHEDULED)
+    waits = ready(one) > 0 and cause.code not in (
+        WaitCode.NONE,
+        WaitCode.SCHEDULED,
+        WaitCode.SUSPENDED,
+    )
     words = why_words(cause) if waits else "paused" * one.paused
     return {
         "name": one.name,
@@ -114,6 +118,7 @@ def _row(one: QueueView, cause: Cause, hour: HistorySeries) -> dict[str, Any]:
         "low": one.ready_low,
         "waiting": ready(one),
         "scheduled": one.scheduled,
+        "suspended": one.suspended,
         "retrying": one.retrying,
         "running": one.leased,
         "dead": one.dead,

@@ -1,13 +1,15 @@
-"""One task: its life, its arguments, its result, and why it waits."""
+"""One task: its life, its arguments, its result, why it waits, and its steps."""
 
 from __future__ import annotations
 
 from typing import Any
+from uuid import UUID
 
 from cluster.gateway.page.asking import Asked, Asker, id_of
 from cluster.gateway.page.rows import brief, error_line
 from cluster.gateway.page.sentences import why_text
 from cluster.gateway.page.survey import Survey, level_of
+from cluster.gateway.page.views.workflow import workflow
 from cluster.gateway.rest.terms import shown_terms
 from taskq.client.forms import PAGE, converted
 from taskq.commands import DescribeTask, QueryStatus
@@ -33,6 +35,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     found = {
         **converted(view, PAGE),
         **brief(view),
+        "parent": details.parent and str(UUID(bytes=details.parent)),
         "as_of": details.wall_ms,
         "terms": shown_terms(details.terms),
         "attempts": [attempt(one) | {"line": error_line(one)} for one in view.attempts],
@@ -46,7 +49,8 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         "result_cut": len(result or b"") > SHOWN_SIZE_MAX,
         "result_size": len(result or b""),
     }
-    return {"task": found, "now": details.wall_ms}
+    steps = await workflow(asker, details, asked) if details.has_steps else None
+    return {"task": found, "workflow": steps, "now": details.wall_ms}
 
 
 def attempt(one: Attempt) -> dict[str, Any]:

@@ -173,12 +173,11 @@ def test_lists_tell_suspended_from_scheduled(shop: SimpleNamespace, taskq: Any) 
 
 
 def test_a_large_workflow_is_abridged(shop: SimpleNamespace, taskq: Any) -> None:
-    shop.app.client.create_queue("letters")
     handle = shop.newsletter.submit(60)
     counting = shop.count.submit(70)
     shop.work()
     shown = taskq("status", str(handle.id)).stdout
-    assert ["│ ├ … 54 more steps", "54 completed"] in rows(shown)
+    assert ["│ ├ … 54 more steps", "completed"] in rows(shown)
     assert "--all shows every one" in shown
     assert len(rows(taskq("status", str(handle.id), "--all").stdout)) == 62
     shown = rows(taskq("status", str(counting.id)).stdout)

@@ -8,8 +8,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from types import SimpleNamespace
+from typing import Any
 
 import taskq
+from tests.integration.gateway.rest_node import until
 
 approved = taskq.Signal("approved", str)
 
@@ -59,6 +61,11 @@ def orders(app: taskq.App) -> SimpleNamespace:
         taskq.step("label", print_label, number)
         return parcel
 
+    found = {"order": order, "mail": mail, **_others(app, mail)}
+    return SimpleNamespace(**found, charges=charges, broken=broken)
+
+
+def _others(app: taskq.App, mail: Any) -> dict[str, Any]:
     @app.workflow(name="shop.newsletter")
     def newsletter(count: int) -> int:
         readers = [f"reader{n}@example.{'invalid' if n == 777 else 'org'}" for n in range(count)]
@@ -72,8 +79,53 @@ def orders(app: taskq.App) -> SimpleNamespace:
             taskq.step(f"shelf {number}", lambda: 7)
         approved.wait()
 
-    found = {"order": order, "newsletter": newsletter, "count": count, "mail": mail}
-    return SimpleNamespace(**found, charges=charges, broken=broken)
+    @app.workflow(name="shop.packed", codec="msgpack")
+    def packed() -> None:
+        taskq.step("digit", lambda: 49)  # in msgpack, the byte of the JSON text 1
+        taskq.step("long", lambda: "x" * 2_000)
+
+    @app.task(name="shop.resize")
+    def resize(image: str, size: int) -> str:
+        return f"{size}-{image}"
+
+    def album(sizes: int) -> Any:
+        """A graph with a part that no worker takes."""
+        graph = app.graph()
+        image = graph.add(resize.spec("cat.png", 4096), name="fetch")
+        small = [graph.add(resize.spec(image.value, 64 << n % 5)) for n in range(sizes)]
+        text = graph.add(mail.options(queue="editors").spec(image.value), name="caption")
+        sheet = graph.add(resize.spec("sheet.png", 1), after=small, name="contact sheet")
+        return graph.submit(graph.add(mail.spec(text.value), after=sheet, name="publish"))
+
+    return {"newsletter": newsletter, "count": count, "packed": packed, "album": album}
+
+
+def at_rest(handle: Any, what: str) -> str:
+    """The id of a workflow, once it has ended or waits for this."""
+
+    def rests() -> bool:
+        status = handle.status()
+        return bool(status.finished or (status.suspended and what in status.waits.note))
+
+    until(rests, f"it has ended, or waits for {what}")
+    return str(handle.id)
+
+
+def dead_order(shop: SimpleNamespace, number: int) -> str:
+    """The id of an order that was approved, and has failed in its last step."""
+    shop.broken.add(number)
+    handle = shop.order.submit(number)
+    at_rest(handle, "signal")
+    approved.send(handle, "ann")
+    return at_rest(handle, "its end")
+
+
+def stuck_album(shop: SimpleNamespace, sizes: int) -> str:
+    """The id of a graph that has done all it can."""
+    task_id, read = shop.album(sizes).id, shop.app.client.steps.read
+    done = ("contact sheet", "ok")
+    until(lambda: done in [(one.name, one.outcome) for one in read(task_id).steps], "the sheet")
+    return str(task_id)
 
 
 @contextmanager

@@ -3,7 +3,8 @@
     python -m tests.integration.gateway.page.pictures FOLDER [SCENE ...] [--dark]
 
 stages each scene of `scenes.py` on a node of its own, and writes every view at 390 and at 1,440
-pixels into FOLDER, with contact sheets. The scene `docs` writes the pictures of the manual.
+pixels into FOLDER, with contact sheets. The scene `workflows` shows only those, and `docs` writes
+the pictures of the manual.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from PIL import Image
 
 import taskq
 from tests.integration.gateway.page.looking import NARROW, WIDE, chromium, looking, settle
+from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album
 from tests.integration.gateway.page.scenes import SCENES, call, failing
 from tests.integration.gateway.page.stage import bad_day, held_back, staged, working
 from tests.integration.gateway.rest_node import rest_node
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
 TABS = ("tasks", "queues", "names", "failures", "schedules", "limits", "workers", "cluster")
+WORKFLOW_CLIP = {"x": 0, "y": 0, "width": 1_440, "height": 1_000}
 SETTINGS = {"broker.max_batch_claim": 1_000}
 # Width of a view -> views on a contact sheet, its columns, and the height that each one gets.
 SHEETS = {390: (5, 5, 1_300), 1_440: (4, 2, 1_000)}
@@ -43,6 +46,21 @@ def addresses(client: taskq.Client, sought: str) -> dict[str, str]:
             found[f"task-{state}"] = f"#/tasks/{task.id}"
             found.setdefault("queue", f"#/queues/{task.queue}?state={state}")
     return found
+
+
+def workflows(url: str, size: int = 2_000) -> dict[str, str]:
+    """The same for workflows of all kinds."""
+    with at_work(url) as shop:
+        ids = {
+            "dead": dead_order(shop, 17),
+            "waiting": at_rest(shop.order.submit(18), "signal"),
+            "graph": stuck_album(shop, 3),
+            "wide": stuck_album(shop, 40),
+            "children": at_rest(shop.newsletter.submit(size), "sleep"),
+            "steps": at_rest(shop.count.submit(size // 4), "signal"),
+        }
+    views = {name: f"#/tasks/{one}" for name, one in ids.items()}
+    return views | {"page": f"{views['children']}?page=2", "queue": "#/queues/shop?state=scheduled"}
 
 
 def visit(page: Page, url: str, views: dict[str, str]) -> Iterator[str]:
@@ -62,9 +80,11 @@ def shoot(browser: Browser, scene: str, folder: Path, scheme: str) -> None:
     with (
         tempfile.TemporaryDirectory() as data,
         rest_node(Path(data), SETTINGS) as (node, _),
-        taskq.Client(f"taskq://{node.served['broker']}") as client,
+        taskq.Client(broker := f"taskq://{node.served['broker']}") as client,
     ):
-        views = addresses(client, SCENES[scene](client))
+        views = (
+            workflows(broker) if scene == "workflows" else addresses(client, SCENES[scene](client))
+        )
         url = f"http://{node.served['rest']}/"
         for viewport in (WIDE, NARROW):
             width, paths = viewport["width"], []
@@ -123,19 +143,23 @@ def for_docs(browser: Browser, folder: Path) -> None:
             for place in (0, 2):
                 page.locator("tbody").get_by_role("checkbox").nth(place).check()
             page.screenshot(path=folder / "tasks.png")
+            with at_work(f"taskq://{node.served['broker']}") as shop:
+                page.goto(f"{url}#/tasks/{dead_order(shop, 17)}")
+            page.get_by_role("heading", name="Graph").wait_for()
+            page.screenshot(path=folder / "workflow.png", full_page=True, clip=WORKFLOW_CLIP)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path)
-    parser.add_argument("scenes", nargs="*", help=f"{', '.join(SCENES)}; or docs")
+    parser.add_argument("scenes", nargs="*", help=f"{', '.join(SCENES)}; workflows; or docs")
     parser.add_argument("--dark", action="store_true", help="use the dark colour scheme")
     given = parser.parse_args()
-    if unknown := set(given.scenes) - {*SCENES, "docs"}:
+    if unknown := set(given.scenes) - {*SCENES, "workflows", "docs"}:
         parser.error(f"unknown scene: {', '.join(sorted(unknown))}")
     given.folder.mkdir(parents=True, exist_ok=True)
     with chromium() as browser:
-        for scene in given.scenes or SCENES:
+        for scene in given.scenes or [*SCENES, "workflows"]:
             if scene == "docs":
                 for_docs(browser, given.folder)
             else:

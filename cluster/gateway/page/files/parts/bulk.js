@@ -183,7 +183,7 @@ export function onTasks(page, action, tasks, then = () => {}) {
 // The button for what a task most likely needs.
 export function rowButton(page, task) {
   const action = { dead: "redrive", retrying: "run_now", scheduled: "run_now" }[task.state];
-  if (!action || !page.may("act")) return null;
+  if (!action || task.suspended || !page.may("act")) return null;
   const { yes } = ACTIONS[action];
   return h("button", { type: "button", "aria-label": `${yes}: ${taskName(task)}`, onclick: () => onTasks(page, action, [task]) }, yes);
 }

@@ -4,7 +4,7 @@ import { at, queueAt, taskAt } from "./address.js";
 import { rowButton } from "./bulk.js";
 import { h, own } from "./dom.js";
 import { table } from "./pieces.js";
-import { ago, argumentText, figure, moment, pill, short, shortName, taskName } from "./words.js";
+import { ago, argumentText, figure, moment, short, shortName, taskName, taskPill } from "./words.js";
 
 export const tagList = (tags) => tags.length > 0 && h("span", { class: "tags" }, tags.map((tag) => h("a", { key: tag, class: "tag", href: at("tasks", { tag }) }, short(tag, 40))));
 
@@ -16,7 +16,7 @@ function summary(task, now) {
     task.arguments && h("code", { class: "clamp" }, argumentText(task.arguments)),
     task.arguments_hidden && h("small", {}, "Arguments are hidden"),
     task.error && h("small", { class: `clamp ${{ dead: "bad", retrying: "warn" }[task.state] ?? ""}` }, own(task.error)),
-    h("small", { class: "narrow" }, pill(task.state), " ", short(task.queue, 30), ` · ${ago(task.submitted, now)}`),
+    h("small", { class: "narrow" }, taskPill(task), " ", short(task.queue, 30), ` · ${ago(task.submitted, now)}`),
   ];
 }
 
@@ -36,7 +36,7 @@ export function taskTable(page, tasks, selected = null) {
   return table(columns, tasks.map((task) => h("tr", { key: task.id, class: selected?.has(task.id) && "selected" },
     selected && h("td", { key: "pick", class: "pick" }, box(`Select ${taskName(task)}`, selected.has(task.id), select([task]))),
     h("th", { scope: "row" }, summary(task, now)),
-    h("td", { class: "wide short" }, pill(task.state), task.cancel_requested && h("small", {}, "asked to stop"), task.due > now && h("small", {}, "due ", moment(task.due, now))),
+    h("td", { class: "wide short" }, taskPill(task), task.cancel_requested && h("small", {}, "asked to stop"), task.due > now && h("small", {}, "due ", moment(task.due, now))),
     h("td", { class: "wide queue" }, h("a", { href: queueAt(task.queue) }, short(task.queue, 30))),
     h("td", { class: "num wide" }, figure(task.attempt)),
     h("td", { class: "num wide" }, moment(task.submitted, now)),

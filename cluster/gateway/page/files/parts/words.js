@@ -27,6 +27,20 @@ export const STATES = { ready: "waiting", scheduled: "scheduled", leased: "runni
 export const ENDED = ["completed", "dead", "cancelled", "expired"];
 
 export const pill = (state) => h("span", { class: `pill ${state}` }, STATES[state] ?? state);
+export const taskPill = (task) => pill(task.suspended ? "suspended" : task.state);
+
+// The state of a step -> the state of a task whose colour it has.
+const LOOKS = {
+  completed: "completed", leased: "running", ready: "running", waiting: "running", suspended: "running", retrying: "retrying", "timed out": "retrying", unread: "retrying",
+  failed: "dead", dead: "dead", expired: "dead", refused: "dead", "too large": "dead", "not started": "planned",
+};
+export const lookOf = (state) => LOOKS[state] ?? "other";
+
+// "3 leased, 2 ready" in the words of the page.
+export const stateCounts = (text) => text.replace(/leased|ready/g, (state) => STATES[state]);
+
+// The width of a duration. A run of a day must leave room to see one of a second.
+export const growth = (ms) => Math.max(1, Math.round(10 * Math.log10(10 + Math.max(0, ms))) - 9);
 
 // A user's text in a row. A long one loses its middle, and has all of it as its title.
 export function short(text, most = 60) {

@@ -35,7 +35,7 @@ export const queue = {
     const figures = [
       ["Waiting", inState("ready")], ["High priority", figure(one.high)], ["Normal", figure(one.normal)], ["Low", figure(one.low)],
       ["Longest wait", one.oldest ? duration(now - one.oldest) : figure(0)], ["Running", inState("leased")],
-      ["Scheduled", inState("scheduled")], ["Retrying", inState("retrying")], ["Dead", inState("dead")],
+      ["Scheduled", [inState("scheduled"), one.suspended > 0 && h("small", {}, `${count(one.suspended)} suspended`)]], ["Retrying", inState("retrying")], ["Dead", inState("dead")],
     ];
     const why = one.waiting > 0 ? one.text.replace(/^It /, "Its next task ") : one.paused && `Queue ${one.name} is paused.`;
     return [

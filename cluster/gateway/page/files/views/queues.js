@@ -46,7 +46,7 @@ function row(page, one) {
       one.retrying > 0 && h("small", { class: "narrow warn" }, `${count(one.retrying)} retrying`)),
     h("td", { class: "num" }, tasks(one.waiting, "ready"), tiers(one)),
     h("td", { class: "num wide" }, one.oldest ? brief(page.head.now - one.oldest) : figure(0)),
-    h("td", { class: "num wide" }, tasks(one.scheduled, "scheduled")),
+    h("td", { class: "num wide" }, tasks(one.scheduled, "scheduled"), one.suspended > 0 && h("small", {}, `${count(one.suspended)}\u00a0suspended`)),
     h("td", { class: "num wide" }, tasks(one.running, "leased")),
     h("td", { class: "num wide" }, speed(one.completed.at(-1))),
     h("td", { class: "widest" }, one.completed.some((value) => value) && spark(one.completed)),

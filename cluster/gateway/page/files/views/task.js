@@ -1,12 +1,15 @@
 // One task: its life as a line of attempts, arguments, result, error, and why it waits.
+// A workflow has its steps instead of that line.
 
-import { at, go, queueAt } from "../parts/address.js";
+import { at, go, queueAt, taskAt } from "../parts/address.js";
 import { act } from "../parts/ask.js";
 import { actOnOne, onTasks } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
+import { graph } from "../parts/graph.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
+import { signalButton, timeline } from "../parts/steps.js";
 import { tagList } from "../parts/task_table.js";
-import { argumentText, count, duration, ENDED, moment, pill, short, size, STATES, taskName, upper } from "../parts/words.js";
+import { argumentText, count, duration, ENDED, growth, moment, short, size, STATES, taskName, taskPill, upper } from "../parts/words.js";
 
 // The outcome of an attempt -> how it is drawn, and what is said of it.
 const OUTCOMES = {
@@ -16,9 +19,6 @@ const OUTCOMES = {
 };
 const outcomeOf = ({ outcome }) => OUTCOMES[outcome] ?? ["other", outcome];
 const LEVELS = { dead: "bad", retrying: "warn", completed: "good" };
-
-// A run of a day must leave room to see one of a second.
-const growth = (ms) => Math.max(1, Math.round(10 * Math.log10(10 + Math.max(0, ms))) - 9);
 
 // Waits and runs, one after the other.
 function line(task, now) {
@@ -50,38 +50,42 @@ function story(task, now) {
       step("submitted", task.submitted, "", "Submitted"),
       task.attempts.map(attempt),
       ENDED.includes(task.state) ? step("end", task.ended, task.state, upper(task.state))
-        : task.state !== "leased" && step("end", 0, task.state, upper(STATES[task.state]), task.due > now && [", due at ", moment(task.due, now)])),
+        : task.state !== "leased" && step("end", 0, task.state, task.suspended ? "Suspended" : upper(STATES[task.state]), task.due > now && [", due at ", moment(task.due, now)])),
     missing > 0 && note(`${count(task.attempts.length)} of ${count(task.attempt)} attempts are shown. Only the latest are kept, and none that a worker released.`),
   ];
 }
 
 function acts(page) {
-  const { task } = page.data;
+  const { task, workflow } = page.data;
   const button = (text, onclick, look) => h("button", { key: text, type: "button", class: look, onclick }, text);
   const ask = (yes, name, question, said, then = () => {}) => button(yes, () => page.confirm({ yes, ...question }, async () => {
-    const told = await (task.state === "dead" && page.canSearch() ? actOnOne(name, task) : act(name, { task: task.id }));
+    const told = await (task.state === "dead" && page.canSearch() ? actOnOne(name, task) : act(name, { task: task.id, force: question.force }));
     then();
     return typeof said === "function" ? said(told) : said;
   }), question.danger ? "danger" : "main");
   const leave = () => go(queueAt(task.queue, { state: task.state }));
   if (task.state === "dead") {
     return page.may("act") && [
-      ask("Retry", "redrive", { title: "Retry this task?", text: "It will be queued again, with its retry count reset." }, "The task is queued again."),
+      ask("Retry", "redrive", { title: "Retry this task?", text: `It will be queued again, with its retry count reset.${workflow ? " Steps that have completed do not run again." : ""}` }, "The task is queued again."),
       ask("Delete", "delete", { title: "Delete this task?", text: "It will be deleted permanently, including its arguments.", danger: true }, "The task is deleted.", leave),
     ];
   }
   const newer = page.may("act") && page.canSearch();
   if (ENDED.includes(task.state)) {
     return newer && [
-      task.state !== "completed" && task.arguments !== null && button("Retry", () => onTasks(page, "redrive", [task]), "main"),
+      task.state !== "completed" && task.arguments !== null && !workflow && button("Retry", () => onTasks(page, "redrive", [task]), "main"),
       button("Delete", () => onTasks(page, "delete", [task], leave), "danger"),
     ];
   }
   const text = task.state === "leased" ? "Its worker is asked to stop. The function may still run to completion." : "It will not run. If it has started by then, its worker is asked to stop.";
+  const [yes, question] = !workflow ? ["Cancel task", { title: "Cancel this task?", text }]
+    : task.cancel_requested ? ["Cancel by force", { title: "Cancel this workflow by force?", text: "It ends at once, with its children. No code runs, so none of its steps is undone.", force: true }]
+      : ["Cancel workflow", { title: "Cancel this workflow?", text: "Its open children are cancelled. It runs once more, so that it can undo its steps." }];
   return [
-    newer && ["scheduled", "retrying"].includes(task.state) && button("Run now", () => onTasks(page, "run_now", [task]), "main"),
-    page.may("produce") && ask("Cancel task", "cancel", { title: "Cancel this task?", text, danger: true },
-      (told) => (told.requested ? "The worker is asked to stop." : `The task is ${STATES[told.state]}.`)),
+    newer && ["scheduled", "retrying"].includes(task.state) && !task.suspended && button("Run now", () => onTasks(page, "run_now", [task]), "main"),
+    page.may("produce") && workflow && task.name !== "taskq.graph" && signalButton(page, task, workflow.signals),
+    page.may("produce") && ask(yes, "cancel", { ...question, danger: true },
+      (told) => (told.requested ? `The ${workflow ? "workflow" : "worker"} is asked to stop.` : `The task is ${STATES[told.state]}.`)),
   ];
 }
 
@@ -101,7 +105,7 @@ function block(title, text, none, cut) {
 function summary(one) {
   const took = one.state === "completed" && `It took ${duration(one.ended - one.submitted)} from submission to completion.`;
   const level = LEVELS[one.state] ?? (one.why_level === "good" ? "" : one.why_level);
-  return h("p", { key: "why", class: `notice ${level}` }, pill(one.state), one.why || own(one.reason) || took, one.cancel_requested && " Cancellation was requested.");
+  return h("p", { key: "why", class: `notice ${level}` }, taskPill(one), one.why || own(one.reason) || took, one.cancel_requested && " Cancellation was requested.");
 }
 
 export const task = {
@@ -109,7 +113,7 @@ export const task = {
   title: (page) => (page.data ? taskName(page.data.task) : own(page.asked.id)),
   acts: (page) => page.data && acts(page),
   draw(page) {
-    const { task: one, now } = page.data;
+    const { task: one, workflow, now } = page.data;
     const ended = ENDED.includes(one.state);
     const gone = one.arguments === null && one.size > 0 ? "Not kept after the task has finished. The option keep_args keeps them." : "None.";
     const details = [
@@ -120,7 +124,12 @@ export const task = {
     ];
     return [
       summary(one),
-      h("section", { key: "timeline" }, h("h2", {}, "Timeline", h("span", {}, duration((ended ? one.ended : now) - one.submitted))), line(one, now), story(one, now)),
+      one.parent && h("p", { key: "parent", class: "soft" }, "This task is a step of ", link(taskAt(one.parent), "a workflow"), "."),
+      workflow && [
+        workflow.graph && graph(workflow.graph), timeline(page, one, workflow),
+        one.attempts.some((run) => run.error) && h("section", { key: "attempts" }, h("h2", {}, "Attempts"), story(one, now)),
+      ],
+      !workflow && h("section", { key: "timeline" }, h("h2", {}, "Timeline", h("span", {}, duration((ended ? one.ended : now) - one.submitted))), line(one, now), story(one, now)),
       block("Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),
       block("Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ended ? "None." : "None yet.", one.result_cut && one.result_size),
       h("section", { key: "details" }, h("h2", {}, "Details"), facts(details, "words")),

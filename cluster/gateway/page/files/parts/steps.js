@@ -1,0 +1,88 @@
+// The steps of a workflow on a time line, and what can be done to them.
+
+import { at, taskAt } from "./address.js";
+import { act } from "./ask.js";
+import { h, own } from "./dom.js";
+import { empty, link, note, numbered, table } from "./pieces.js";
+import { count, duration, ENDED, growth, lookOf, moment, short, size, STATES, stateCounts } from "./words.js";
+
+// They have a moment, and no duration.
+const MOMENTS = ["signal", "cancel"];
+
+export function signalButton(page, task, awaited) {
+  const onclick = () => {
+    // One key for the question: if its answer is lost, the signal can be sent again.
+    const key = [...crypto.getRandomValues(new Uint32Array(4))].map((one) => one.toString(16)).join("");
+    const fields = [
+      { label: "Name", name: "name", value: awaited[0] ?? "", required: true, maxlength: 200, autocomplete: "off" },
+      { label: "Value, as JSON", name: "value", placeholder: "null", autocomplete: "off", spellcheck: "false" },
+    ];
+    page.confirm({ title: "Send a signal?", text: "The workflow keeps the signal until it waits for it.", yes: "Send", fields }, async ({ typed }) => {
+      const { known } = await act("signal", { task: task.id, key, ...typed });
+      return known ? "The first attempt had already arrived, with the value that it had." : `The signal ${own(typed.name)} is sent.`;
+    });
+  };
+  return h("button", { key: "signal", type: "button", class: awaited.length > 0 && "main", onclick }, "Send signal");
+}
+
+function againButton(page, task, { name }) {
+  const text = "This step and all that began after it are dropped, and run again. What they have done is not undone. Their open children are cancelled; signals are kept.";
+  const onclick = () => page.confirm({ title: `Run again from ${own(name)}?`, text, yes: "Run again", danger: true }, async () => {
+    await act("redrive_from", { task_id: task.id, step: name });
+    return `The workflow runs again from ${own(name)}.`;
+  });
+  return h("button", { type: "button", "aria-label": `Run again from here: ${own(name)}`, onclick }, "Run again from here");
+}
+
+// Moment -> its place on the axis. Between two moments, the axis grows with the logarithm of time.
+function axisOf(rows, end) {
+  const moments = [...new Set(rows.flatMap((one) => (one.began ? [one.began, one.ended || end] : [])))].sort((one, other) => one - other);
+  let place = 0;
+  const places = new Map(moments.map((ms, index) => [ms, place += index && growth(ms - moments[index - 1])]));
+  return [places, place];
+}
+
+function bar(one, end, [places, length]) {
+  const from = places.get(one.began), to = Math.max(from, places.get(one.ended || end));
+  const look = `${lookOf(one.state)} ${MOMENTS.includes(one.kind) ? "dot" : ["sleep", "wait", "first"].includes(one.kind) ? "thin" : ""}`;
+  return h("div", { class: "span", "aria-hidden": "true" }, h("i", { grow: from }), h("i", { class: `bar ${look}`, grow: to - from }), h("i", { grow: length - to }));
+}
+
+function about(one, now) {
+  if (one.due && one.state === "waiting") return h("small", {}, one.kind === "wait" ? "times out at " : "until ", moment(one.due, now));
+  if (one.why) return h("small", { class: `clamp ${one.level}` }, one.why);
+  const text = one.kind === "gather" ? stateCounts(one.text) : own(one.text);
+  return text && h("small", { class: `clamp ${lookOf(one.state) === "dead" && one.kind !== "gather" ? "bad" : ""}` }, text);
+}
+
+export function timeline(page, task, { rows, pages, step_count: all, size: bytes, hidden }) {
+  const { now } = page.data;
+  const again = page.may("act") && (task.state === "dead" || (task.state === "cancelled" && task.terms.keep_args));
+  const end = ENDED.includes(task.state) ? task.ended : now;
+  const axis = axisOf(rows, end);
+  const to = (number) => at(`tasks/${task.id}`, { page: number });
+  const gap = (one) => h("tr", { key: one.key, class: one.depth && "part" }, h("td", { colspan: again ? 6 : 5, class: "soft" },
+    link(to(one.page), `${count(one.left_out)} more`), `: ${stateCounts(one.text)}`));
+  const row = (one) => {
+    const state = h("span", { class: `pill ${lookOf(one.state)}` }, STATES[one.state] ?? one.state);
+    const took = !MOMENTS.includes(one.kind) && one.began > 0 && duration((one.ended || end) - one.began);
+    const button = again && one.is_step && againButton(page, task, one);
+    return h("tr", { key: one.key, class: one.depth && "part" },
+      h("th", { scope: "row" }, one.child ? link(taskAt(one.child), short(one.name)) : short(one.name), " ",
+        h("span", { class: "soft kind" }, one.kind, one.task && one.task !== one.name && [" ", short(one.task, 40)]),
+        about(one, now),
+        one.error && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
+        h("div", { class: "narrow" }, one.began > 0 && bar(one, end, axis), button)),
+      h("td", { class: "state" }, state, h("small", { class: "narrow" }, took)),
+      h("td", { class: "wide axis" }, one.began > 0 && bar(one, end, axis)),
+      h("td", { class: "num wide soft" }, moment(one.began, now)),
+      h("td", { class: "num wide" }, took),
+      again && h("td", { class: "act wide" }, button));
+  };
+  const columns = [["Step"], ["State", "state"], ["Time, not to scale", "wide"], ["Began", "num wide"], ["Took", "num wide"], again && ["", "wide"]];
+  return h("section", { key: "steps" },
+    h("h2", {}, "Timeline", h("span", {}, `${duration(end - task.submitted)}, ${count(all)} ${all === 1 ? "step" : "steps"}, ${size(bytes)}`), pages.page && link(taskAt(task.id), "Summary")),
+    rows.length ? table(columns, rows.map((one) => (one.left_out ? gap(one) : row(one))), "steps") : empty("No step has been stored yet."),
+    hidden && note("The values are hidden: only workers can read them."),
+    pages.page && numbered(pages, to));
+}

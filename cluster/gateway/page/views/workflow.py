@@ -1,0 +1,176 @@
+"""The steps of a workflow, for the view of its task: the rows of a time line, and a graph."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Any
+
+from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, page_of
+from cluster.gateway.page.sentences import why_text
+from cluster.gateway.page.survey import level_of
+from taskq.client.calls.moment import datetime_of
+from taskq.client.features.steps import TaskSteps, read_pages
+from taskq.commands import ExplainTasks
+from taskq.limits import EXPLAIN_COUNT_MAX
+from taskq.messages.steps import VALUE_SIZE_MAX, ReadSteps, StepPage
+from taskq.results import FINAL_STATES, TaskDetails, WaitCode
+from taskq.workflows.graphs.plan import OUTLINE_KIND
+from taskq.workflows.shown import picture
+from taskq.workflows.shown.outline import (
+    Entry,
+    Gap,
+    abridged,
+    awaited_signals,
+    counts_text,
+    outline,
+)
+
+# Of a value, so many bytes are shown.
+VALUE_SIZE = 300
+# Steps in one question. A task with more is read only now and then.
+READ_COUNT = 500
+# Entries of an abridged time line, and parts of each.
+ROW_COUNT, PART_COUNT = 30, 4
+# Gathers whose parts are shown in it.
+OPEN_COUNT = 5
+
+
+async def workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[str, Any]:
+    """Abridged, with the graph; or the numbered `page` of all rows."""
+    view = details.tasks[0]
+    head: StepPage = await asker.ask(ReadSteps(view.task_id, limit=1, value_size_max=0))
+    cause = details.causes[0]
+    note = cause.note if cause.code == WaitCode.SUSPENDED else ""
+
+    async def make() -> dict[str, Any]:
+        question = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
+        task = await read_pages(asker.ask, question)
+        entries = outline(task, datetime_of(view.submitted_wall_ms), note)
+        found = await _time_line(asker, entries, asked)
+        graph = None if "page" in asked else await _graph(asker, task, entries)
+        return found | {"graph": graph}
+
+    if head.count <= READ_COUNT:
+        shown = await make()
+    else:
+        name = view.task_id, head.origin, head.generation, view.state in FINAL_STATES
+        shown = await asker.now_and_then((*name, asked.get("page")), make)
+    about = {"step_count": head.count, "size": head.size, "hidden": head.hidden}
+    return {**shown, **about, "signals": awaited_signals(note)}
+
+
+async def _time_line(asker: Asker, entries: Sequence[Entry], asked: Asked) -> dict[str, Any]:
+    every = [(depth, one) for top in entries for depth, one in _with_parts(top, top.parts)]
+    chosen: Sequence[tuple[int, Entry | Gap]]
+    if "page" in asked:
+        chosen, pages = page_of(every, asked)
+    else:
+        chosen, pages = list(_abridged(entries)), {}
+    place_of = {id(one): at for at, (_, one) in enumerate(every)}
+    rows = [
+        _row(one, depth, place_of[id(one)])
+        if isinstance(one, Entry)
+        else _gap(one, depth, place_of[id(one.entries[0])])
+        for depth, one in chosen
+    ]
+    await _explain(asker, rows, [one for _, one in chosen])
+    return {"rows": rows, "pages": pages}
+
+
+def _with_parts(top: Entry | Gap, parts: Sequence[Entry | Gap]) -> Iterator[tuple[int, Any]]:
+    yield 0, top
+    yield from ((1, part) for part in parts)
+
+
+def _abridged(entries: Sequence[Entry]) -> Iterator[tuple[int, Entry | Gap]]:
+    shown = abridged(entries, ROW_COUNT)
+    latest = [id(one) for one in shown if isinstance(one, Entry) and one.parts][-OPEN_COUNT:]
+    for one in shown:
+        parts = one.parts if isinstance(one, Entry) else []
+        is_open = id(one) in latest or not parts
+        yield from _with_parts(one, abridged(parts, PART_COUNT) if is_open else [Gap(parts)])
+
+
+def _gap(gap: Gap, depth: int, place: int) -> dict[str, Any]:
+    found = {"left_out": len(gap.entries), "text": gap.text}
+    return found | {"key": f"gap {place}", "depth": depth, "page": place // PAGE_COUNT + 1}
+
+
+def _row(entry: Entry, depth: int, place: int) -> dict[str, Any]:
+    step = entry.step
+    return {
+        "key": str(place),
+        "depth": depth,
+        "name": entry.name,
+        "kind": entry.kind,
+        "state": entry.state,
+        "began": _ms(entry.began),
+        "ended": _ms(entry.ended),
+        "due": _ms(entry.due),
+        "text": entry.text,
+        "error": step.error if step and "\n" in step.error.strip() else "",
+        "child": _child_of(entry),
+        "task": step.child_name if step else "",
+        "is_step": entry.is_step,
+    }
+
+
+def _child_of(entry: Entry) -> str | None:
+    """The id of a child that the person can look at."""
+    step = entry.step
+    return None if step is None or step.child_state is None else str(step.child_id)
+
+
+async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Entry | Gap]) -> None:
+    """Says in the rows of open children why they wait."""
+    waiting = [
+        (row, one.step.child_id.bytes)
+        for row, one in zip(rows, shown, strict=True)
+        if isinstance(one, Entry) and not one.number and one.step and one.step.child_id
+    ][:EXPLAIN_COUNT_MAX]
+    if waiting:
+        explained = await asker.ask(ExplainTasks([task_id for _, task_id in waiting]))
+        for (row, _), cause in zip(waiting, explained.causes, strict=True):
+            row |= {"why": why_text(cause, explained.wall_ms), "level": level_of(cause)}
+
+
+async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, Any]:
+    plan = await _plan(asker, task)
+    drawn = picture.of_order(entries) if plan is None else picture.of_plan(plan, entries)
+    boxes = []
+    for box in drawn.boxes:
+        several = box.entries if box.entries[1:] else box.entries[0].parts
+        boxes.append(
+            {
+                "name": box.name,
+                "stage": box.stage,
+                "state": box.state,
+                "after": box.after,
+                "count": len(several),
+                "text": counts_text(several),
+                "child": None if several else _child_of(box.entries[0]),
+            }
+        )
+    return {"boxes": boxes, "stage_count": drawn.stage_count, "planned": plan is not None}
+
+
+async def _plan(asker: Asker, task: TaskSteps) -> picture.Plan | None:
+    """None if the task is no graph, or hides its plan. Any worker may have written it."""
+    step = next((one for one in task.steps if one.kind == OUTLINE_KIND and one.value), None)
+    if step is None:
+        return None
+    page: StepPage = await asker.ask(ReadSteps(task.id.bytes, step.number - 1, 1, VALUE_SIZE_MAX))
+    try:
+        parts = json.loads(page.steps[0].value or b"")
+        return [
+            (str(name), str(task_name), [int(one) for one in needs if 0 <= one < place])
+            for place, (name, task_name, needs) in enumerate(parts)
+        ]
+    except (ValueError, TypeError, IndexError, RecursionError):
+        return None
+
+
+def _ms(moment: datetime | None) -> int:
+    return 0 if moment is None else round(moment.timestamp() * 1000)

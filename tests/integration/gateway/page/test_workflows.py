@@ -1,0 +1,139 @@
+"""Workflows on a real node with keys: in the browser, over REST and gRPC, and in metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import grpc
+import httpx
+import pytest
+
+from tests.integration.gateway.grpc_node import GRPC, generate
+from tests.integration.gateway.page.looking import NARROW, WIDE, confirm, looking
+from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album
+from tests.integration.gateway.page.test_actions import HOSTILE, Office, auth, log_in
+from tests.integration.gateway.rest_node import rest_node
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def site(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
+    with (
+        rest_node(tmp_path_factory.mktemp("site"), auth() | GRPC) as (node, rest),
+        at_work(f"taskq://boss@{node.served['broker']}") as shop,
+    ):
+        shop.office, shop.node, shop.rest = Office(node, shop.app.client), node, rest
+        yield shop
+
+
+def ask(site: SimpleNamespace, key: str, method: str, path: str, **how: Any) -> httpx.Response:
+    headers = {"X-API-Key": key, **how.pop("headers", {})}
+    return site.rest.request(method, f"/v1/{path}", headers=headers, **how)
+
+
+def test_a_signal_and_a_run_from_a_step(browser: Browser, site: SimpleNamespace) -> None:
+    site.broken.add(1)
+    handle = site.order.submit(1)
+    with looking(browser, f"{site.office.url}#/tasks/{at_rest(handle, 'signal')}") as page:
+        log_in(page, "boss")
+        page.get_by_role("button", name="Send signal").click()
+        assert page.get_by_label("Name", exact=True).input_value() == "approved"
+        page.get_by_label("Value, as JSON").fill("Ann")
+        page.keyboard.press("Enter")
+        page.get_by_text("The value must be JSON").wait_for()
+        page.get_by_label("Value, as JSON").fill(f'"{HOSTILE}"')
+        confirm(page, "Send")
+        page.get_by_text(f'signal approved: "{HOSTILE}"').wait_for()
+        page.get_by_role("button", name="Run again from here: charge").click()
+        site.broken.clear()
+        confirm(page, "Run again")
+        assert handle.result(timeout=20) == "parcel-1"
+        page.get_by_text("from submission to completion").wait_for()
+        page.get_by_role("table").get_by_role("link", name="pack").click()
+        page.get_by_role("link", name="a workflow").click()
+        page.get_by_role("heading", name="shop.order").wait_for()
+    assert site.charges.count(1) == 2
+    (line,) = (
+        one for one in site.office.audited("RedriveFrom") if one["task_id"] == str(handle.id)
+    )
+    assert (line["who"], line["step"], line["outcome"]) == ("boss", "charge", "done")
+    assert [one["name"] for one in site.office.audited("Signal")] == ["approved"]
+
+
+@pytest.mark.parametrize(
+    ("key", "scheme", "viewport"), [("boss", "light", WIDE), ("guest", "dark", NARROW)]
+)
+def test_without_a_barrier_and_with_the_buttons_of_the_role(
+    browser: Browser, site: SimpleNamespace, key: str, scheme: str, viewport: dict[str, int]
+) -> None:
+    from axe_playwright_python.sync_playwright import Axe
+
+    views = {dead_order(site, 2): "out of paper", stuck_album(site, 2): "not started"}
+    with looking(browser, site.office.url, color_scheme=scheme, viewport=viewport) as page:
+        log_in(page, key)
+        page.get_by_role("button", name="Log out").wait_for()
+        for task_id, text in views.items():
+            page.goto(f"{site.office.url}#/tasks/{task_id}")
+            page.get_by_text(text).first.wait_for()
+            found = Axe().run(page)
+            assert not found.violations_count, found.generate_report()
+            assert page.evaluate("document.documentElement.scrollWidth") <= viewport["width"]
+            assert (page.locator("main button").count() > 0) is (key == "boss")
+
+
+def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> None:
+    task = f"tasks/{at_rest(site.order.options(hide_args=True).submit(3), 'signal')}"
+    requests = [("GET", "steps"), ("POST", "signals/other"), ("POST", "redrive-from")]
+    expected = {"guest": [200, 403, 403], "mailer": [404, 404, 403], "hand": [403, 403, 403]}
+    for key, statuses in {**expected, "boss": [200, 200, 409]}.items():
+        assert [ask(site, key, way, f"{task}/{to}").status_code for way, to in requests] == statuses
+    assert ask(site, "mailer", "GET", "queues/shop/holder?unique=x").status_code == 403
+    page = ask(site, "boss", "GET", f"{task}/steps").json()
+    assert (page["hidden"], {one["value"] for one in page["steps"]}) == (True, {None})
+    assert ask(site, "boss", "GET", task).json()["suspended"] is True
+    once = {"json": {"value": 1}, "headers": {"Idempotency-Key": "click"}}
+    sent = [ask(site, "boss", "POST", f"{task}/signals/other", **once).json() for _ in range(2)]
+    assert [one["known"] for one in sent] == [False, True]
+    metrics = httpx.get(f"http://{site.node.served['monitoring']}/metrics", timeout=30).text
+    values = dict(
+        line.split() for line in metrics.splitlines() if line.startswith("tq_s") and "{" not in line
+    )
+    assert float(values["tq_signals_total"]) >= 2
+    assert 0 < float(values["tq_step_bytes"]) < float(values["tq_step_bytes_limit"])
+
+
+def test_rest_has_the_values_of_any_codec(site: SimpleNamespace) -> None:
+    task_id = at_rest(site.packed.submit(), "its end")
+    digit, long = ask(site, "guest", "GET", f"tasks/{task_id}/steps").json()["steps"]
+    assert (digit["value"], "value" in long, long["size"]) == (49, False, 2_003)
+    whole = ask(site, "guest", "GET", f"tasks/{task_id}/steps?value_size_max=9000").json()
+    assert whole["steps"][1]["value"] == "x" * 2_000
+
+
+def test_a_generated_client_of_grpc(site: SimpleNamespace, tmp_path: Any) -> None:
+    pb, rpc = generate(tmp_path / "generated")
+    site.broken.add(4)
+    how = {"metadata": [("authorization", "Bearer boss")], "timeout": 30}
+    with grpc.insecure_channel(site.node.served["grpc"]) as channel:
+        stub = rpc.TaskqStub(channel)
+        call = {"name": "shop.order", "payload": b'{"args": [4]}', "max_retries": 0}
+        new = pb.NewTask(queue="shop", terms={"unique": "order-4"}, **call)
+        stub.Enqueue(pb.EnqueueRequest(tasks=[new]), **how)
+        task_id = stub.FindKey(pb.FindKeyRequest(queue="shop", unique="order-4"), **how).task_id
+        stub.Signal(pb.SignalRequest(task_id=task_id, name="approved", value=b'"Bob"'), **how)
+        end = pb.QueryStatusRequest(task_id=task_id, wait_ms=20_000)
+        assert stub.QueryStatus(end, **how).state == pb.TASK_STATE_DEAD
+        steps = stub.ReadSteps(pb.ReadStepsRequest(task_id=task_id), **how).steps
+        by_name = {step.name: step for step in steps}
+        assert by_name["mails/0"].value == b'"sent to Bob@example.org"'
+        assert by_name["label"].error_type == "ConnectionError"
+        site.broken.clear()
+        stub.RedriveFrom(pb.RedriveFromRequest(task_id=task_id, step="mails"), **how)
+        assert stub.QueryStatus(end, **how).result == b'"parcel-4"'
+    assert site.charges.count(4) == 1
