@@ -58,7 +58,7 @@ class Ticket:
 
     def next(self) -> Ticket | None:
         """The next submit, if the program still has its handle."""
-        return self.following and self.following()
+        return None if self.following is None else self.following()
 
 
 class ReadAhead:
@@ -69,7 +69,8 @@ class ReadAhead:
 
     def submitted(self, ticket: Ticket) -> Ticket:
         """Notes the latest submit, and returns it."""
-        before, self._last = self._last and self._last(), weakref.ref(ticket)
+        before = None if self._last is None else self._last()
+        self._last = weakref.ref(ticket)
         if before is not None:
             before.following = self._last
         return ticket
