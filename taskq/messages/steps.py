@@ -115,7 +115,7 @@ class Child(NamedTuple):
     if its unique key is taken, the step gets the outcome `refused` at once."""
 
     name: StepName
-    task: Annotated[NewTask, Record(NewTask), "the child, which must have an id"]
+    task: Annotated[NewTask, Record(NewTask), "the child"]
 
 
 class Timer(NamedTuple):

@@ -15,6 +15,7 @@ import structlog
 from cluster.history.series import Series
 from cluster.server.access.cursors import Cursors
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
+from cluster.server.access.tenants import members_in
 from cluster.server.dispatch.actions import Acting
 from cluster.server.dispatch.backups import Backups
 from cluster.server.dispatch.cluster_questions import ClusterQuestions
@@ -50,6 +51,8 @@ RETRY_AFTER_MS = 200
 
 _GROWING = (commands.SubmitTask, commands.TaskResult, PutSteps, Wait)
 _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
+# Commands that have new tasks with terms.
+_WITH_TERMS = (Enqueue, PutSteps, Wait)
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
@@ -112,10 +115,9 @@ class Dispatcher:
             commands.ReadBackup: self.backups.read,
             commands.EndBackup: self.backups.end,
         }
-        self.handlers |= _by_code({**cluster, Enqueue: self._enqueue})
+        self.handlers |= _by_code({**cluster, **dict.fromkeys(_WITH_TERMS, self._enqueue)})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
-        self.handlers |= _by_code(dict.fromkeys((PutSteps, Wait), self._put_steps))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
@@ -257,17 +259,12 @@ class Dispatcher:
         self._command(session, tag)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
-        for fields in tag.request.command.tasks:
+        for fields in members_in(tag.request.command):
             if refusal := self._may_not_notify(terms_in(fields)):
                 session.deliver(tag, refusal)
                 return
-        self._submit_many(session, tag)
-
-    def _put_steps(self, session: Requester, tag: Tag) -> None:
-        for _, fields in tag.request.command.children:
-            if refusal := self._may_not_notify(terms_in(fields)):
-                session.deliver(tag, refusal)
-                return
+            if fields[_ID] is None:
+                fields[_ID] = new_task_id()
         self._command(session, tag)
 
     def _schedule(self, session: Requester, tag: Tag) -> None:

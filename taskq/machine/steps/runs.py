@@ -185,7 +185,7 @@ def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
     elif any(one.kind in _MACHINE_KINDS for one in wanted.results):
         text = "results: the kinds child, timer, signal and cancel are reserved"
     elif any(one.task.id is None for one in wanted.children):
-        text = "children: each task must have an id"
+        text = "children: ids must be set by the proposing node"
     elif any(one.delay_ms and one.at_wall_ms is not None for one in wanted.timers):
         text = "timers: delay_ms and at_wall_ms cannot be combined"
     return refuse(ErrorCode.INVALID_REQUEST, text) if text else None

@@ -7,13 +7,17 @@ from uuid import UUID
 
 import pytest
 
+from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.client.identifier import new_task_id
+from taskq.commands import UpgradeCluster
+from taskq.errors import QueueFull, RequestRefused
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Wait
 from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.integration.config import live_node
 
 APP = """
 assert not hasattr(taskq.Client, "steps"), "the released version"
@@ -49,6 +53,13 @@ except taskq.TaskCancelled:
 """
 
 
+def environment_of(version: str, folder: Path) -> dict[str, str]:
+    try:
+        return environment(RELEASES[version].unpack(folder / "released"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "said"), [("0.1.0", "SCHEDULED"), ("0.2.0", "It waits: suspended.")]
@@ -56,10 +67,7 @@ except taskq.TaskCancelled:
 def test_clients_see_it_and_workers_give_it_back(
     tmp_path: Path, lab: Lab, version: str, said: str
 ) -> None:
-    try:
-        released = environment(RELEASES[version].unpack(tmp_path / "released"))
-    except NoHistory as error:
-        pytest.skip(str(error))
+    released = environment_of(version, tmp_path)
     lab.write(old=APP, old_client=CLIENT)
     client, session = lab.client, lab.client.worker()
 
@@ -87,3 +95,29 @@ def test_clients_see_it_and_workers_give_it_back(
     assert program.wait(30) == 0, lab.log()
     assert lab.log().splitlines() == [said, "still running", "True", "cancelled"]
     session.deregister()
+
+
+@pytest.mark.slow
+async def test_workflows_and_their_limits_come_with_the_upgrade(tmp_path: Path) -> None:
+    old = LiveNode(tmp_path / "node")
+    old.environment = environment_of("0.2.0", tmp_path)
+    old.spawn()
+    try:
+        await old.serving()
+    finally:
+        old.kill()
+    given = {"broker.suspended_max": 1, "persistence.data_dir": old.folder}
+    async with live_node.running(tmp_path, given) as node:
+        client = node.client
+        await client.submit("q", name="flow")
+        (run,) = await node.worker().claim(["q"])
+        with pytest.raises(RequestRefused, match="taskq cluster upgrade"):
+            await client.call(Wait(run.task_id, run.token, 0, 1))
+        await client.call(UpgradeCluster())
+        await client.call(Wait(run.task_id, run.token, 0, 1))
+
+        async def is_refused() -> bool:
+            (answer,) = await client.submit_many([{"queue": "q", "name": "flow"}])
+            return isinstance(answer, QueueFull)
+
+        await live_node.until(is_refused, "suspended_max is in force")

@@ -12,11 +12,9 @@ from taskq import commands as c
 from taskq.errors import Refusal
 from taskq.machine.machine import QUESTIONS, Machine
 from taskq.machine.maps.memory import Maps
-from taskq.machine.records.due import NEVER
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
-from taskq.machine.steps.memory import Workflows
-from taskq.messages import flow, maps, schedules, steps
+from taskq.messages import flow, maps, schedules
 from tests.unit.storage.counting import CountingDisk
 
 WALL, DAY = 1_800_000_000_000, 86_400_000
@@ -50,7 +48,6 @@ class World:
 
     def __init__(self, count, make_id, level):
         self._make_id, self._level, self._chance = make_id, level, random.Random(1)
-        self._count = max(count // 4, 20)  # of the steps of a workflow, and of sleepers
         self._number = self._index = self._elapsed = self._claims = 0
         self.disk = CountingDisk()
         self.things = {}
@@ -127,12 +124,6 @@ class World:
     def new_name(self):
         return f"new{self.new_id().hex()}"
 
-    def new_key(self, queue):
-        """The unique key of a new task."""
-        key = self.new_name()
-        self.apply(flow.Enqueue([self.task(queue, {"unique": key})]))
-        return key
-
     def one(self, kind):
         """The last thing of a kind."""
         return self.things[kind][-1]
@@ -160,36 +151,6 @@ class World:
         submit = c.SubmitTask(*task) if terms is None else flow.Enqueue([task])
         (claimed,) = self.apply(submit, self.claim(queue, 1, worker))[1].tasks
         return claimed[:2]
-
-    def workflow(self, *, children=False):
-        """Id and token of a running task with many steps."""
-        self.finish_chores()
-        run = self.lease(self.new_name())
-        names = [f"part/{number}" for number in range(self._count)]
-        for first in range(0, len(names), 500):
-            some = names[first : first + 500]
-            if children:
-                self.do(steps.PutSteps(*run, [], [[one, self.task("children")] for one in some]))
-            else:
-                self.do(steps.PutSteps(*run, [[one] for one in some]))
-        return run
-
-    def suspended(self, **fields):
-        """The id of such a task, which waits."""
-        run = self.workflow(**fields)
-        self.do(steps.Wait(*run, 1, 1))
-        return run[0]
-
-    def dead_workflow(self):
-        run = self.workflow()
-        self.do(c.TaskResult(*run, False, None, "", False))
-        return run[0]
-
-    def last_child(self):
-        """Id and token of a running child whose parent has many steps, and waits for it."""
-        queue = self.new_name()
-        self.do(steps.Wait(*self.workflow(), 1, 1, children=[["last", self.task(queue)]]))
-        return self.apply(self.claim(queue))[0].tasks[0][:2]
 
     def after(self, *commands, then):
         """`then`, after commands that prepare it."""
@@ -240,10 +201,6 @@ class World:
         self.do(*[schedules.PutSchedule(name, queue, every_ms=DAY) for name, queue in timed])
         self.do(*[maps.SetKey("big", one, b"1", DAY, None, True) for one in names["key"]])
         self.do(*[maps.SetKey(one, "k", b"1", DAY) for one in names["map"]])
-        if self._level >= steps.LEVEL:
-            self._submit("sleeping", [self.task("sleeping") for _ in range(self._count)])
-            while tasks := self.do(self.claim("sleeping", 500))[0].tasks:
-                self.do(*[steps.Wait(*one[:2], 0, 1, timers=[["nap", DAY]]) for one in tasks])
         # What a limited key sees comes after all that it does not.
         self.do(c.SubmitTask(*self.task("tenant.a")), maps.SetKey("tenant.a", "k", b""))
         self.do(schedules.PutSchedule("tenant", "tenant.a", every_ms=DAY))
@@ -254,7 +211,7 @@ class World:
         """Leaves a few of each kind, spread evenly. Retention removes what has ended."""
         self.settle()
         for kind, delete in _DELETIONS.items():
-            things = self.things.get(kind, [])
+            things = self.things[kind]
             step = max(len(things) // LEFT_COUNT, 1)
             left = self.things[kind] = things[step - 1 :: step]
             self.do(*[delete(one) for one in things if one not in left])
@@ -262,19 +219,10 @@ class World:
         state = self.machine.state
         while state.counters.finished_size or self.machine.next_retention()[1]:
             self.do(c.Retain())
-        self.finish_chores()
-
-    def finish_chores(self):
-        """Lets the steps go that are to be dropped or deleted."""
-        chores = self.machine.state.memory(Workflows)
-        while min(chores.chores.next(), chores.erasures.next()) != NEVER:
-            chores.work_left = 10**6
-            self.do(c.Advance())
 
     def settle(self):
         """Prepares for the rows, also after earlier ones. The last entries are small: the index of
         tasks notes a fixed number of tasks, and those of one entry."""
-        self.finish_chores()
         self.do(c.Configure(dict.fromkeys(("retention_ms", "dead_retention_ms"), DAY)))
         for _ in range(2):
             self._submit("done", [self.task("done") for _ in range(LEFT_COUNT)])
@@ -297,7 +245,7 @@ _TASKS = {
 _WAITING = ("ready", "later", "dated", "retrying", "behind", "in lane", "limited", "in queue")
 _DELETIONS = {
     **dict.fromkeys(_WAITING, c.CancelTask),
-    **dict.fromkeys(("busy", "sleeping"), lambda one: c.CancelTask(one, force=True)),
+    "busy": lambda one: c.CancelTask(one, force=True),
     "dead": lambda one: c.DeleteDead([one]),
     "worker": c.DeregisterWorker,
     "schedule": schedules.DeleteSchedule,

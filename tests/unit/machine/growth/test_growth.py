@@ -17,6 +17,7 @@ from taskq.machine.store import task_index
 from taskq.messages import actions, flow, maps, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
+from tests.unit.machine.growth.workflows import WorkflowWorld
 
 pytestmark = pytest.mark.pure
 
@@ -189,9 +190,9 @@ ROWS = {
     "SkipTokens": lambda w: c.SkipTokens(1),
     "RaiseLevel": lambda w: c.RaiseLevel(w.machine.level),
 }
-# The same for workflows. In the large state, the task of a row has 25 times as many steps.
+# The same for workflows. In the large state, the task of a row has 50 times as many steps.
 STEP_ROWS = {
-    "ReadSteps": lambda w: steps.ReadSteps(w.suspended(children=True), limit=5),
+    "ReadSteps": lambda w: steps.ReadSteps(w.suspended_parent(), limit=5),
     "LoadSteps": lambda w: steps.LoadSteps(*w.workflow()),
     "FindKey": lambda w: steps.FindKey("lanes", w.new_key("lanes")),
     "ExplainTasks suspended": lambda w: c.ExplainTasks([w.one("sleeping")]),
@@ -199,7 +200,7 @@ STEP_ROWS = {
     "Wait": lambda w: steps.Wait(*w.workflow(), 0, 1, timers=[["nap", DAY]]),
     "Signal": lambda w: steps.Signal(w.take("sleeping"), "go", "1"),
     "TaskResult child": lambda w: c.TaskResult(*w.last_child(), True),
-    "CancelTask parent": lambda w: c.CancelTask(w.suspended(children=True)),
+    "CancelTask parent": lambda w: c.CancelTask(w.suspended_parent()),
     "Advance cancels children": lambda w: c.Advance(),
     "Restart": lambda w: steps.Restart(*w.workflow()),
     "RedriveFrom": lambda w: steps.RedriveFrom(w.dead_workflow(), "part"),
@@ -247,7 +248,7 @@ def make_pieces_small(patch):
 def costs(world):
     """Row -> its cost."""
     found = {}
-    for name, row in (ROWS | STEP_ROWS if world.machine.runs(steps.LEVEL) else ROWS).items():
+    for name, row in (STEP_ROWS if isinstance(world, WorkflowWorld) else ROWS).items():
         if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
             continue
         made = row(world)
@@ -257,10 +258,10 @@ def costs(world):
     return found
 
 
-def measure(count, make_id, level, patch):
+def measure(world, patch):
     """Moment -> row -> its cost. A start reads all queues, workers and schedules, so only the
     deleted keys that it passes count."""
-    world, found = World(count, make_id, level), {}
+    found = {}
     for moment in ("fresh", "fresh, restarted", "emptied", "emptied, restarted"):
         if moment == "emptied":
             world.delete_most()
@@ -273,10 +274,10 @@ def measure(count, make_id, level, patch):
     return found
 
 
-def growing(make_id, level, patch):
+def growing(make_id, level, patch, kind=World):
     """(moment, row) -> both costs, if the cost is higher in the large state."""
     make_pieces_small(patch)
-    small, large = (measure(count, make_id, level, patch) for count in (SMALL, LARGE))
+    small, large = (measure(kind(count, make_id, level), patch) for count in (SMALL, LARGE))
     both = {
         (when, row): (small[when][row], large[when][row]) for when in small for row in small[when]
     }
@@ -297,6 +298,12 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
     found = growing(make_id, level, monkeypatch)
     lines = [f"{when}: {row}: {both}" for (when, row), both in found.items()]
     assert not lines, "\n".join(lines)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make_id", [uuid7, uuid4])
+def test_no_request_grows_with_steps_or_sleepers(make_id, monkeypatch):
+    assert growing(make_id, LEVEL_MAX, monkeypatch, WorkflowWorld) == {}
 
 
 def test_every_command_and_question_has_a_row():
