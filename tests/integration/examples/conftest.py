@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
@@ -14,6 +15,8 @@ from pathlib import Path
 
 import psutil
 import pytest
+
+import taskq
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
@@ -71,6 +74,22 @@ class Started:
     def nodes(self) -> list[psutil.Process]:
         """The processes that it has started: of `taskq up`, the nodes."""
         return psutil.Process(self.process.pid).children()
+
+    def kill(self) -> None:
+        """SIGKILL, also for the processes that it has started."""
+        for process in [psutil.Process(self.process.pid), *self.nodes()]:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+        self.process.wait()
+
+    def kill_leader(self, client: taskq.Client) -> None:
+        """For `taskq up`: kills the node that leads, and waits until `taskq up` has seen that."""
+        leader = client.stats().leader
+        (node,) = [
+            one for one in self.nodes() if f"raft.node_id={leader}" in " ".join(one.cmdline())
+        ]
+        node.kill()
+        self.printed(f"{leader} exited (signal 9)")
 
     def end(self) -> None:
         """Ends what a failed test has left: at first politely, so that children end, too."""

@@ -1,0 +1,68 @@
+"""The bank and the warehouse. Real ones would be reached by HTTP; these keep a table in `shop.db`.
+
+Like real ones they take an idempotency key: a repeated request with the same key has no effect.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from contextlib import closing
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+
+DATABASE = Path(__file__).with_name("shop.db")
+SOLD_OUT = {"unicorn"}
+# The answer comes this long after the effect, so a caller can die without having seen it.
+ANSWER_SECS = 0.2
+
+
+@dataclass(frozen=True)
+class Payment:
+    """What the bank needs for a refund."""
+
+    id: int
+    order: int
+    amount: Decimal
+
+
+class SoldOutError(Exception):
+    """The warehouse does not have the item."""
+
+
+def charge(order: int, amount: Decimal, key: str) -> Payment:
+    return Payment(_record(order, f"charged {amount}", key), order, amount)
+
+
+def refund(payment: Payment, key: str) -> None:
+    _record(payment.order, f"refunded {payment.amount}", key)
+
+
+def ship(order: int, item: str, key: str) -> str:
+    """Returns the number of the parcel."""
+    if item in SOLD_OUT:
+        raise SoldOutError(f"there is no {item} left")
+    return f"P-{_record(order, f'shipped {item}', key):04}"
+
+
+def events() -> list[tuple[int, str]]:
+    """All that has happened, by order."""
+    with closing(_connect()) as database:
+        return database.execute("SELECT number, event FROM events ORDER BY number, id").fetchall()
+
+
+def _record(order: int, event: str, key: str) -> int:
+    with closing(_connect()) as database, database:
+        database.execute("INSERT OR IGNORE INTO events VALUES (NULL, ?, ?, ?)", (order, event, key))
+        (found,) = database.execute("SELECT id FROM events WHERE key = ?", (key,)).fetchone()
+    time.sleep(ANSWER_SECS)
+    return int(found)
+
+
+def _connect() -> sqlite3.Connection:
+    database = sqlite3.connect(DATABASE, timeout=30)
+    database.execute(
+        "CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, number, event, key UNIQUE)"
+    )
+    return database

@@ -1,0 +1,72 @@
+"""examples/orders on three nodes, through killed workers and a killed leader: each effect once."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+import taskq
+from tests.integration.examples.conftest import Example, until
+
+LEDGER = """\
+order 1: charged 12.50
+order 1: shipped book
+order 2: charged 4000
+order 2: shipped piano
+order 3: charged 99
+order 3: refunded 99
+order 4: charged 500
+order 4: refunded 500
+order 5: charged 600
+order 5: refunded 600
+"""
+
+
+@pytest.mark.slow
+def test_every_order_ends_right(example: Example) -> None:
+    def counter(words: str, code: int = 0) -> str:
+        return "".join(example.run(f"python counter.py {words}", code)).strip()
+
+    def has(order: int, event: str) -> bool:
+        with closing(sqlite3.connect(example.folder / "shop.db")) as database:
+            query = "SELECT 1 FROM events WHERE number = ? AND event LIKE ?"
+            return bool(database.execute(query, (order, f"{event} %")).fetchall())
+
+    def kill_a_worker_after(order: int, event: str) -> None:
+        """The service has had its effect. Its answer does not come before the kill."""
+        slow = "import services; services.ANSWER_SECS = 600\nfrom orders import app\n"
+        (example.folder / "slow.py").write_text(slow)
+        worker = example.start(example.command("taskq worker").replace("orders:", "slow:"))
+        until(lambda: has(order, event), what=event)
+        worker.kill()
+
+    up = example.up()
+    assert counter("ledger") == ""
+    ids = [example.run(example.command(f"python counter.py place {n}"))[0].strip() for n in "123"]
+    with taskq.Client(example.url) as client:
+        for number, price in (4, 500), (5, 600):
+            call = b'{"args": [%d, "harp", "%d"]}' % (number, price)
+            made = client.submit("orders", call, name="orders.order", tags=[f"number:{number}"])
+            ids.append(str(made.id))
+        kill_a_worker_after(2, "charged")
+
+        worker = example.start(example.command("taskq worker"))
+        until(lambda: all(client.status(ids[place]).finished for place in (0, 2)))
+        until(lambda: all(client.status(ids[place]).suspended for place in (1, 3, 4)))
+        worker.kill()
+        up.kill_leader(client)
+
+        example.run(example.command("python counter.py approve"))
+        counter("reject 4 Bob")
+        counter("cancel 5")
+        kill_a_worker_after(4, "refunded")
+
+        example.start(example.command("taskq worker"))
+        assert counter("wait 2").startswith("shipped in parcel P-")
+        assert client.result(ids[3]) == b'"refunded: rejected by Bob"'
+        assert b"refunded: " in client.result(ids[2])
+        assert b"there is no unicorn left" in client.result(ids[2])
+        assert "cancel" in counter("wait 5", code=1)
+    assert example.run(example.command("python counter.py ledger"))[0] == LEDGER
