@@ -255,6 +255,9 @@ class ThreadedNode:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result()
 
     def stop(self) -> None:
+        for thread in threading.enumerate():
+            if thread.name == "taskq-connect":  # else the loop would close while it accepts
+                thread.join()
         self.run(self.node.stop())
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
