@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from taskq.cli.terminal.output import state_text, to_json
+from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
 from taskq.client.features.steps import StepStatus, TaskSteps
@@ -23,6 +23,7 @@ from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline
+from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 
 # Without --all, the steps of so many children are read, and so many of their steps in all.
 CHILD_COUNT_MAX = 100
@@ -30,7 +31,11 @@ NESTED_COUNT_MAX = STEP_COUNT_MAX
 # Without --all, the entries of the task, of a child and of a gather that are drawn; and the rows
 # after which no further child is opened.
 _TOP_COUNT, _NESTED_COUNT, _PART_COUNT, _ROW_COUNT = 40, 12, 6, 80
-_NAME_LENGTH, _TEXT_LENGTH = 48, 80
+_NAME_LENGTH = 48
+# Other columns are left out until results have this width.
+_TEXT_LENGTH_MIN = 36
+_COLUMNS = ("step", "kind", "state", "began", "took", "task", "result")
+_SPARE = ("began", "kind", "task")
 
 
 class Reader:
@@ -51,6 +56,12 @@ class Reader:
     def read(self, task_id: UUID) -> TaskSteps:
         """Raises NotFound."""
         return self.client.steps.read(task_id, value_size=self._value_size)
+
+    def entries(self, task: TaskSteps, began: datetime | None, note: str = "") -> list[Entry]:
+        """The outline; of a graph with the parts that have not started."""
+        entries, question = outline(task, began, note), plan_question(task)
+        plan = None if question is None else plan_in(self.client.call(question))
+        return entries + not_started(plan or [], entries)
 
     def of_child(self, step: StepStatus | None) -> TaskSteps | None:
         """None if the step is no child with steps, or if the bounds are reached."""
@@ -115,17 +126,18 @@ def steps_table(reader: Reader, status: TaskStatus) -> list[Any]:
     is_suspended = status.waits is not None and status.waits.code == WaitCode.SUSPENDED
     note = status.waits.note if status.waits and is_suspended else ""
     tree = _Tree(reader)
-    rows = list(tree.rows(outline(task, status.submitted_at, note), "", _TOP_COUNT))
+    rows = list(tree.rows(reader.entries(task, status.submitted_at, note), "", _TOP_COUNT))
     if not rows:
         return []
     why = _reasons(reader, [row.entry for row in rows])
     now = task.time or datetime.now().astimezone()
-    columns = ("step", "kind", "state", "began", "took", "task", "result")
     title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
     cells = [_cells(row, why, now) for row in rows]
-    spare = ("began", "kind", "task")
-    keep = ("step", "state", "began", "task")
-    parts: list[Any] = [table(title, columns, cells, numbers=("took",), keep=keep, spare=spare)]
+    length = _room(cells)
+    cells = [(*others, _cut(text, length)) for *others, text in cells]
+    parts: list[Any] = [
+        table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_SPARE)
+    ]
     if task.hidden:
         parts.append(Text("The values are hidden, as the arguments are.", style="dim"))
     if tree.is_abridged or not reader.is_complete:
@@ -158,7 +170,7 @@ class _Tree:
         elif entry.parts:
             yield from self.rows(entry.parts, indent, _PART_COUNT)
         elif (child := self._reader.of_child(entry.step)) is not None:
-            yield from self.rows(outline(child, entry.began), indent, _NESTED_COUNT)
+            yield from self.rows(self._reader.entries(child, entry.began), indent, _NESTED_COUNT)
 
 
 def _reasons(reader: Reader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
@@ -178,7 +190,7 @@ def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, 
     text = one.text or why.get(child_id, "")
     if one.due is not None and one.state == WAITING:
         text = f"until {moment_text(one.due)}"
-    if one.step is not None and one.step.child_name not in ("", one.name):
+    if one.step is not None and not one.name.startswith(one.step.child_name):
         text = f"{one.step.child_name}: {text}" if text else one.step.child_name
     took = ""
     if one.began is not None and one.kind not in ("signal", "cancel") and one.state != "unfinished":
@@ -192,9 +204,22 @@ def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, 
         began,
         took,
         child_id or "",
-        _cut(text, _TEXT_LENGTH),
+        text,
     )
 
 
+def _room(cells: Sequence[Sequence[Any]]) -> int:
+    """The width of the last column. A folded line would break the branches of the tree."""
+    sizes = {
+        name: max(len(name), *(len(str(row[at])) for row in cells)) + 2
+        for at, name in enumerate(_COLUMNS[:-1])
+    }
+    for name in _SPARE:
+        if console().width - sum(sizes.values()) - 2 < _TEXT_LENGTH_MIN:
+            del sizes[name]
+    return max(console().width - sum(sizes.values()) - 2, _TEXT_LENGTH_MIN // 2)
+
+
 def _cut(text: str, length: int) -> str:
-    return visible_line(text if len(text) <= length else f"{text[: length - 1]}…")
+    text = visible_line(text)
+    return text if len(text) <= length else f"{text[: length - 1]}…"

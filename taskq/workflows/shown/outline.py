@@ -252,7 +252,7 @@ def abridged(entries: Sequence[Entry], count: int) -> list[Entry | Gap]:
     places = range(len(entries))
     failed = [at for at in places if entries[at].state in FAILURES]
     running = [at for at in places if entries[at].state in ("leased", "retrying")]
-    still_open = [at for at in places if not entries[at].number]
+    still_open = [at for at in places if entries[at].made and not entries[at].number]
     share = max(count // 4, 1)
     wanted = [*failed[:share], *running[:share], *still_open[:share], *places[:share]]
     chosen = list(dict.fromkeys([*wanted, *reversed(places[-count:])]))[:count]

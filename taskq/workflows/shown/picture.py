@@ -6,12 +6,16 @@ ended when it began.
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from taskq.workflows.history import CANCEL, SIGNAL
+from taskq.client.features.steps import TaskSteps
+from taskq.messages.steps import VALUE_SIZE_MAX, ReadSteps, StepPage
+from taskq.workflows.graphs.plan import OUTLINE_KIND
+from taskq.workflows.history import CANCEL, CHILD, SIGNAL
 from taskq.workflows.shown.outline import WAITING, Entry, overall_state
 
 # Stages that are drawn, and boxes in each.
@@ -50,10 +54,39 @@ class Picture(NamedTuple):
     stage_count: int
 
 
+def plan_question(task: TaskSteps) -> ReadSteps | None:
+    """The question for the whole plan of a graph; None if the task is none, or hides its plan."""
+    step = next((one for one in task.steps if one.kind == OUTLINE_KIND and one.size), None)
+    if step is None or task.hidden:
+        return None
+    return ReadSteps(task.id.bytes, step.number - 1, 1, VALUE_SIZE_MAX)
+
+
+def plan_in(page: StepPage) -> Plan | None:
+    """The plan in the answer to that; None if it is not one. Any worker may have written it."""
+    try:
+        return [
+            (str(name), str(task), [int(one) for one in needs if 0 <= one < place])
+            for place, (name, task, needs) in enumerate(json.loads(page.steps[0].value or b""))
+        ]
+    except (ValueError, TypeError, IndexError, RecursionError):
+        return None
+
+
+def not_started(plan: Plan, entries: Sequence[Entry]) -> list[Entry]:
+    """Entries for the parts that have none."""
+    begun = {one.name for one in entries if one.kind == CHILD}
+    return [
+        Entry(name, CHILD, NOT_STARTED, 0, 0, None, None) for name, *_ in plan if name not in begun
+    ]
+
+
 def of_plan(plan: Plan, entries: Sequence[Entry]) -> Picture:
     """The picture of a graph."""
-    begun = {one.name: one for one in entries if one.kind not in (SIGNAL, CANCEL)}
-    parts = [begun.get(name) or Entry(name, "", NOT_STARTED, 0, 0, None, None) for name, *_ in plan]
+    by_name = {
+        one.name: one for one in (*entries, *not_started(plan, entries)) if one.kind == CHILD
+    }
+    parts = [by_name[name] for name, *_ in plan]
     stages: list[int] = []
     for _, _, needs in plan:
         stages.append(max((stages[one] + 1 for one in needs), default=0))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any
@@ -14,9 +13,8 @@ from taskq.client.calls.moment import datetime_of
 from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.commands import ExplainTasks
 from taskq.limits import EXPLAIN_COUNT_MAX
-from taskq.messages.steps import VALUE_SIZE_MAX, ReadSteps, StepPage
+from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, TaskDetails, WaitCode
-from taskq.workflows.graphs.plan import OUTLINE_KIND
 from taskq.workflows.shown import picture
 from taskq.workflows.shown.outline import (
     Entry,
@@ -137,7 +135,8 @@ async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Ent
 
 
 async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, Any]:
-    plan = await _plan(asker, task)
+    question = picture.plan_question(task)
+    plan = None if question is None else picture.plan_in(await asker.ask(question))
     drawn = picture.of_order(entries) if plan is None else picture.of_plan(plan, entries)
     boxes = []
     for box in drawn.boxes:
@@ -154,22 +153,6 @@ async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dic
             }
         )
     return {"boxes": boxes, "stage_count": drawn.stage_count, "planned": plan is not None}
-
-
-async def _plan(asker: Asker, task: TaskSteps) -> picture.Plan | None:
-    """None if the task is no graph, or hides its plan. Any worker may have written it."""
-    step = next((one for one in task.steps if one.kind == OUTLINE_KIND and one.value), None)
-    if step is None:
-        return None
-    page: StepPage = await asker.ask(ReadSteps(task.id.bytes, step.number - 1, 1, VALUE_SIZE_MAX))
-    try:
-        parts = json.loads(page.steps[0].value or b"")
-        return [
-            (str(name), str(task_name), [int(one) for one in needs if 0 <= one < place])
-            for place, (name, task_name, needs) in enumerate(parts)
-        ]
-    except (ValueError, TypeError, IndexError, RecursionError):
-        return None
 
 
 def _ms(moment: datetime | None) -> int:

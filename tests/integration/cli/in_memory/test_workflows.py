@@ -184,6 +184,24 @@ def test_a_large_workflow_is_abridged(shop: SimpleNamespace, taskq: Any) -> None
     assert (len(shown), shown[-1]) == (41, ["└ approved", "wait", "waiting"])
 
 
+def test_a_graph_whose_first_parts_are_no_longer_kept(
+    shop: SimpleNamespace, broker: Broker, taskq: Any
+) -> None:
+    shop.app.client.create_queue("editors")
+    shop.app.client.pause_queue("editors")
+    graph = shop.album(1)
+    shop.work()
+    broker.advance(30 * 86_400)
+    assert not list(shop.app.client.tasks(state="completed"))
+    assert [(row[0], *row[2:]) for row in rows(taskq("status", str(graph.id)).stdout)] == [
+        ("├ fetch", "completed", 'shop.resize: "4096-cat.png"'),
+        ("├ shop.resize", "completed", '"64-4096-cat.png"'),
+        ("├ caption", "ready", "shop.mail: Queue editors is paused."),
+        ("├ contact sheet", "completed", 'shop.resize: "1-sheet.png"'),
+        ("└ publish", "not started"),
+    ]
+
+
 def test_the_children_that_are_read_are_bounded(
     shop: SimpleNamespace, taskq: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

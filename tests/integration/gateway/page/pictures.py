@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
 TABS = ("tasks", "queues", "names", "failures", "schedules", "limits", "workers", "cluster")
-WORKFLOW_CLIP = {"x": 0, "y": 0, "width": 1_440, "height": 1_000}
+WORKFLOW_CLIP = {"x": 0, "y": 0, "width": 1_440, "height": 950}
 SETTINGS = {"broker.max_batch_claim": 1_000}
 # Width of a view -> views on a contact sheet, its columns, and the height that each one gets.
 SHEETS = {390: (5, 5, 1_300), 1_440: (4, 2, 1_000)}

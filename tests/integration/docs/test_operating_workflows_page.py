@@ -1,0 +1,19 @@
+"""docs/operations/workflows.md, followed by a reader in an empty folder."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+
+import pytest
+
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed: NOT tested")
+@pytest.mark.slow
+def test_the_page(reader: Callable[..., Reader]) -> None:
+    somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
+    somebody.follow((DOCS / "operations" / "workflows.md").read_text("utf-8"))
+    assert sum(line.startswith("curl ") for line in somebody.commands) >= 5
