@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from statistics import median
 
-from bench.report.markdown import Row, goal, head, line
+from bench.report.markdown import Row, each_run, goal, head, line, ratios, shown
 
 PARTS = ("plain", "submits", "batches")
 OURS = "taskq"
@@ -18,8 +18,6 @@ SUBMIT_GOAL = 0.8
 # The least rate of batches against that of the best peer, by bytes of payload.
 RATIO_GOALS = {"100": 2.0, "1024": 1.5}
 START_GOALS_MS = {"p50": 2, "p99": 10}
-# Of more runs than this, a table shows the median and the range.
-_SHOWN_COUNT_MAX = 5
 
 
 def tables(row: Row) -> list[str]:
@@ -37,34 +35,20 @@ def by_rate(figures: Row) -> list[tuple[str, Row]]:
     return sorted(figures.items(), key=lambda pair: -pair[1]["rate"])
 
 
-def _each(summary: Row, figure: str) -> list[float]:
-    return [run[figure] for run in summary["runs"]]
-
-
-def _ratios(these: Iterable[float], those: Iterable[float]) -> list[float]:
-    return [this / that for this, that in zip(these, those, strict=True)]
-
-
-def _shown(values: list[float], form: str) -> str:
-    if len(values) > _SHOWN_COUNT_MAX:
-        return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
-    return " / ".join(f"{value:{form}}" for value in values)
-
-
 def _against(figures: Row, name: str, figure: str) -> list[float]:
     """taskq's figure in each run, divided by that of the named system."""
-    return _ratios(_each(figures[OURS], figure), _each(figures[name], figure))
+    return ratios(each_run(figures[OURS], figure), each_run(figures[name], figure))
 
 
 def _cells(figures: Row, name: str, figure: str, form: str) -> list[str]:
     """A system's figure in each run, and taskq's against it."""
-    ratios = "" if name == OURS else f"{_shown(_against(figures, name, figure), '.2f')} x"
-    return [_shown(_each(figures[name], figure), form), ratios]
+    factors = "" if name == OURS else f"{shown(_against(figures, name, figure), '.2f')} x"
+    return [shown(each_run(figures[name], figure), form), factors]
 
 
-def _goal(ratios: list[float], *, least: float = 0, most: float = 0) -> str:
+def _goal(factors: list[float], *, least: float = 0, most: float = 0) -> str:
     """The median of the runs decides."""
-    middle = median(ratios)
+    middle = median(factors)
     return goal(f"{least or most} x", middle >= least if least else middle <= most)
 
 
@@ -84,12 +68,12 @@ def _plain(row: Row) -> Iterator[str]:
             wanted = _goal(_against(figures, name, figure), **bound) if has_goal else ""
             yield line(text * (name == OURS), name, *_cells(figures, name, figure, form), wanted)
     if "pipeline_rate" in (ours := figures[OURS]):
-        times, rates = _each(ours, "pipeline_submit_ms"), _each(ours, "pipeline_rate")
-        faster = _ratios(_each(ours, "submit_ms"), times)
-        cells = _shown(times, ".3f"), f"{_shown(faster, '.1f')} x the loop's rate"
+        times, rates = each_run(ours, "pipeline_submit_ms"), each_run(ours, "pipeline_rate")
+        faster = ratios(each_run(ours, "submit_ms"), times)
+        cells = shown(times, ".3f"), f"{shown(faster, '.1f')} x the loop's rate"
         yield line("a submit in a pipeline, ms", OURS, *cells, _goal(faster, least=PIPELINE_GOAL))
-        faster = _ratios(rates, _each(ours, "rate"))
-        cells = _shown(rates, ",.0f"), f"{_shown(faster, '.1f')} x the loop's rate"
+        faster = ratios(rates, each_run(ours, "rate"))
+        cells = shown(rates, ",.0f"), f"{shown(faster, '.1f')} x the loop's rate"
         yield line("tasks done a second, a pipeline", OURS, *cells, "")
 
 

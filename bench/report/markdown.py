@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from statistics import median
 from typing import Any
 
 # A measurement.
 Row = Mapping[str, Any]
+# Of more runs than this, a table shows the median and the range.
+_SHOWN_COUNT_MAX = 5
 
 
 def goal(text: str, met: bool) -> str:
@@ -20,3 +23,17 @@ def head(*cells: str) -> list[str]:
 
 def line(*cells: object) -> str:
     return "| " + " | ".join(str(cell) for cell in cells) + " |"
+
+
+def each_run(summary: Row, figure: str) -> list[float]:
+    return [run[figure] for run in summary["runs"]]
+
+
+def ratios(these: Iterable[float], those: Iterable[float]) -> list[float]:
+    return [this / that for this, that in zip(these, those, strict=True)]
+
+
+def shown(values: list[float], form: str) -> str:
+    if len(values) > _SHOWN_COUNT_MAX:
+        return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+    return " / ".join(f"{value:{form}}" for value in values)

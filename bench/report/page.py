@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from bench.peers.tables import PARTS, tables
 from bench.report.markdown import Row, goal, head, line
+from bench.workflows import tables as workflows
 
 # The most memory that a node may take in MiB, by (tasks, bytes of payload).
 MEMORY_GOALS = {(1_000_000, 1024): 200, (10_000_000, 100): 300}
@@ -36,6 +37,7 @@ def page(found: Mapping[str, str]) -> str:
     rows = {name: [json.loads(one) for one in text.splitlines()] for name, text in found.items()}
     lines = [
         *_peers(rows.get("peers", ())),
+        *_workflows(rows.get("workflows", ())),
         *_others(rows["backup"][-1], rows["listing"][-1], rows["workers"][-1], rows["rest"][-1]),
         *map(_tenants, rows.get("tenants", ())),
         *map(_stalls, rows.get("stalls", ())),
@@ -73,6 +75,12 @@ def _peers(rows: Iterable[Row]) -> list[str]:
             lines += ["![Life cycles per second](peers.svg)", ""]
         lines += tables(row)
     return lines
+
+
+def _workflows(rows: Iterable[Row]) -> list[str]:
+    in_order = sorted(rows, key=lambda one: workflows.PARTS.index(one["part"]))
+    lines = [text for row in in_order for text in workflows.tables(row)]
+    return lines and ["## Workflows, beside DBOS, Celery and Temporal", "", *lines]
 
 
 def _loads(rows: Iterable[Row]) -> list[str]:

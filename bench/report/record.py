@@ -20,6 +20,7 @@ SAME = {
     "results": ("load",),
     "schedules": ("experiment",),
     "peers": ("part",),
+    "workflows": ("part",),
     "stalls": ("ids",),
     "where": ("load",),
     "backlog": ("tasks", "size", "queues"),

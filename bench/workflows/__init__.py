@@ -1,0 +1,1 @@
+"""Workflows on taskq, beside DBOS, Celery and Temporal: `python -m bench.workflows`."""

@@ -1,0 +1,99 @@
+"""`python -m bench.workflows`: tables, and JSON in the last line."""
+
+from __future__ import annotations
+
+import json
+import signal
+import tempfile
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from bench.harness.earlier import ROOT, tree_of
+from bench.peers import ours
+from bench.peers.comparison import in_turns, medians_of
+from bench.peers.loads import life_cycles
+from bench.report.record import circumstances, save
+from bench.workflows import sleepers, systems
+from bench.workflows.tables import OURS, PARTS, tables
+
+_COUNT = click.IntRange(1)
+# The other systems take part in these.
+_COMPARED = ("steps", "fan-out")
+# Turns in each round, for a difference that is smaller than that between two turns.
+_PLAIN_TURNS = 5
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--only", multiple=True, type=click.Choice(PARTS), help="Only this table.")
+@click.option("--rounds", default=3, type=_COUNT, help="Runs of each system under each load.")
+@click.option("--against", multiple=True, help="A commit (pure Python) or folder that takes turns.")
+@click.option("--peers/--no-peers", default=True, help="Measure the other systems, too.")
+@click.option("--programs", default=systems.FOLDER, type=Path, help="The folder of the peers.")
+@click.option("--sleepers", "count", default=1_000_000, type=_COUNT, help="Sleeping workflows.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures, if peers were measured.")
+def main(
+    *,
+    only: tuple[str, ...],
+    rounds: int,
+    against: tuple[str, ...],
+    peers: bool,
+    programs: Path,
+    count: int,
+    keep: bool,
+) -> None:
+    """Measure workflows on taskq, DBOS, Celery and Temporal in turns, on loopback."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
+    if "plain" in only and not against:
+        raise click.UsageError("--only plain needs --against: a version without workflows")
+    parts = only or [part for part in PARTS if part != "plain" or against]
+    shared, rows = circumstances(), []
+    folder = programs.absolute() if peers else None
+    with tempfile.TemporaryDirectory(prefix="taskq-workflows-") as home:
+        others = dict(tree_of(source, Path(home)) for source in against)
+        trees = {OURS: ROOT} | {f"{OURS} at {name}": tree for name, tree in others.items()}
+        for part, figures in _measure(parts, rounds, trees, folder, count):
+            rows.append({**shared, "part": part, **figures})
+            if keep and peers:
+                save("workflows", rows[-1])
+            print(*tables(rows[-1]), sep="\n", flush=True)
+    print(json.dumps({row["part"]: row for row in rows}))
+
+
+def _measure(
+    parts: Collection[str], rounds: int, trees: Mapping[str, Path], peers: Path | None, count: int
+) -> Iterator[tuple[str, dict[str, Any]]]:
+    """`trees`: the sources of taskq by name. `peers`: the folder of the others, if any."""
+    for loads, folder in (_COMPARED, peers), (("waits",), None):
+        if wanted := [load for load in loads if load in parts]:
+            with ExitStack() as stack:
+                running = _start(stack, trees, folder)
+                versions = {name: program.version for name, program in running.items()}
+                for load in wanted:
+                    turns = {name: partial(one.run, load) for name, one in running.items()}
+                    yield load, {"versions": versions, "figures": medians_of(turns, rounds)}
+    if "sleepers" in parts:
+        yield "sleepers", sleepers.measure(count, rounds)
+    if "plain" in parts:
+        with ExitStack() as stack:
+            nodes = [ours.start_from(stack, name, tree) for name, tree in trees.items()]
+            figures = in_turns(nodes, _PLAIN_TURNS * rounds, partial(life_cycles, size=100, secs=2))
+        yield "plain", {"versions": {one.name: one.version for one in nodes}, "figures": figures}
+
+
+def _start(
+    stack: ExitStack, trees: Mapping[str, Path], peers: Path | None
+) -> dict[str, systems.Program]:
+    if peers is not None:
+        systems.check(peers)
+    able = {name: tree for name, tree in trees.items() if (tree / "taskq/workflows").is_dir()}
+    running = {name: systems.on_taskq(stack, tree) for name, tree in able.items()}
+    return running if peers is None else running | systems.start_peers(stack, peers)
+
+
+if __name__ == "__main__":
+    main()

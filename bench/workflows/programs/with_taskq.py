@@ -1,0 +1,82 @@
+"""Steps in a workflow, and the fan-out as a graph."""
+
+import time
+from statistics import median
+
+from loads import STEP_COUNT, TIMEOUT_SECS, serve, timed  # type: ignore[import-not-found]
+
+import taskq
+
+CHILD_COUNTS, WAKE_COUNT = (1, 10, 100), 15
+WAIT_COUNTS = (100, 1_000)
+
+app = taskq.App(queue="bench")
+
+
+def add_one(number: int) -> int:
+    return number + 1
+
+
+@app.workflow(name="ten_steps")
+def ten_steps() -> int:
+    number = 0
+    for index in range(STEP_COUNT):
+        number = taskq.step(f"add {index}", add_one, number)
+    return number
+
+
+@app.task(name="part")
+def part(number: int) -> int:
+    return number
+
+
+@app.task(name="total")
+def total(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+def fan_out(count: int) -> int:
+    parts = taskq.group(part.spec(number) for number in range(count))
+    return taskq.chain(parts, total).submit().result(TIMEOUT_SECS)
+
+
+@app.task(name="clock")
+def clock() -> float:
+    return time.monotonic()
+
+
+@app.workflow(name="parent")
+def parent(count: int) -> float:
+    """Seconds from the return of the last child's function to the next line of this one."""
+    ends = taskq.gather("children", [clock.spec() for _ in range(count)])
+    return time.monotonic() - max(ends)
+
+
+@app.workflow(name="children")
+def children(count: int) -> int:
+    return sum(part.options(step=f"child {index}").submit(1).result() for index in range(count))
+
+
+@app.workflow(name="sleeps")
+def sleeps(count: int) -> int:
+    for index in range(count):
+        taskq.sleep(f"sleep {index}", 0)
+    return count
+
+
+def waits() -> dict[str, float]:
+    figures = {}
+    for count in CHILD_COUNTS:
+        taken = (parent.submit(count).result(TIMEOUT_SECS) for _ in range(WAKE_COUNT))
+        figures[f"wake_{count}_ms"] = median(taken) * 1000
+    for workflow in children, sleeps:
+        for count in WAIT_COUNTS:
+            figures[f"{workflow.name}_{count}_secs"] = timed(
+                lambda: workflow.submit(count).result(TIMEOUT_SECS),  # noqa: B023
+                count,
+            )
+    return figures | {"rate": WAIT_COUNTS[-1] / figures[f"children_{WAIT_COUNTS[-1]}_secs"]}
+
+
+if __name__ == "__main__":
+    serve(lambda: ten_steps.submit().result(TIMEOUT_SECS), fan_out, waits=waits)

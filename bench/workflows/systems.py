@@ -1,0 +1,164 @@
+"""Starts each system on loopback, with its program and its worker."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+import click
+
+from bench.harness.broker import free_port
+from bench.harness.earlier import cluster_of
+from bench.peers import ours
+from bench.peers.installed import version_of
+from bench.peers.loads import Figures
+from bench.peers.system import HOST, NODE_COUNT, START_SECS, kill, start_server
+from bench.workflows.programs.loads import AT_ONCE
+from bench.workflows.tables import CELERY, DBOS, TEMPORAL
+
+FOLDER = Path("/var/tmp/taskq-workflow-peers")
+# Below that folder.
+_PYTHON = "venv/bin/python"
+_NEEDED = (_PYTHON, "bin/postgres", "bin/redis-server", "bin/temporal")
+_PROGRAMS = Path(__file__).with_name("programs")
+
+
+class Program:
+    """A running caller, and its worker if that is a process of its own."""
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        version: str,
+        caller: Sequence[str],
+        worker: Sequence[str] = (),
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
+        def start(command: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
+            process = subprocess.Popen(
+                command, cwd=_PROGRAMS, env=environment, stderr=self._log, **streams
+            )
+            stack.enter_context(process)
+            stack.callback(kill, process)
+            return process
+
+        theirs = ("CELERY_", "DBOS", "TEMPORAL_", "TASKQ_URL", "TASKQ_APP_URL")
+        environment = {name: one for name, one in os.environ.items() if not name.startswith(theirs)}
+        environment |= variables or {}
+        self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # `stack` closes it
+        self.version = version
+        self._caller = start(caller, stdin=PIPE, stdout=PIPE)
+        if worker:
+            start(worker, stdout=self._log)
+        self.run("warm-up")
+
+    def run(self, load: str) -> Figures:
+        """One run of a load of `programs/loads.py`."""
+        assert self._caller.stdin is not None
+        assert self._caller.stdout is not None
+        self._caller.stdin.write(f"{load}\n".encode())
+        self._caller.stdin.flush()
+        if not (answer := self._caller.stdout.readline()):
+            self._log.seek(0)
+            said = self._log.read()[-3000:].decode(errors="replace")
+            raise RuntimeError(f"the program has failed:\n{said}")
+        return dict(json.loads(answer))
+
+
+def on_taskq(stack: ExitStack, tree: Path) -> Program:
+    """Nodes, worker and caller all run the sources in this folder. Like DBOS, the worker has a
+    thread for each workflow."""
+    cluster = stack.enter_context(cluster_of(tree, NODE_COUNT))
+    worker = [str(Path(sys.executable).with_name("taskq")), "worker", "with_taskq:app"]
+    worker += ["--executor=thread", f"--concurrency={AT_ONCE}", "--log-level=warning"]
+    variables = {"TASKQ_URL": cluster.url, "PYTHONPATH": str(tree)}
+    return Program(stack, ours.build_of(tree), [sys.executable, "with_taskq.py"], worker, variables)
+
+
+def check(folder: Path) -> None:
+    """Raises ClickException, with the commands that install them, if the peers are missing."""
+    if missing := [name for name in _NEEDED if not (folder / name).exists()]:
+        raise click.ClickException(
+            f"{folder} lacks {' and '.join(missing)}. Use --no-peers, or install the peers:\n"
+            f"  micromamba create -p {folder} -c conda-forge postgresql redis-server"
+            " temporalio-cli\n"
+            f"  python3 -m venv {folder}/venv\n"
+            f"  {folder}/venv/bin/pip install dbos temporalio 'celery[redis]'"
+        )
+
+
+def start_peers(stack: ExitStack, folder: Path) -> dict[str, Program]:
+    """`folder` has their programs."""
+    peers = {}
+    for name, start in (DBOS, _on_dbos), (CELERY, _on_celery), (TEMPORAL, _on_temporal):
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-peer-")))
+        peers[name] = start(stack, home, folder)
+    return peers
+
+
+def _on_dbos(stack: ExitStack, home: Path, folder: Path) -> Program:
+    """One PostgreSQL with its default settings, which sync every commit."""
+    as_user, port = [], free_port()
+    if os.getuid() == 0:  # PostgreSQL does not run as root
+        shutil.chown(home, "nobody")
+        as_user = [shutil.which("runuser") or "runuser", "-u", "nobody", "--"]
+
+    def tool(name: str, words: str) -> list[str]:
+        return [*as_user, str(folder / "bin" / name), *words.split()]
+
+    def succeeds(name: str, words: str, *, check: bool = False) -> bool:
+        done = subprocess.run(tool(name, words), cwd=home, stdout=subprocess.DEVNULL, check=check)
+        return done.returncode == 0
+
+    succeeds("initdb", "-D data -U bench -A trust -E UTF8", check=True)
+    server = tool("postgres", f"-D data -h {HOST} -p {port} -c unix_socket_directories=")
+    start_server(stack, server, port, home / "postgres.log", {})
+    stack.callback(succeeds, "pg_ctl", "-D data stop -m immediate")  # frees its shared memory
+    deadline = time.monotonic() + START_SECS
+    while not succeeds("pg_isready", f"-h {HOST} -p {port}") and time.monotonic() < deadline:
+        time.sleep(0.1)
+    postgres = subprocess.check_output(tool("postgres", "--version"), cwd=home, text=True).split()
+    caller = [str(folder / _PYTHON), "with_dbos.py", f"postgresql://bench@{HOST}:{port}/bench"]
+    return Program(stack, f"{_installed(folder, 'dbos')} and {postgres[2]}", caller)
+
+
+def _on_celery(stack: ExitStack, home: Path, folder: Path) -> Program:
+    """One Redis that syncs every write is the broker and the result backend."""
+    redis, python, port = str(folder / "bin/redis-server"), str(folder / _PYTHON), free_port()
+    settings = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always"
+    start_server(stack, [redis, *settings.split()], port, home / "redis.log", {})
+    worker = [python, "-m", "celery", "--app=with_celery", "worker", "--concurrency=4"]
+    worker += ["--without-gossip", "--without-mingle", "--without-heartbeat"]
+    urls = dict.fromkeys(("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"), f"redis://{HOST}:{port}")
+    version = f"{_installed(folder, 'celery')} and {version_of(redis)}"
+    return Program(stack, version, [python, "with_celery.py"], worker, urls)
+
+
+def _on_temporal(stack: ExitStack, home: Path, folder: Path) -> Program:
+    """The development server, with SQLite in a file. It is not what Temporal runs in production."""
+    temporal, port = str(folder / "bin/temporal"), free_port()
+    settings = (
+        f"--headless --ip {HOST} --port {port} --http-port {free_port()} --metrics-port "
+        f"{free_port()} --db-filename temporal.db --log-level error "
+        "--dynamic-config-value frontend.enableServerVersionCheck=false"
+    )
+    server = [temporal, "server", "start-dev", *settings.split()]
+    variables = {"HOME": str(home), "TEMPORAL_VERSION_CHECK_DISABLED": "1"}
+    start_server(stack, server, port, home / "temporal.log", variables)
+    version = f"{version_of(temporal)} with the library {_installed(folder, 'temporalio')}"
+    return Program(stack, version, [str(folder / _PYTHON), "with_temporal.py", f"{HOST}:{port}"])
+
+
+def _installed(folder: Path, package: str) -> str:
+    code = f"from importlib.metadata import version; print(version({package!r}))"
+    return subprocess.check_output([folder / _PYTHON, "-c", code], text=True).strip()
