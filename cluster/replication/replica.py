@@ -65,7 +65,6 @@ class Replica:
         self._space = space
         space.owed = self._owed_bytes
         self._settings = settings
-        self._configured_level = 0  # the feature level at which they were last proposed
         self._group = group
         self.shared_secrets = None if group is None else group.trust.secrets
         self._environment = environment or Environment()
@@ -96,7 +95,7 @@ class Replica:
             lambda: self._machine,
             lambda: status.builds(self, self._membership),
             lambda: status.last_builds(self, self._membership),
-            self.propose,
+            self._propose_level,
         )
         self._ready: asyncio.Future[None] | None = None
         self._leader = ""
@@ -225,8 +224,6 @@ class Replica:
     def _look(self, watch: LeaderWatch, now: float) -> None:
         watch.look(self._leader, now)
         self.level.look(now)
-        if self.is_leader() and self.machine.level > self._configured_level:
-            self._configure(lambda: None)  # a feature level may bring settings
         self._keeper.look(now)
 
     def _start_failed(self, error: BaseException) -> bool:
@@ -246,9 +243,13 @@ class Replica:
             self._is_ready()
         self._leadership.tell(leads)
 
+    def _propose_level(self, command: Any, sink: Sink, tag: Any) -> None:
+        """A feature level may bring settings, which the machine has ignored until then."""
+        self.propose(command, sink, tag)
+        self._configure(lambda: None)
+
     def _configure(self, done: Callable[[], None]) -> None:
         """Puts this leader's settings in force."""
-        self._configured_level = self.machine.level
         if self.machine.settings == self._settings:
             done()
         else:

@@ -115,9 +115,5 @@ async def test_workflows_and_their_limits_come_with_the_upgrade(tmp_path: Path) 
             await client.call(Wait(run.task_id, run.token, 0, 1))
         await client.call(UpgradeCluster())
         await client.call(Wait(run.task_id, run.token, 0, 1))
-
-        async def is_refused() -> bool:
-            (answer,) = await client.submit_many([{"queue": "q", "name": "flow"}])
-            return isinstance(answer, QueueFull)
-
-        await live_node.until(is_refused, "suspended_max is in force")
+        with pytest.raises(QueueFull, match="suspended_max"):
+            await client.submit("q", name="flow")
