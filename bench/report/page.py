@@ -63,7 +63,8 @@ def page(found: Mapping[str, str]) -> str:
     return (
         f"# Benchmarks\n\n**{verdict}**, on {'; '.join(sorted(machines))}.\n"
         "Every acknowledged task is synced to disk. Client and nodes share the machine. Generated"
-        f" from `results/`; [README](README.md)\nsays how to measure.\n\n{text}"
+        f" from `results/`; [README](README.md)\nsays how to measure. Compare figures only within a"
+        f" table: the machine's speed varies.\n\n{text}"
     )
 
 
