@@ -193,8 +193,8 @@ class TaskContext:
             "start: every slot of the worker is taken by a task that waits"
         )
         advice = (
-            "Start more workers or give this one more --concurrency, or do not wait inside a task: "
-            "let the last subtask submit the next step."
+            "Start more workers or give this one more --concurrency, or make the waiting task a "
+            "workflow (@app.workflow), which waits without a slot."
         )
         if alone:
             return NoRetry(f"{problem}. {advice}")
@@ -205,8 +205,8 @@ class TaskContext:
         """What to raise because the awaited task needs what waiting runs have."""
         return NoRetry(
             f"{self.name or 'This task'} waits for the result of task {uuid.UUID(bytes=task_id)},"
-            f" which can never end. {why} Give that task another lane, limit or unique key, or do"
-            " not wait inside a task: let the last subtask submit the next step."
+            f" which can never end. {why} Give that task another lane, limit or unique key, or"
+            " make the waiting task a workflow, which waits without a lane or limit."
         )
 
     def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:

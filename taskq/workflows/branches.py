@@ -74,14 +74,22 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
 
 
 def _is_woken_by_task(coroutine: Any) -> bool:
-    frame = None
+    frames = []
     while getattr(coroutine, "cr_frame", None) is not None:
-        frame, coroutine = coroutine.cr_frame, coroutine.cr_await
-    if frame is None:
+        frames.append(coroutine.cr_frame)
+        coroutine = coroutine.cr_await
+    module = frames[-1].f_globals.get("__name__") if frames else None
+    if module == "asyncio.tasks":
+        return frames[-1].f_code.co_name in _FOR_TASKS
+    if module not in _BETWEEN_TASKS:
         return False
-    module = frame.f_globals.get("__name__")
-    is_for_tasks = module == "asyncio.tasks" and frame.f_code.co_name in _FOR_TASKS
-    return is_for_tasks or module in _BETWEEN_TASKS
+    # A lock or queue of a module is shared with other runs, which may be the ones that wake it.
+    own = frames[-1].f_locals.get("self")
+    return own is None or not any(one is own for frame in frames[:-1] for one in _globals(frame))
+
+
+def _globals(frame: Any) -> list[Any]:
+    return list(frame.f_globals.values())  # a copy: another thread may add one
 
 
 def watch(loop: asyncio.AbstractEventLoop) -> None:

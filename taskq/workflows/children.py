@@ -19,7 +19,7 @@ from taskq.messages.flow import NewTask
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
 from taskq.telemetry.points import sending
 from taskq.workflows.apps import find_task
-from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.blocking import blocking_run, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
 from taskq.workflows.history import CHILD, FIRST, GATHER, OK
 from taskq.workflows.run import Run
@@ -191,10 +191,16 @@ class _Gathering:
 
 def first(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
     """Waits until one of these children has ended, in whatever way, and returns its handle. The
-    others go on. Raises TimeoutError and CancelRequested."""
-    run = blocking_run("first")
+    others go on. A coroutine may call it while it has no asyncio tasks of its own.
+
+    Raises TimeoutError and CancelRequested.
+    """
+    conductor = workflow_run("first").conductor
+    run = conductor.run if conductor and conductor.is_alone else blocking_run("first")
     by_name = named(run, handles, at_least=1)
-    return by_name[wait(run, Choice(run, name, FIRST, list(by_name), timeout))[1]]
+    need = Choice(run, name, FIRST, list(by_name), timeout)
+    _, winner = conductor.wait_alone(need) if conductor and not run.is_direct else wait(run, need)
+    return by_name[winner]
 
 
 async def first_async(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:

@@ -57,10 +57,11 @@ class Conductor:
         self._order = itertools.count()
         # Branches that wait for the cluster's answers.
         self._exchanging: list[Waiter] = []
+        self._starting_count = 0
         self._working_count = 0
         self._quiet_count = 0
         self._is_looking = False
-        self._is_asking = False
+        self.is_asking = False
         self._unwound = asyncio.Event()  # all branches were cancelled
         self._poll: asyncio.TimerHandle | None = None
         self._poll_secs = POLL_SECS_MIN
@@ -110,7 +111,11 @@ class Conductor:
         """Makes a task of the run."""
         self.run.has_branches = True
         branch = Branch(coroutine, self._moved)
-        task = make(branch)
+        self._starting_count += 1  # an eager task runs before it is known
+        try:
+            task = make(branch)
+        finally:
+            self._starting_count -= 1
         self._branches[task] = branch
         task.add_done_callback(self._branch_ended)
         return task
@@ -124,7 +129,7 @@ class Conductor:
     @property
     def is_alone(self) -> bool:
         """Whether there is one branch, so that results need not wait for their turn."""
-        return len(self._branches) < 2
+        return len(self._branches) + self._starting_count < 2
 
     async def wait(self, need: Need) -> Any:
         """What a wait returns or raises."""
@@ -144,6 +149,16 @@ class Conductor:
             raise error
         return value
 
+    def wait_alone(self, need: Need) -> Any:
+        """The same without `await`, for the only branch. It reads nothing: if a result has come
+        since the last read, the task wakes at once."""
+        run = self.run
+        if not run.is_halted:
+            if need.number(run) or (run.turn(need) and not run.is_behind):
+                return run.take(need)
+            run.suspend([need])
+        raise Suspended
+
     async def exchange(self) -> None:
         """As `answers`, but does not return if the run has halted."""
         await self.answers()
@@ -152,7 +167,7 @@ class Conductor:
     async def answers(self) -> None:
         """Waits until the run requests nothing more."""
         run = self.run
-        if self._is_asking or run.wants_read or (run.wants_flush and run.pending):
+        if self.is_asking or run.wants_read or (run.wants_flush and run.pending):
             self._exchanging.append(waiter := self.loop.create_future())
             self._poke()
             await waiter
@@ -192,7 +207,7 @@ class Conductor:
     def _look(self) -> None:
         run = self.run
         self._is_looking = False
-        if self._is_asking or self._ask():
+        if self.is_asking or self._ask():
             return
         if self._exchanging:
             waiters, self._exchanging = self._exchanging, []
@@ -284,7 +299,7 @@ class Conductor:
         command = self.run.request()
         if command is None:
             return False
-        self._is_asking = True
+        self.is_asking = True
 
         def done(reply: Any) -> None:
             with contextlib.suppress(RuntimeError):  # the loop was closed
@@ -297,6 +312,6 @@ class Conductor:
         return True
 
     def _answered(self, command: Any, reply: Any) -> None:
-        self._is_asking = False
+        self.is_asking = False
         self.run.answered(command, reply)
         self._poke()

@@ -73,7 +73,7 @@ class DirectRun(Run):
             steps = [step for step in self._results if step.number > command.after]
             counts = len(self._results), 0, self._last, 0, 0, 0
             done(StepPage(steps, None, *counts, TaskState.LEASED, None, 0, 0, False, 0))
-        elif self.conductor is None:
+        elif self.conductor is None or not self.conductor.is_asking:  # the caller blocks
             with _outside():
                 for child in command.children:
                     self._ended(child, _finished(self._call(child)))

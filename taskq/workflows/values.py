@@ -17,7 +17,7 @@ from taskq.typed.untyped import UNTYPED
 UNSET: Any = object()
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _FORMS_MAX = 10_000
-# Each with the objects whose ids are in its key, so that no other object gets one of those.
+# Each with what it was made of. That keeps the ids in the keys from going to other objects.
 _forms: dict[tuple[Any, ...], tuple[Form, Any]] = {}
 
 
@@ -85,9 +85,13 @@ def form_of_result(codec: Codec, function: Any) -> Form:
     if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
         return _form_of_callable(codec, function)
     # Lambdas and inner functions are new in each run, but their code is not.
-    code, annotation = function.__code__, function.__annotations__.get("return")
-    key = codec.name, id(code), id(annotation)
-    if (found := _forms.get(key)) is not None:
+    code = function.__code__
+    try:
+        annotation = function.__annotations__.get("return")
+    except NameError:  # since Python 3.14, a name that only type checkers import
+        annotation = None
+    key = codec.name, id(code)
+    if (found := _forms.get(key)) is not None and found[1][1] == annotation:
         return found[0]
     shape = Types(function).shape(codec.key_types).result
     return _keep(key, Form(codec, shape), (code, annotation))

@@ -44,6 +44,21 @@ def test_every_async_form(app, broker, work):
     assert handle.result(0) == [1, 2, 4, 6, 8, "Ann", True]
 
 
+def test_first_needs_no_await_without_other_branches(app, broker, work):
+    child = app.task(name="child")(lambda number: number)
+
+    @app.workflow
+    async def race():
+        handles = [child.options(step=f"c{n}", delay=n).submit(n) for n in (1, 2)]
+        return await taskq.first("race", *handles, timeout=5)
+
+    handle = race.submit()
+    work()
+    broker.advance(1)
+    work()
+    assert handle.result(0) == asyncio.run(race()) == 1
+
+
 def test_a_suspension_waits_for_the_steps_of_other_branches(app, broker, work):
     effects, events = [], []
 
@@ -149,6 +164,24 @@ def test_branches_that_wait_for_each_other_are_suspended(app, broker, join):
         go.send(handle, name)
     broker.run(app)
     assert handle.result(0) == ["Ann", "Bob"]
+
+
+def test_a_branch_that_waits_for_a_lock_of_a_module_keeps_the_run_going(app, broker, monkeypatch):
+    monkeypatch.setitem(globals(), "SHARED", shared := asyncio.Semaphore(0))
+    effects = []
+
+    async def ask():
+        asyncio.get_running_loop().call_later(0.01, shared.release)  # as another run would
+        async with shared:
+            await taskq.step_async("ask", effects.append, "ask")
+
+    @app.workflow
+    async def approval():
+        await asyncio.gather(go.wait_async(), ask())
+
+    handle = approval.submit()
+    broker.run(app)
+    assert (state_of(handle), effects) == ("SCHEDULED", ["ask"])
 
 
 def test_it_waits_for_the_least_that_a_branch_needs(app, broker):

@@ -44,7 +44,7 @@ def test_steps_children_and_time_outs() -> None:
                 approved.wait(timeout=3600)
             with pytest.raises(taskq.StepFailed, match="ZeroDivisionError"):
                 taskq.step("divide", lambda: events.append("divide") or 1 / 0)
-            with pytest.raises(taskq.TaskFailed, match="out of range"):
+            with pytest.raises(taskq.TaskFailed, match="ValueError: day"):
                 day.submit(99).result()
             return key, inner.submit(4).result(), taskq.gather("days", map(day.spec, (1, 2)))
         finally:

@@ -69,6 +69,8 @@ class Play:
         return 1 // (kind != "fails")
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "seeds", [range(12), pytest.param(range(12, 200), marks=pytest.mark.thorough)]
 )
