@@ -75,10 +75,13 @@ class Life:
     def pick(self, *values):
         return self.random.choice(values)
 
+    def deeds(self):
+        often = [self.submit] * 5 + [self.claim, self.end] * 3
+        return [*often, self.cancel, self.redrive, self.hold, self.repeat]
+
     def live(self, step_count):
-        steps = [self.submit] * 5 + [self.claim, self.end] * 3
         for _ in range(step_count):
-            self.pick(*steps, self.cancel, self.redrive, self.hold, self.repeat)()
+            self.pick(*self.deeds())()
             self.settle()
             self.pass_time(self.pick(0, 0, 10, 120))
         self.drain()
@@ -94,7 +97,7 @@ class Life:
 
     # --- submits ----------------------------------------------------------------------------------
 
-    def submit(self):
+    def draw(self):
         pick, twins = self.pick, self.twins
         conflict = pick(*CONFLICTS)
         fields = {"name": pick("m", "m", "m", "n"), "priority": pick(1, 1, 2), **conflict}
@@ -105,8 +108,11 @@ class Life:
         if "debounce_ms" not in conflict:
             fields |= pick({}, {}, {"delay_ms": 600}, {"run_at_wall_ms": WALL + twins.now + 900})
         task = twins.new(**fields)
-        submit = Submit(task._replace(payload=task.id * pick(1, 100)), twins.now)
-        parent = pick(None, None, *self.runs)
+        return Submit(task._replace(payload=task.id * pick(1, 100)), twins.now)
+
+    def submit(self):
+        submit, twins = self.draw(), self.twins
+        parent = self.pick(None, None, *self.runs)
         if parent is not None and twins.level >= 3:
             submit.task.terms["submitted_by"] = str(self.runs[parent].token)
         others = self.of_key(submit)
@@ -186,7 +192,8 @@ class Life:
             assert (run.payload, run.priority) == (owner.task.payload, owner.task.priority)
             assert not any(one in self.runs for one in self.of_key(owner)), "two runs of a key"
             assert not any(one in self.works for one in work.replaced_by), "it was replaced"
-            assert not self.blocks & {(run.name, ""), ("", owner.term("lane"))}, "it passed a block"
+            blocks = {(owner.task.name, ""), ("", owner.term("lane"))}
+            assert not self.blocks & blocks, "it passed a block"
             assert owner.term("lane") in ("", run.headers.get("taskq-lane"))
             for submit in (owner, *work.absorbed):
                 assert submit.date <= now, "it passed a date"
@@ -258,17 +265,23 @@ class Life:
             self.closed ^= {limit}
             self.twins.do(flow.CloseLimit(limit, 10**7 * (limit in self.closed)))
 
-    def drain(self):
-        """When nothing is held back any more, all work gets done."""
+    def open_all(self):
         twins = self.twins
         twins.do(schedules.DeleteSchedule("s"), *(flow.UnblockTasks(*one) for one in self.blocks))
         twins.do(*(flow.CloseLimit(name, 0) for name in LIMITS))
         self.blocks, self.closed = set(), set()
+
+    def complete_all(self):
+        if self.runs:
+            self.twins.complete(*self.runs.values())
+        self.settle()
+        self.pass_time(20_000)
+        self.claim()
+
+    def drain(self):
+        """When nothing is held back any more, all work gets done."""
+        self.open_all()
         for _ in range(10):
-            if self.runs:
-                twins.complete(*self.runs.values())
-            self.settle()
-            self.pass_time(20_000)
-            self.claim()
+            self.complete_all()
         assert not self.works
-        assert [key for key in twins.view.values if key[:1] in b"JK"] == []
+        assert [key for key in self.twins.view.values if key[:1] in b"JK"] == []

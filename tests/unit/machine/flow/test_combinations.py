@@ -5,6 +5,7 @@ import pytest
 
 from tests.unit.machine.flow import tenants
 from tests.unit.machine.flow.promises import Life
+from tests.unit.machine.flow.workflow_promises import WorkflowLife
 
 MANY = pytest.mark.slow
 
@@ -27,6 +28,47 @@ def test_the_lives_meet_every_case():
         *("debounced SCHEDULED", "debounced READY", "debounced RETRYING"),
         *("COMPLETED", "DEAD", "CANCELLED", "EXPIRED"),
     }
+
+
+@pytest.mark.parametrize("seed", seeds(3, 8))
+def test_workflows_keep_their_promises_beside_all_that(seed):
+    WorkflowLife(seed).live(200)
+
+
+def live_with_workflows(numbers):
+    seen = set()
+    for seed in numbers:
+        life = WorkflowLife(seed)
+        life.twins.restart_every = 1_000
+        life.live(400)
+        seen |= life.seen
+    return seen
+
+
+@MANY
+def test_the_lives_of_workflows_meet_every_case():
+    assert live_with_workflows(range(100, 110)) >= {
+        *("woken", "successor of a workflow", "cancel passed on", "compensated", "restarted"),
+        *("child ok", "child failed", "child cancelled", "child expired", "child refused"),
+        *("purged", "deleted", "redriven", "rewound"),
+    }
+
+
+@MANY
+@pytest.mark.pure
+@pytest.mark.parametrize(
+    ("module", "name", "value"),
+    [
+        pytest.param("flow.submits.unique", "BEGUN", 0, id="a debounce renews a workflow"),
+        pytest.param("flow.submits.conflicts", "CANCEL_STORED", 0, id="a cancelled one is joined"),
+        pytest.param("rules.ending", "BEGUN", 0, id="a successor ends a workflow"),
+        pytest.param("steps.runs", "NO_TTL", 100, id="its TTL runs"),
+    ],
+)
+def test_the_rules_of_plain_tasks_harm_workflows(monkeypatch, module, name, value):
+    monkeypatch.setattr(f"taskq.machine.{module}.{name}", value)
+    with pytest.raises(AssertionError):
+        live_with_workflows(range(10))
 
 
 @pytest.mark.parametrize("seed", range(6))
