@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 
 
 @contextmanager
-def serving_node(home: Path) -> Iterator[LiveNode]:
+def serving_node(home: Path, settings: Mapping[str, Any] | None = None) -> Iterator[LiveNode]:
     """A node by itself; killed at the end."""
-    node = LiveNode(home)
+    node = LiveNode(home, settings)
     node.spawn()
     try:
         asyncio.run(node.serving())
