@@ -13,6 +13,7 @@ import os
 import random
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -34,6 +35,7 @@ from chaos.live.recorder import Recorder
 from chaos.live.strikes import Strike, Striker
 from chaos.live.unserved import without_service
 from chaos.live.verdict import Verdict
+from chaos.live.workflow_load import WorkflowLoad
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 
@@ -68,7 +70,7 @@ class Round:
     chance from `seed` can be repeated; what the machine's time does to it cannot. No strike begins
     after `secs`. `equipped`: with disks that can fail. `links`: by what they are harmed. `struck`:
     what was begun of the plan; `strikes`: what was carried out; `missed`: what met
-    nobody."""
+    nobody; `workflows`: how many ran, and how they ended."""
 
     seed: int
     plan: Iterator[Aim]
@@ -90,6 +92,7 @@ class Round:
     late: list[tuple[float, float]] = field(default_factory=list)
     failed: list[Call] = field(default_factory=list)
     verdict: Verdict = field(default_factory=Verdict)
+    workflows: Counter[str] = field(default_factory=Counter)
     load_averages: list[float] = field(default_factory=list)
     started: float = 0.0
     wall_secs: float = 0.0
@@ -120,6 +123,8 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
             cluster.equip(round_.seed)
         cluster.start()
         load = Load(cluster.urls, recorder, round_.seed, round_.pace_secs, HASTY)
+        workflows = WorkflowLoad(cluster.urls, round_.seed, round_.verdict.violations)
+        round_.workflows = workflows.seen
         probe = Probe(cluster.url, recorder)
         scene = Scene(cluster, random.Random(round_.seed))
         striker = Striker(
@@ -132,12 +137,15 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         with _noted(round_, "comes_back"):
             await cluster.whole()
             load.start()
+            workflows.start()
             probe.start()
             await _strikes(round_, striker, probe, load, on_strike)
         with _noted(round_, "ends"):
             async with asyncio.timeout(STOP_SECS):
                 await load.stop()
                 await probe.stop()
+        with _noted(round_, "workflows"):
+            await workflows.finish()
         round_.acks, round_.late = probe.acks, probe.late
         with _noted(round_, "read_out"):
             async with asyncio.timeout(READ_OUT_SECS), AsyncClient(cluster.url) as client:
@@ -145,6 +153,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
                 round_.history.final = await read_out(client, ids)
         final = round_.history.final
         if final is not None:
+            workflows.leave_out(final)
             with _noted(round_, "gives_out"):
                 async with asyncio.timeout(GIVE_OUT_SECS), AsyncClient(cluster.url) as client:
                     final.given = await give_out(client, final)

@@ -40,6 +40,7 @@ def row_of(round_: Round) -> dict[str, Any]:
         "calls": {kind: dict(sorted(each.items())) for kind, each in sorted(outcomes.items())},
         "tasks": dict(final.states) if final else {},
         "given": len(final.given or {}) if final else 0,
+        "workflows": dict(sorted(round_.workflows.items())),
         "failed": len(round_.failed),
         **round_.verdict.columns(),
         "wall_secs": round(round_.wall_secs, 1),

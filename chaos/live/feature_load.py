@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from chaos.history import Final
+from chaos.live.readout import leave_out
 from taskq import AsyncClient, TaskSpec
 from taskq.commands import ClaimTask, DeregisterWorker, ListTasks, TaskResult
 from taskq.messages.schedules import DUE_HEADER
@@ -95,15 +96,9 @@ class FeatureLoad:
 
     def leave_out(self, final: Final) -> None:
         """Takes this load out of a read-out, because the checkers do not know its calls."""
-        for task_id in [one for one, task in final.tasks.items() if task["queue"] == QUEUE]:
-            state = final.tasks.pop(task_id)["state"].lower()
-            del final.statuses[task_id]
-            final.states[state] -= 1
-            final.totals["submitted"] -= 1
-            final.totals["completed"] -= state == "completed"
         # A change of a map draws two tokens: its version, and that of its receipt.
         receipts = [version + 1 for version in self._versions]
-        final.foreign_tokens = [*(run.token for run in self._runs), *self._versions, *receipts]
+        leave_out(final, QUEUE, [*(run.token for run in self._runs), *self._versions, *receipts])
 
     async def _produce(self) -> None:
         client = self._client

@@ -46,6 +46,19 @@ async def read_out(client: AsyncClient, ids: Iterable[str]) -> Final:
     return Final(tasks, statuses, dict(stats.states), dict(stats.totals))
 
 
+def leave_out(final: Final, queue: str, tokens: Iterable[int]) -> None:
+    """Takes a queue out of a read-out, with the tokens that its clients were given."""
+    final.foreign_tokens += tokens
+    for task_id in [one for one, task in final.tasks.items() if task["queue"] == queue]:
+        task = final.tasks.pop(task_id)
+        state = task["state"].lower()
+        del final.statuses[task_id]
+        final.foreign_tokens.append(task["token"])
+        final.states[state] -= 1
+        final.totals["submitted"] -= 1
+        final.totals["completed"] -= state == "completed"
+
+
 async def _ask(client: AsyncClient, batch: list[str]) -> list[Any]:
     requests = [client.send(QueryStatus(bytes.fromhex(task_id))) for task_id in batch]
     answers = await asyncio.gather(*requests, return_exceptions=True)

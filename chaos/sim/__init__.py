@@ -6,6 +6,7 @@ fabric, network                        connections between nodes
 machine                                a computer: clock, disk, at most one process
 lines, server                          connections of clients, and the real server behind them
 clients, caller, tasks                 who uses the cluster, and what for
+flow/, workflows/                      two more workloads, each with its checks
 oracle, order, checks, promises        what must hold
 plan, faults, hunts, rivals            what goes wrong
 operator, member_hunts                 changes of the members meanwhile

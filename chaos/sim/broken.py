@@ -19,7 +19,7 @@ from chaos.sim.disk import Disk, SimWitness
 from chaos.sim.leveldb import Cursor, Seeker
 from chaos.sim.oracle import Oracle
 from chaos.sim.plan import HUNTS, WEIGHTS, Fault
-from chaos.sim.seed import Outcome, run_seed
+from chaos.sim.seed import TASKS, Outcome, run_seed
 from cluster.replication.members.founding_record import Stage, record_of
 from cluster.replication.membership import Membership
 from cluster.replication.raft import clock
@@ -60,7 +60,7 @@ class Build:
     plan: Callable[[int], list[Fault]] | None = None
     shows: str = ""  # what the broken promise must say
     founders: int | None = None  # so many of the nodes found the cluster
-    flow: bool = False  # the workload is that of `flow/`
+    load: str = TASKS
 
     def faults(self, seed: int) -> list[Fault] | None:
         """Those of a run: one hunt after the other, or (None) drawn by the weights."""
@@ -83,7 +83,7 @@ class Build:
         weights = WEIGHTS if founders else self.weights
         faults = self.faults(seed)
         return run_seed(
-            seed, faults, weights=weights, nodes=self.nodes, founders=founders, flow=self.flow
+            seed, faults, weights=weights, nodes=self.nodes, founders=founders, load=self.load
         )
 
 

@@ -73,6 +73,11 @@ class Crowd(ABC):
         """Whether every call has ended."""
         return all(task.done() for task in self.tasks)
 
+    @property
+    def unfinished(self) -> list[Any]:
+        """The tasks for whose end they wait."""
+        return []
+
     async def _go_on(self, chance: random.Random, mean_secs: float) -> bool:
         await asyncio.sleep(chance.uniform(0, 2 * mean_secs))
         return not self._stopping

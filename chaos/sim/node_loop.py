@@ -59,7 +59,8 @@ class NodeLoop(asyncio.AbstractEventLoop):
         self._turn: Event | None = None
         self._alarm: Event | None = None
         self._alarm_at = 0.0
-        self._tasks: list[asyncio.Task[Any]] = []
+        self._tasks: dict[asyncio.Task[Any], contextvars.Context] = {}
+        self._task_factory: Any = None
         self.paused = False
         self.dead = False
 
@@ -133,13 +134,23 @@ class NodeLoop(asyncio.AbstractEventLoop):
         name: str | None = None,
         context: contextvars.Context | None = None,
     ) -> asyncio.Task[Any]:
-        task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name, context=context)
+        make = self._task_factory or (
+            lambda loop, one, **more: asyncio.Task(one, loop=loop, **more)
+        )
+        context = contextvars.copy_context() if context is None else context
+        task: asyncio.Task[Any] = make(self, coro, name=name, context=context)
         # In order of creation and never collected while it runs: what a killed task does when it
         # is collected must happen at the moment of the kill.
-        self._tasks.append(task)
+        self._tasks[task] = context
         if len(self._tasks) > 256:
-            self._tasks = [one for one in self._tasks if not one.done()]
+            self._tasks = {one: its for one, its in self._tasks.items() if not one.done()}
         return task
+
+    def get_task_factory(self) -> Any:
+        return self._task_factory
+
+    def set_task_factory(self, factory: Any) -> None:
+        self._task_factory = factory
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
@@ -250,10 +261,10 @@ class NodeLoop(asyncio.AbstractEventLoop):
         self._ready.clear()
         self._timers.clear()
         with _Running(self):
-            for task in self._tasks:
+            for task, context in list(self._tasks.items()):
                 if not task.done():
                     task._log_destroy_pending = False  # type: ignore[attr-defined]
-                    _close(task)
+                    context.run(_close, task)
         self._tasks.clear()
 
 

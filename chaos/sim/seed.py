@@ -35,6 +35,7 @@ from chaos.sim.plan import (
 from chaos.sim.process import PORT
 from chaos.sim.promises import unkept
 from chaos.sim.watching import watching
+from chaos.sim.workflows.clients import WorkflowActors, small_pieces
 from chaos.sim.world import Violation, World
 from cluster.storage.log.flags import loss_in
 from taskq.commands import GetStats, QueryStatus
@@ -51,8 +52,10 @@ LAZY_CHANCE = 0.1
 # Of the runs that begin with three nodes, so many have spare ones that join and leave, or begin
 # with one.
 MEMBERS_CHANCE = 0.3
-# Every third seed has the workload of `flow/`. Its tasks have so long to get through their limits.
-FLOW_EVERY = 3
+# The workloads, which seeds have in turn: plain tasks, and those of `flow/` and `workflows/`.
+TASKS, FLOW, WORKFLOWS = "tasks", "flow", "workflows"
+LOADS = (TASKS, FLOW, TASKS, TASKS, FLOW, WORKFLOWS)
+# The tasks of the last two have so long to end.
 DRAIN_SECS = 180.0
 
 
@@ -75,10 +78,10 @@ class Run:
     """The parts of one run."""
 
     def __init__(
-        self, world: World, nodes: int, *, lazy: bool = False, founders: int = 0, flow: bool = False
+        self, world: World, nodes: int, *, lazy: bool = False, founders: int = 0, load: str = TASKS
     ) -> None:
         """`founders`: so many of the nodes found the cluster, the others may join; 0: all.
-        `flow`: the clients and checkers are those of `flow/`."""
+        `load`: which clients and checkers it has."""
         self.world = world
         names = [f"n{number}" for number in range(1, nodes + 1)]
         self.fabric = Fabric(world)
@@ -111,10 +114,13 @@ class Run:
         self.callers: list[Caller] = []
         self._names = names
         self.actors: Crowd = Actors(world, self._caller)
-        self._ledger = Ledger(world, self.checks.oracle.machine) if flow else None
+        self._ledger = Ledger(world, self.checks.oracle.machine) if load == FLOW else None
         if self._ledger is not None:
             self.actors = FlowActors(world, self._caller, self._ledger)
             self.checks.oracle.judge = self._ledger.applied
+        elif load == WORKFLOWS:
+            self.actors = WorkflowActors(world, self._caller, self.checks.oracle.machine)
+            self.checks.oracle.judge = self.actors.applied
         self.operator = None
         if founders:
             members = lambda: set(self.checks.oracle.voters.members)  # noqa: E731
@@ -174,19 +180,21 @@ class Run:
             applier = machine.process.core.applier
             self.checks.compare(machine.name, applier.index, applier)
             self.checks.state_on_disk(machine)
-        if self._ledger is None:
+        if isinstance(self.actors, Actors):
             self._check_history()
-        else:
+        elif self._ledger is not None:
             self._ledger.check_end()
         if world.violation is not None:
             raise world.violation
 
     def _drain(self) -> None:
         """Nothing holds a task back for ever."""
-        world, ledger = self.world, self._ledger
-        if ledger is None or world.run_until(world.now + DRAIN_SECS, lambda: self.actors.done):
+        world, actors = self.world, self.actors
+        if isinstance(actors, Actors) or world.run_until(
+            world.now + DRAIN_SECS, lambda: actors.done
+        ):
             return
-        left = list(ledger.unfinished.values())
+        left = actors.unfinished
         raise Violation(f"stuck: schedules or {len(left)} tasks never ended: {left[:3]}")
 
     def _check_history(self) -> None:
@@ -262,11 +270,11 @@ def run_seed(
     weights: Mapping[str, int] = WEIGHTS,
     nodes: int | None = None,
     founders: int | None = None,
-    flow: bool | None = None,
+    load: str | None = None,
 ) -> Outcome:
     """Runs a seed: with its own faults, drawn by `weights`, or with these; on as many nodes as it
     says, or on so many; all of them found the cluster, or so many do; with its own workload, or
-    as `flow` says."""
+    as `load` says."""
     started = time.process_time()
     chance = random.Random(f"run {seed}")
     drawn_nodes = 5 if chance.random() < FIVE_NODES_CHANCE else 3
@@ -282,10 +290,10 @@ def run_seed(
     if founders and weights is WEIGHTS:
         weights = MEMBERS_WEIGHTS if founders > 1 else FEW_MEMBERS_WEIGHTS
     outcome = Outcome(seed, nodes, list(draw(chance, weights) if faults is None else faults))
-    flow = seed % FLOW_EVERY == 1 if flow is None else flow
+    load = load or LOADS[seed % len(LOADS)]
     world = World(seed, tracing=tracing)
-    with watching(world):
-        run = Run(world, nodes, lazy=lazy, founders=founders, flow=flow)
+    with watching(world), small_pieces():
+        run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
             run.go(outcome.faults)
         except Violation as violation:

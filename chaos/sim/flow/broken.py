@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 from chaos.sim.broken import BUILDS, Build, Decorated, Patch
 from chaos.sim.plan import Fault
+from chaos.sim.seed import FLOW
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.memory import Flow
@@ -34,7 +35,7 @@ def build(name: str, shows: str) -> Decorated:
     """Registers a broken build; the broken promise must say `shows`."""
 
     def register(apply: Patch) -> Patch:
-        BUILDS[name] = Build(shows, apply, nodes=3, plan=_failovers, shows=shows, flow=True)
+        BUILDS[name] = Build(shows, apply, nodes=3, plan=_failovers, shows=shows, load=FLOW)
         return apply
 
     return register

@@ -46,6 +46,11 @@ class FlowActors(Crowd):
         self._ledger = ledger
         self._map = MapUsers(world)
 
+    @property
+    def unfinished(self) -> list[Any]:
+        """See `Crowd`."""
+        return list(self._ledger.unfinished.values())
+
     def _actors(self) -> list[Actor]:
         return [self._operator, *[self._producer, self._map_user] * 2, *[self._worker] * 5]
 

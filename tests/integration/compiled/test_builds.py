@@ -28,8 +28,8 @@ from chaos.sim.seed import run_seed
 from cluster.replication.raft.digests import Digests
 add = Digests.add
 Digests.add = lambda self, *told: print(*told) or add(self, *told)
-for flow in (False, True):
-    outcome = run_seed(1, nodes=3, flow=flow)
+for load in ("tasks", "flow"):
+    outcome = run_seed(1, nodes=3, load=load)
     assert not outcome.broken, outcome.broken
 """
 

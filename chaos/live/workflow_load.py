@@ -1,0 +1,74 @@
+"""The random workflows of `chaos.workflows` on a live cluster, through the client library."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from chaos.history import Final
+from chaos.live.readout import leave_out
+from chaos.workflows.account import Account
+from chaos.workflows.load import Load
+from chaos.workflows.programs import QUEUE
+from chaos.workflows.worker import Ask
+from taskq import AsyncClient
+from taskq.client.leases.contact import is_temporary
+from taskq.errors import TaskqError
+
+WORKER_COUNT = 4
+PAUSE_SECS = 0.2
+DRAIN_SECS = 120.0
+
+
+class WorkflowLoad:
+    """`start`, then `finish`. Broken promises are added to `violations`. `seen` counts what
+    occurred."""
+
+    def __init__(self, urls: Sequence[str], seed: int, violations: list[str]) -> None:
+        self.seen: Counter[str] = Counter()
+        self._urls, self._seed = urls, seed
+        self._account = Account(
+            lambda text: violations.append(f"workflows: {text}"), lambda it: self.seen.update([it])
+        )
+        self._load = Load(self._account, random.Random(f"workflows {seed}"))
+        self._actors: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        """Begins to submit, to work and to disturb."""
+        load = self._load
+        lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        self._actors = [asyncio.create_task(self._live(*one)) for one in enumerate(lives)]
+
+    async def finish(self) -> None:
+        """Lets all workflows end, and judges them. Raises what has ended a client."""
+        self._load.stop()
+        try:
+            await asyncio.wait_for(asyncio.gather(*self._actors), DRAIN_SECS)
+        except TimeoutError:
+            self._account.violate(f"stuck: {self._load.unfinished[:3]}")
+        finally:
+            for actor in self._actors:
+                actor.cancel()
+
+    def leave_out(self, final: Final) -> None:
+        """Takes this load out of a read-out, because the checkers do not know its calls."""
+        leave_out(final, QUEUE, self._account.runs)
+
+    async def _live(
+        self, number: int, life: Callable[[Ask, random.Random], Awaitable[None]]
+    ) -> None:
+        async with AsyncClient(self._urls[number % len(self._urls)]) as client:
+
+            async def ask(request: Any) -> Any:
+                while True:
+                    try:
+                        return await client.call(request)
+                    except TaskqError as error:
+                        if not is_temporary(error):
+                            return error
+                    await asyncio.sleep(PAUSE_SECS)
+
+            await life(ask, random.Random(f"workflows {self._seed} {number}"))

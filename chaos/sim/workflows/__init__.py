@@ -1,0 +1,1 @@
+"""A third workload: the random workflows of `chaos.workflows`."""

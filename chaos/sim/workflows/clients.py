@@ -1,0 +1,109 @@
+"""Runs the load of workflows on the simulation's clients, and watches each committed entry."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from chaos.sim.caller import TIMEOUT_SECS, Caller
+from chaos.sim.clients import Actor, Crowd
+from chaos.sim.lines import LOST, NOT_SENT
+from chaos.sim.world import World
+from chaos.workflows.account import Account
+from chaos.workflows.load import Load
+from chaos.workflows.worker import Ask
+from taskq.commands import QueryStatus
+from taskq.errors import ErrorCode, Refusal, as_exception
+from taskq.machine.machine import Machine
+from taskq.machine.steps import memory, questions
+from taskq.messages.steps import ReadSteps, Wait
+from taskq.results import TaskState
+
+WORKER_COUNT = 4
+# Steps in a page of a run's read, and steps that an entry cancels or drops.
+PIECE_COUNT = 3
+
+
+@contextmanager
+def small_pieces() -> Iterator[None]:
+    """Meanwhile small workflows are read in pages, and dropped in several entries."""
+    with (
+        patch.object(questions, "LOAD_COUNT", PIECE_COUNT),
+        patch.object(memory, "WORK_MAX", PIECE_COUNT),
+    ):
+        yield
+
+
+class Sleepers:
+    """No suspended task has reached its counts."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._waits: dict[bytes, Wait] = {}
+
+    def check(self, machine: Machine, commands: list[Any], results: list[Any]) -> None:
+        """After each entry."""
+        for command, result in zip(commands, results, strict=True):
+            if isinstance(command, Wait) and not isinstance(result, Refusal):
+                self._waits[command.task_id] = command
+        for task_id, wait in list(self._waits.items()):
+            page = machine.ask(ReadSteps(task_id, after=2**62))
+            if page.state != TaskState.SCHEDULED:
+                del self._waits[task_id]
+                continue
+            is_reached = page.told >= wait.told or 0 < wait.ended <= page.ended
+            if is_reached and machine.ask(QueryStatus(task_id)).token == wait.token:
+                self._world.violate(f"asleep: {wait} has reached {page.ended}, {page.told}")
+
+
+class WorkflowActors(Crowd):
+    """See the module. `machine` is that of the oracle."""
+
+    def __init__(
+        self, world: World, make_caller: Callable[[random.Random], Caller], machine: Machine
+    ) -> None:
+        super().__init__(world, make_caller)
+        self._machine = machine
+        self._sleepers = Sleepers(world)
+        self._load = Load(Account(world.violate, world.note), world.generator("workflows"))
+
+    def _actors(self) -> list[Actor]:
+        load = self._load
+        lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        return [partial(_live, life) for life in lives]
+
+    @property
+    def unfinished(self) -> list[Any]:
+        """See `Crowd`."""
+        return self._load.unfinished
+
+    def stop(self) -> None:
+        """See `Crowd`."""
+        self._load.stop()
+
+    def applied(self, elapsed: int, wall: int, commands: list[Any], results: list[Any]) -> None:
+        """An entry was applied."""
+        self._sleepers.check(self._machine, commands, results)
+
+
+async def _live(
+    life: Callable[[Ask, random.Random], Coroutine[Any, Any, None]],
+    caller: Caller,
+    chance: random.Random,
+) -> None:
+    async def ask(request: Any) -> Any:
+        kind, args = type(request).__name__, request._asdict()
+        while True:
+            _, reply = await caller.call(kind, request, args, lambda _: {}, TIMEOUT_SECS)
+            if isinstance(reply, Refusal) and reply.code != ErrorCode.DISK_FULL:
+                return as_exception(reply)
+            if not isinstance(reply, Refusal) and reply not in (LOST, NOT_SENT):
+                return reply
+            await asyncio.sleep(0.2)
+
+    await life(ask, chance)
