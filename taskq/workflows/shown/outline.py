@@ -18,7 +18,7 @@ from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.functions.codec import codec_of
 from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
-from taskq.results import FINAL_STATES
+from taskq.results import FINAL_STATES, TaskState
 from taskq.workflows.graphs.plan import OUTLINE_KIND
 from taskq.workflows.history import (
     CANCEL,
@@ -36,6 +36,7 @@ from taskq.workflows.history import (
 COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
 SLEEP = "sleep"
+_UNREAD, _READ = "unread", "read"
 _TIMEOUT = f"{SEPARATOR}timeout"
 _AWAITED = re.compile(r'the signal "([^/]+?)"(?= or | and |$)')
 
@@ -61,7 +62,7 @@ class Entry:
     @property
     def is_step(self) -> bool:
         """Whether the task can be redriven from it."""
-        return self.kind not in (SIGNAL, CANCEL) and (self.step is not None or bool(self.due))
+        return self.kind not in (SIGNAL, CANCEL) and self.step is not None
 
 
 class Gap(NamedTuple):
@@ -96,75 +97,69 @@ def awaited_signals(note: str) -> list[str]:
 class _Outline:
     def __init__(self, task: TaskSteps, submitted_at: datetime | None) -> None:
         self.entries: list[Entry] = []
-        self._task = task
         self._by_name: dict[str, Entry] = {}
         self._signals: dict[str, Entry] = {}
+        # False if a wait does not say what has ended it: its value is hidden, or was cut.
+        self._knows_winners = True
         # When the task last did something.
         self._moved = submitted_at
         for step in task.steps:
-            if step.kind != OUTLINE_KIND:
+            # The error that has killed the task is stale once that is redriven.
+            if step.kind != OUTLINE_KIND and not (step.dropped and task.state != TaskState.DEAD):
                 self._add(step)
         for entry in self.entries:
             if entry.parts:
                 _sum_up(entry)
             elif entry.state == WAITING and task.state in FINAL_STATES:
                 entry.state = "unfinished"
-        read = {id(one) for one in self._signals.values() if one.state == "read"}
-        self.entries = [one for one in self.entries if id(one) not in read]
+            elif entry.state == _UNREAD and not self._knows_winners:
+                entry.state = "received"
+        self.entries = [one for one in self.entries if one.state != _READ]
 
     def _add(self, step: StepStatus) -> None:
         entry = _entry(step)
         owner = self._by_name.get(step.name.rpartition(SEPARATOR)[0])
-        if step.kind == SIGNAL:
-            entry.state = "received" if self._task.hidden else "unread"
-            self._signals[step.name] = entry
-        elif step.kind == CANCEL_POINT:
-            entry.name, entry.kind, entry.state = (
-                step.name.rpartition(SEPARATOR)[0],
-                CANCEL,
-                "raised",
-            )
-            entry.text = "CancelRequested"
-            if owner is not None and owner.state == WAITING:
-                owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
-        elif step.kind == CHILD and owner is not None and owner.kind == GATHER:
+        if step.kind == CHILD and owner is not None and owner.kind == GATHER:
             owner.parts.append(entry)
             return
-        elif step.kind in (WAIT, FIRST):
-            self._end_wait(entry, step)
-            if (earlier := self._by_name.get(step.name)) is not None:  # its time-out
-                entry.made, entry.began = earlier.made, earlier.began
-                if self._task.hidden and earlier.state == TIMED_OUT:
-                    entry.state = TIMED_OUT
-                self._replace(earlier, entry)
-                return
-            entry.began = self._moved
-        if step.kind not in (SIGNAL, CANCEL, CANCEL_POINT):
-            self._by_name[entry.name] = entry
-        self.entries.append(entry)
-        self._note_move(entry)
-
-    def _replace(self, earlier: Entry, entry: Entry) -> None:
-        for name in Entry.__slots__:
-            setattr(earlier, name, getattr(entry, name))
-        self._note_move(entry)
-
-    def _note_move(self, entry: Entry) -> None:
+        if step.kind == SIGNAL:
+            self._signals[step.name] = entry
+        elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
+            owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
+        if step.kind in (WAIT, FIRST):
+            entry = self._wait(entry, step)
+        else:
+            self._append(entry)
         self._moved = _moved(entry) or self._moved
 
-    def _end_wait(self, entry: Entry, step: StepStatus) -> None:
+    def _append(self, entry: Entry) -> None:
+        self.entries.append(entry)
+        if entry.kind not in (SIGNAL, CANCEL):
+            self._by_name[entry.name] = entry
+
+    def _wait(self, new: Entry, step: StepStatus) -> Entry:
+        """A wait has ended. If it has a time-out, that has made its entry."""
+        entry = self._by_name.get(step.name)
+        if entry is None:
+            entry, new.began = new, self._moved
+            self._append(entry)
+        has_fired = entry.state == TIMED_OUT
+        entry.kind, entry.number, entry.ended, entry.step = new.kind, new.number, new.ended, step
+        entry.state, entry.text = COMPLETED, ""
         try:
             ((kind, name),) = json.loads(step.value or b"").items()
-        except (ValueError, AttributeError):  # it is hidden, or was cut
-            entry.text = ""
-            return
+        except (ValueError, AttributeError):
+            self._knows_winners = False
+            entry.state = TIMED_OUT if has_fired else COMPLETED
+            return entry
         if kind == TIMER:
-            entry.state, entry.text = TIMED_OUT, ""
+            entry.state = TIMED_OUT
         elif kind == SIGNAL and (signal := self._signals.get(str(name))) is not None:
-            signal.state = "read"
+            signal.state = _READ
             entry.text = f"signal {signal.name}" + (f": {signal.text}" if signal.text else "")
         else:
             entry.text = f"{kind} {name}"
+        return entry
 
 
 def _moved(entry: Entry) -> datetime | None:
@@ -186,7 +181,9 @@ def _entry(step: StepStatus) -> Entry:
     elif kind == TIMER:
         kind = SLEEP
     elif kind == SIGNAL:
-        name = name.partition(SEPARATOR)[0]
+        name, state = name.partition(SEPARATOR)[0], _UNREAD
+    elif kind == CANCEL_POINT:
+        name, kind, state, text = name.rpartition(SEPARATOR)[0], CANCEL, "raised", "CancelRequested"
     elif kind == CANCEL:
         name, state = "cancel", "requested"
     elif kind == GATHER:

@@ -129,6 +129,10 @@ def test_redrive_from_a_step(shop: SimpleNamespace, taskq: Any) -> None:
     shop.work()
     failed = ["└ label", "step", "failed", "ConnectionError: the printer is out of paper"]
     assert rows(taskq("dead", "show", order).stdout)[-1] == failed
+    taskq("dead", "redrive", order)
+    assert "label" not in rows(taskq("status", order).stdout)[-1][0]
+    shop.work()
+    assert "unread" not in taskq("status", order, "--no-args").stdout
     assert taskq("dead", "redrive", order, "--from", "").exit_code == 2
     assert 'has no step "pak"' in taskq("dead", "redrive", order, "--from", "pak").stderr
     assert taskq("dead", "redrive", order, "--from", "pack").stdout == "1 task redriven.\n"
