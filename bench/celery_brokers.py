@@ -17,9 +17,10 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from operator import truediv
 from pathlib import Path
 from statistics import quantiles
-from typing import Any
+from typing import Any, NamedTuple
 
 from celery import Celery
 
@@ -30,6 +31,11 @@ ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/celery.md"
 LONG_SECS = 600
 TIMEOUT_SECS = 300
+TASKQ, IN_MEMORY, SYNCED = (
+    "taskq, 3 nodes, synced",
+    "Redis, 1 node, in memory",
+    "Redis, 1 node, synced",
+)
 
 app = Celery("bench")
 app.conf.update(task_acks_late=True, worker_proc_alive_timeout=60)
@@ -72,8 +78,16 @@ def worker(url: str, queue: str) -> Any:
     return running(sys.executable, *words.split(), CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
 
 
-def rates(url: str, count: int) -> list[str]:
-    """Sent a second, run a second, and the time from sending to having the result."""
+class Figures(NamedTuple):
+    """Tasks sent and run a second, and the time from sending to having the result."""
+
+    sent: float
+    run: float
+    p50_ms: float
+    p99_ms: float
+
+
+def rates(url: str, count: int) -> Figures:
     with Celery(broker=url, backend=url) as caller:
         caller.connection_for_write().ensure_connection(timeout=TIMEOUT_SECS).close()
         began = time.perf_counter()
@@ -89,11 +103,7 @@ def rates(url: str, count: int) -> list[str]:
                 caller.send_task("now").get(TIMEOUT_SECS)
                 spans.append((time.perf_counter() - began) * 1000)
     cuts = quantiles(spans, n=100, method="inclusive")
-    return [
-        f"{sent:,.0f}",
-        f"{(count - 1) / (ran[-1] - ran[0]):,.0f}",
-        f"{cuts[49]:.1f}, {cuts[98]:.1f} ms",
-    ]
+    return Figures(sent, (count - 1) / (ran[-1] - ran[0]), cuts[49], cuts[98])
 
 
 def after_a_kill(url: str, secs: float) -> str:
@@ -117,27 +127,47 @@ def after_a_kill(url: str, secs: float) -> str:
     return f"starts again after {', '.join(again)}{ended}"
 
 
-def measure(redis: str, count: int, watch_secs: float) -> dict[str, list[str]]:
+@contextmanager
+def brokers(redis: str) -> Iterator[dict[str, str]]:
+    """The URLs of new brokers, by name."""
     with ExitStack() as stack:
-        urls = {"taskq, 3 nodes, synced": stack.enter_context(Cluster(3, {})).url}
-        for name, synced in (("Redis, 1 node, in memory", "no"), ("Redis, 1 node, synced", "yes")):
+        urls = {TASKQ: stack.enter_context(Cluster(3, {})).url}
+        for name, synced in ((IN_MEMORY, "no"), (SYNCED, "yes")):
             port, home = free_port(), stack.enter_context(tempfile.TemporaryDirectory())
             words = f"--bind 127.0.0.1 --port {port} --appendonly {synced} --appendfsync always"
             stack.enter_context(running(redis, *words.split(), "--dir", home))
             urls[name] = f"redis://127.0.0.1:{port}"
-        rows = {name: rates(url, count) for name, url in urls.items()}
-        with ThreadPoolExecutor(len(urls)) as pool:
-            fates = pool.map(lambda url: after_a_kill(url, watch_secs), urls.values())
-            return {name: [*rows[name], fate] for name, fate in zip(urls, fates, strict=True)}
+        yield urls
 
 
-def table(rows: dict[str, list[str]]) -> str:
+def measure(redis: str, count: int, rounds: int, watch_secs: float) -> str:
+    runs = []
+    for number in range(1, rounds + 1):
+        with brokers(redis) as urls:
+            runs.append({name: rates(url, count) for name, url in urls.items()})
+        print(f"run {number} of {rounds} is done", file=sys.stderr)
+    with brokers(redis) as urls, ThreadPoolExecutor(len(urls)) as pool:
+        fates = pool.map(lambda url: after_a_kill(url, watch_secs), urls.values())
+        return table(runs, dict(zip(urls, fates, strict=True)))
+
+
+def table(runs: list[dict[str, Figures]], fates: dict[str, str]) -> str:
+    """Each cell has the figures of all runs, in their order."""
+
+    def row(name: str, figures: list[Any], forms: list[str], fate: str) -> str:
+        columns = zip(forms, zip(*figures, strict=True), strict=True)
+        cells = [" / ".join(format(one, form) for one in column) for form, column in columns]
+        return f"| {' | '.join((name, *cells, fate))} |"
+
+    forms = [",.0f", ",.0f", ".1f", ".1f"]
+    ratios = [list(map(truediv, run[TASKQ], run[SYNCED])) for run in runs]
     return "\n".join(
         [
-            "| broker and backend | sent a second | run a second | `delay().get()`: p50, p99"
-            " | a task of 10 minutes whose worker is killed |",
-            "|---|---|---|---|---|",
-            *(f"| {' | '.join((name, *cells))} |" for name, cells in rows.items()),
+            "| broker and backend | sent a second | run a second | `delay().get()`: p50, ms"
+            " | p99, ms | a task of 10 minutes whose worker is killed |",
+            "|---|---|---|---|---|---|",
+            *(row(name, [run[name] for run in runs], forms, fate) for name, fate in fates.items()),
+            row("taskq divided by the synced Redis", ratios, [".2f"] * len(forms), ""),
             "",
             "Measured on {machine}, at a load average of {load_average}.".format(**circumstances()),
         ]
@@ -148,15 +178,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--redis", default="redis-server", help="the program")
     parser.add_argument("--tasks", type=int, default=2_000)
+    parser.add_argument("--rounds", type=int, default=3, help="runs, each on new brokers")
     parser.add_argument("--watch-secs", type=float, default=35, help="660 sees the long task end")
     parser.add_argument("--no-keep", action="store_true", help="leave the page as it is")
     given = parser.parse_args()
     if shutil.which(given.redis) is None:
         parser.error(f"--redis: there is no program {given.redis}")
+    if given.rounds < 1:
+        parser.error("--rounds: must be at least 1")
     # They would take the place of the URLs of the brokers that are started here.
     for name in [name for name in os.environ if name.startswith("CELERY_")]:
         del os.environ[name]
-    text = table(measure(given.redis, given.tasks, given.watch_secs))
+    text = measure(given.redis, given.tasks, given.rounds, given.watch_secs)
     print(text)
     if not given.no_keep:
         old = r"(?s)\| broker and backend \|.*?\nMeasured on [^\n]*"
