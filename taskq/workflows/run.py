@@ -11,6 +11,7 @@ A halted run stays halted, whatever the function catches.
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -29,6 +30,7 @@ from taskq.messages.steps import (
     PutSteps,
     Restart,
     Step,
+    StepOutcome,
     StepPage,
     StepResult,
     StepsStored,
@@ -48,6 +50,8 @@ if TYPE_CHECKING:
     from taskq.workflows.waits import Need
 
 Report = Wait | Restart | Nack
+_log = logging.getLogger("taskq.worker")
+
 Error = TypeVar("Error", bound=BaseException)
 
 _ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
@@ -114,6 +118,7 @@ class Run:
         self.failure: BaseException | None = None
         self._used: set[str] = set()
         self._counts = (0, 0)  # `ended` and `told` at the last read
+        self._may_have_refusals = False  # of children, since that read
         self._pages: list[StepPage] = []
         self._has_read = False
         self._cancelled: CancelRequested | None = None
@@ -288,14 +293,16 @@ class Run:
         """The function has ended, with this exception or without. What is left to store is
         requested."""
         self.is_concluded = self.wants_flush = True
-        self.wants_read = False
         was_halted, self.is_halted = self.is_halted, True
-        if was_halted or error is None:
+        self.wants_read = self._may_have_refusals and self._is_last()
+        if was_halted:
             return
-        leaves = list(_leaves(error))
+        leaves = [] if error is None else list(_leaves(error))
+        # New code may lack the place at which an earlier run began to compensate.
+        has_missed_cancel = not leaves and self.cancel and self.history.cancel_point is not None
         if not all(isinstance(leaf, Exception) for leaf in leaves):
             self._is_cut_off = True  # the run was stopped, and must end soon
-        elif any(leaf is self._cancelled for leaf in leaves):
+        elif has_missed_cancel or any(leaf is self._cancelled for leaf in leaves):
             self.report = self._wait(0, self._counts[1] + 1, cancelled=True)
         else:
             held = [self._final[id(leaf)][1] for leaf in leaves if id(leaf) in self._final]
@@ -305,12 +312,27 @@ class Run:
 
     def last_command(self) -> Report | None:
         """After the last request: what ends the run, unless it completes or fails."""
-        if isinstance(self.report, Wait) and self.pending:
+        if self._is_last():
+            self._warn_of_refusals()
+        elif isinstance(self.report, Wait) and self.pending:
             last = self.pending.pop()
             self.report = self.report._replace(
                 results=last.results, children=last.children, timers=last.timers
             )
         return self.report
+
+    def _is_last(self) -> bool:
+        """Whether the function has come to its end, or to a restart."""
+        is_over = self.report is None or isinstance(self.report, Restart)
+        return self.is_concluded and is_over and self.failure is None
+
+    def _warn_of_refusals(self) -> None:
+        """Nobody else would hear of a refused child that the function has not waited for."""
+        raised = {name for _, names in self._final.values() for name in names}
+        for step in self.history.steps.values():
+            if step.outcome == StepOutcome.REFUSED and step.name not in raised:
+                text = "Task %s %s: its child %r was refused, and will not run: %s"
+                _log.warning(text, self.context.name, self.context.id, step.name, step.error)
 
     def close(self) -> None:
         """Nothing more is requested, and late answers are ignored."""
@@ -353,6 +375,9 @@ class Run:
                 self.numbers[result.name] = number
             self.is_behind = (reply.ended, reply.told) != self._counts
             self._learn(reply)
+            if command.children and reply.ended != self._counts[0]:
+                self._may_have_refusals = True
+                self.wants_read = self.wants_read or self._is_last()
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
@@ -369,6 +394,7 @@ class Run:
         if page.after is None:
             pages, self._pages = self._pages, []
             self.history.add(pages)
+            self._may_have_refusals = False
             self._counts, self.is_behind = (pages[0].ended, pages[0].told), False
             self.version += 1
             self._learn(pages[0])

@@ -321,3 +321,58 @@ def test_new_code_without_that_place_does_not_go_on(app, broker):
     go.send(handle)
     broker.run(app)
     assert (state_of(handle), effects) == ("CANCELLED", [])
+
+
+def test_a_workflow_that_has_compensated_is_cancelled_although_new_code_returns(app, broker, work):
+    @app.workflow(name="order")
+    def old():
+        try:
+            taskq.sleep("cool off", 100)
+        except taskq.CancelRequested:
+            taskq.sleep("refund", 5)
+            raise
+
+    handle = old.submit()
+    work()
+    handle.cancel()
+    work()
+    deploy(app, "order")(lambda: "shipped")
+    broker.advance(5)
+    work()
+    assert state_of(handle) == "CANCELLED"
+
+
+@pytest.mark.parametrize("then", ["returns", "makes a step", "sleeps", "restarts", "waits for it"])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_refused_child_is_logged_unless_it_is_awaited(app, work, day, caplog, then, is_async):
+    reindex = day.options(unique="index", debounce=5)
+    reindex.submit(1)
+
+    def plain(is_first=True):
+        child = reindex.submit(2) if is_first else None
+        if then == "makes a step":
+            taskq.step("more", int)
+        elif then == "sleeps":
+            taskq.sleep("more", 0)
+        elif then == "restarts" and is_first:
+            taskq.restart(False)
+        elif then == "waits for it":
+            with pytest.raises(taskq.TaskFailed):
+                child.result()
+
+    async def coroutine(is_first=True):
+        child = await reindex.submit_async(2) if is_first else None
+        if then == "makes a step":
+            await taskq.step_async("more", int)
+        elif then == "sleeps":
+            await taskq.sleep_async("more", 0)
+        elif then == "restarts" and is_first:
+            taskq.restart(False)
+        elif then == "waits for it":
+            with pytest.raises(taskq.TaskFailed):
+                await child
+
+    handle = app.workflow(name="edit")(coroutine if is_async else plain).submit()
+    work()
+    assert state_of(handle) == "COMPLETED"
+    assert caplog.text.count("its child 'day' was refused") == (then != "waits for it")
