@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from enum import Enum
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -13,8 +14,14 @@ from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
 
-# Stands for an argument that was left out, where None is a value.
-UNSET: Any = object()
+
+class _Unset(Enum):
+    """Stands for an argument that was left out, where None is a value."""
+
+    UNSET = "left out"
+
+
+UNSET: Any = _Unset.UNSET
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _FORMS_MAX = 10_000
 # Each with what it was made of. That keeps the ids in the keys from going to other objects.
