@@ -138,7 +138,8 @@ def resume_queue(client: Client, name: str, as_json: bool) -> None:
 def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Cancel all waiting and scheduled tasks of a queue. Running tasks continue.
 
-    Tasks that begin to wait while the question is open stay. Suspended workflows count as waiting.
+    Tasks that begin to wait while the question is open stay. Workflows that have begun are asked to
+    stop, as by `taskq cancel`; with --yes they end at once, and cannot undo their steps.
     """
     found = [queue for queue in client.queues() if queue.name == name]
     waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
@@ -150,15 +151,17 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
             confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
         run = Run(client, CANCEL, tasks.total)
         run.on_counted(tasks)
-        count, exact = run.done, run.exact
+        count, stopping, exact = run.done, run.stopping, run.exact
     else:
         if not yes:
             question = f"Cancel all waiting tasks of {name} ({count_text(waiting)} at the moment)?"
             confirm(question, "purge", "purged")
         with working("cancelled", waiting) as work:
             result = waited(purge)(client, name, work.reach)
-        count, exact = result.done, result.exact
-    text = f"Queue {name} purged, {'' if exact else 'at least '}{counted(count, 'task')} cancelled."
+        count, stopping, exact = result.done, 0, result.exact
+    cancelled = f"{'' if exact else 'at least '}{counted(count - stopping, 'task')} cancelled"
+    asked = f"; {counted(stopping, 'workflow')} asked to stop" if stopping else ""
+    text = f"Queue {name} purged, {cancelled}{asked}."
     print_answer({"queue": name, "done": "purged", "count": count, "exact": exact}, text, as_json)
     if not exact:
         note(INEXACT)

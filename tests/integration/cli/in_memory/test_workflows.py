@@ -162,6 +162,14 @@ def test_cancel(shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any) 
     assert taskq("cancel", "--all").stdout == "1 task cancelled; 2 tasks asked to stop.\n"
 
 
+def test_purge(shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any) -> None:
+    order = waiting_order(shop)
+    person.meanwhile = lambda: broker.advance(1)
+    assert "0 tasks cancelled; 1 workflow asked to stop." in taskq("queues", "purge", "shop").stdout
+    assert "1 task cancelled." in taskq("queues", "purge", "shop", "--yes").stdout
+    assert re.search("state +cancelled", taskq("status", order).stdout)
+
+
 def test_lists_tell_suspended_from_scheduled(shop: SimpleNamespace, taskq: Any) -> None:
     first, _ = waiting_order(shop, 1), waiting_order(shop, 2)
     later = shop.mail.options(delay=60).submit("ann@example.org")

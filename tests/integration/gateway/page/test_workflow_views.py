@@ -99,6 +99,17 @@ def test_many_steps_are_abridged_and_have_pages(shop: SimpleNamespace) -> None:
     assert [row["name"] for row in last["rows"]][::20] == ["shelf 100", "approved"]
 
 
+def test_a_cancel_and_then_one_by_force(shop: SimpleNamespace) -> None:
+    given = {"task": str(shop.order.submit(17).id)}
+    shop.work()
+
+    def cancel(**more: Any) -> Any:
+        return asking(shop, lambda client: ACTIONS["cancel"](asker_of(client), given | more))
+
+    assert cancel() == {"state": "ready", "requested": True}
+    assert cancel(force=True) == {"state": "cancelled", "requested": False}
+
+
 def test_a_signal_is_audited_without_its_value(shop: SimpleNamespace) -> None:
     handle = shop.order.submit(17)
     given = {"task": str(handle.id), "name": "approved", "key": "k", "value": '"secret"'}
