@@ -111,6 +111,9 @@ KeepResult = Annotated[Flag, "false: the result is dropped at completion"]
 
 # --- sessions ------------------------------------------------------------------------------------
 
+# `Hello.client` begins with this if the client can do without the connection.
+SPARE_PREFIX = "(spare) "
+
 
 @message(0x01, Sort.SESSION, reply=HelloReply)
 class Hello(NamedTuple):

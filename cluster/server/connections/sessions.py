@@ -22,7 +22,7 @@ from cluster.server.requests.account import Total
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.quota import Quota
 from cluster.server.requests.requester import Requester, Tag
-from taskq.commands import PROTOCOL_VERSION
+from taskq.commands import PROTOCOL_VERSION, SPARE_PREFIX
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.protocol.connection import announcement
@@ -62,6 +62,7 @@ class Sessions:
         self._server_version = server_version
         self._sessions: dict[ClientSession, None] = {}
         self._unauthenticated: dict[ClientSession, None] = {}  # the oldest first
+        self._spare: dict[ClientSession, None] = {}  # sessions that give way to others
         self._dirty: list[Requester] = []
         self._paused: dict[Requester, None] = {}  # sessions that wait until the node holds less
         self._was_over = False  # at the last sweep
@@ -103,6 +104,7 @@ class Sessions:
         """A connection was lost."""
         if isinstance(session, ClientSession):
             self._sessions.pop(session, None)
+            self._spare.pop(session, None)
             self._unauthenticated.pop(session, None)
         self._paused.pop(session, None)
         self._dispatcher.forget(session)
@@ -149,9 +151,16 @@ class Sessions:
             self._without_key.note(session.peer, grant.message)
             self.loop.call_later(self.quota.refusal_secs, session.turn_away, tag, grant)
             return
+        is_spare = hello.client.startswith(SPARE_PREFIX)
         if len(self._sessions) >= self.quota.connection_count_max:
-            self._refuse_one_more(session, tag)
-            return
+            if is_spare or not self._spare:
+                self._refuse_one_more(session, tag, is_spare=is_spare)
+                return
+            newest, _ = self._spare.popitem()
+            del self._sessions[newest]
+            newest.abort("spare")
+        if is_spare:
+            self._spare[session] = None
         self._told_full = False
         self._unauthenticated.pop(session, None)
         self._sessions[session] = None
@@ -159,9 +168,10 @@ class Sessions:
         allowed = {code: handlers[code] for code in grant.codes if code in handlers}
         session.accept(tag, self._hello_reply(), grant, allowed)
 
-    def _refuse_one_more(self, session: ClientSession, tag: Tag) -> None:
-        self.counters.turned_away += 1
-        if not self._told_full:
+    def _refuse_one_more(self, session: ClientSession, tag: Tag, *, is_spare: bool) -> None:
+        if not is_spare:
+            self.counters.turned_away += 1
+        if not (is_spare or self._told_full):
             self._told_full = True  # once, until a connection is accepted again
             log.warning(
                 "new connections are refused: the connection limit is reached. Close some, or"

@@ -4,7 +4,8 @@
 
 Handing a call to the event loop's thread and back costs more than the rest of the call. So one
 thread at a time sends its request and reads the answer itself. Whatever does not succeed at once
-goes to the link, which knows how to repeat it.
+goes to the link, which knows how to repeat it. A node that is full closes the connection to make
+room for another client.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from taskq.client.network.credential import Credential
 from taskq.client.network.direct_socket import DirectSocket, Miss
 from taskq.client.network.tls import ClientTls
 from taskq.client.runtime.green import start_thread
+from taskq.commands import SPARE_PREFIX
 from taskq.errors import TaskqError
 
 # The connection is opened after so many calls within so many seconds.
@@ -52,7 +54,7 @@ class Direct:
     ) -> None:
         self._loop = loop
         self._current = current
-        self._client = client
+        self._client = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
         self._key = key
         self._tls = tls
         # Held while the socket is used or replaced. Callers and the loop never wait for it.

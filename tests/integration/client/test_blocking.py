@@ -150,7 +150,7 @@ def test_parent_and_child_of_a_fork_both_work(node):
         "parent": 60,
         "after": 1,
     }
-    assert len({hello.client for hello in node.hellos}) == 4
+    assert len({hello.client.removeprefix(c.SPARE_PREFIX) for hello in node.hellos}) == 4
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="forks are not everywhere")

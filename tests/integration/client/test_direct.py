@@ -84,7 +84,8 @@ def test_a_submit_and_its_result_do_not_need_the_loop(has_tls, tmp_path, monkeyp
             node.ended[handle.id.bytes] = TaskState.COMPLETED
             node.results[handle.id.bytes] = result = os.urandom(200_000)
             assert handle.result() == result
-        assert node.hellos[0] == node.hellos[1]
+        first, second = node.hellos[:2]
+        assert second == first._replace(client=c.SPARE_PREFIX + first.client)
         until(lambda: not node.peers)
     finally:
         threaded.stop()

@@ -135,6 +135,25 @@ def test_over_the_connection_limit_hello_is_answered_then_closed() -> None:
     assert isinstance(rig.peer().answers[1], HelloReply)
 
 
+def test_spare_connections_give_way_at_the_connection_limit() -> None:
+    rig = Rig(connection_count_max=3)
+
+    def spare() -> Peer:
+        peer = rig.peer(greet=False)
+        peer.receive(peer.connection.greet(commands.SPARE_PREFIX + "test", None))
+        return peer
+
+    spare().hang_up()
+    first, spares = rig.peer(), [spare(), spare()]
+    assert spare().answers[1].code == "TOO_MANY_CONNECTIONS"
+    assert rig.server.counters.turned_away == 0
+    for lost in ([False, True], [True, True]):
+        assert isinstance(rig.peer().answers[1], HelloReply)
+        assert [one.pipe.lost for one in spares] == lost
+    assert rig.peer().answers[1].code == "TOO_MANY_CONNECTIONS"
+    assert not first.pipe.lost
+
+
 def test_unauthenticated_connections_take_no_place_of_a_client_and_the_oldest_goes() -> None:
     rig = Rig(connection_count_max=2, unauthenticated_count_max=3)
     silent = [rig.peer(greet=False) for _ in range(5)]
