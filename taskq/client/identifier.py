@@ -27,7 +27,7 @@ TaskIdLike = UUID | str | bytes
 
 
 class IdSource:
-    """Makes ids. Safe across threads and forks."""
+    """Makes ids. Safe across threads, forks and signal handlers."""
 
     def __init__(
         self,
@@ -41,6 +41,7 @@ class IdSource:
     def renew(self) -> None:
         """Forgets everything, the lock included: another thread may have held it at the fork."""
         self._lock = threading.Lock()
+        self._holder = 0  # the thread that has the lock
         self._last_ms = 0
         self._counter = 0
         self._drawn = b""
@@ -51,18 +52,28 @@ class IdSource:
         """An id of 16 bytes, greater than every id that this source made before."""
         if self._pid != os.getpid():  # a fork that ran no hooks
             self.renew()
+        thread = threading.get_ident()
+        if self._holder == thread:  # a signal handler or a finaliser has interrupted `_next`
+            return IdSource(self._milliseconds, self._entropy).next()
         with self._lock:
-            now_ms = self._milliseconds()
-            if now_ms > self._last_ms:
-                self._last_ms, self._used = now_ms, _DRAWN_SIZE
-                self._counter = int.from_bytes(self._random(6), "big") & ((1 << _START_BITS) - 1)
-            else:  # the same millisecond, or the clock was set back
-                self._counter += 1
-                if self._counter > _COUNTER_MAX:
-                    self._last_ms += 1
-                    self._counter = 0
-            high = (self._last_ms & 0xFFFF_FFFF_FFFF) << 16 | 0x7000 | self._counter >> 30
-            return _pack(high, 0x8000_0000 | self._counter & 0x3FFF_FFFF, self._random(4))
+            self._holder = thread
+            try:
+                return self._next()
+            finally:
+                self._holder = 0
+
+    def _next(self) -> bytes:
+        now_ms = self._milliseconds()
+        if now_ms > self._last_ms:
+            self._last_ms, self._used = now_ms, _DRAWN_SIZE
+            self._counter = int.from_bytes(self._random(6), "big") & ((1 << _START_BITS) - 1)
+        else:  # the same millisecond, or the clock was set back
+            self._counter += 1
+            if self._counter > _COUNTER_MAX:
+                self._last_ms += 1
+                self._counter = 0
+        high = (self._last_ms & 0xFFFF_FFFF_FFFF) << 16 | 0x7000 | self._counter >> 30
+        return _pack(high, 0x8000_0000 | self._counter & 0x3FFF_FFFF, self._random(4))
 
     def _random(self, size: int) -> bytes:
         if self._used + size > _DRAWN_SIZE:

@@ -51,6 +51,20 @@ def test_sources_with_the_same_history_differ_by_chance_alone():
     assert one.next() != two.next()
 
 
+def test_a_signal_handler_gets_an_id_while_its_thread_makes_one():
+    ids, handlers = [], [lambda: ids.append(source.next())]
+
+    def interrupted():
+        if handlers:
+            handlers.pop()()
+        return Clock.now
+
+    source = IdSource(interrupted)
+    ids += [source.next(), source.next()]
+    assert len(set(ids)) == 3
+    assert ids[1] < ids[2]
+
+
 def test_ids_are_sixteen_bytes_and_differ():
     ids = {new_task_id() for _ in range(10_000)}
     assert len(ids) == 10_000
