@@ -31,7 +31,7 @@ from taskq.contrib.celery.envelope import (
     publishing,
     unpack,
 )
-from taskq.contrib.celery.internals import acks_late, reserved_count
+from taskq.contrib.celery.internals import may_hold_ack, reserved_count
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
@@ -469,7 +469,7 @@ class Channel(virtual.Channel):
             _, task = delivered
             if (request := running_member(task.headers[HEADER])) is not None:
                 _soon(self._leases.settle_member, task, request)
-            elif acks_late(task.name):
+            elif may_hold_ack(task.name):
                 waiting_count = len(self._leases.inbox) + reserved_count()
                 self._leases.acks.add(Ack(task.task_id, task.token), waiting_count)
             else:  # at once: without `acks_late`, a task that has started must not run again

@@ -7,12 +7,14 @@ the middle of a chord.
 from __future__ import annotations
 
 import sys
+import threading
 from functools import wraps
 from importlib import import_module
 from typing import Any
 
 import celery
 import kombu
+from celery.signals import worker_ready
 
 from taskq.contrib.celery.location import SCHEMES, masked
 
@@ -40,6 +42,8 @@ _USED_BY_WORKERS = {
         "should_terminate",
     ),
 }
+
+_has_pool_processes = threading.Event()
 
 
 def check() -> None:
@@ -89,9 +93,16 @@ def is_stopping() -> bool:
     return any(code is not None and code is not False for code in codes)
 
 
-def acks_late(task_name: str) -> bool:
-    """Whether this process is a worker, and has a task of that name with `acks_late`."""
-    if not task_name or "celery.worker.state" not in sys.modules:
+def _note_pool(sender: Any, **_: Any) -> None:
+    prefork = sys.modules.get("celery.concurrency.prefork")
+    if prefork is not None and isinstance(sender.pool, prefork.TaskPool):
+        _has_pool_processes.set()
+
+
+def may_hold_ack(task_name: str) -> bool:
+    """Whether this process is a worker with a pool of processes, and has a task of that name with
+    `acks_late`. In other pools the next task may block or end the process that holds the ack."""
+    if not task_name or not _has_pool_processes.is_set():
         return False
     return bool(getattr(celery.current_app.tasks.get(task_name), "acks_late", False))
 
@@ -141,3 +152,4 @@ def _knowing_taskq(sanitize: Any) -> Any:
 
 check()
 mask_urls_in_reports()
+worker_ready.connect(_note_pool)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from celery.concurrency import prefork, solo
+from celery.signals import worker_ready
 
 from taskq import Client
 from tests.integration.contrib_celery.programs import until
@@ -16,13 +20,20 @@ NAMES = ("late", "late", "early", "late", "late", "late")
 
 
 @pytest.fixture
-def state(monkeypatch: pytest.MonkeyPatch) -> Any:
+def pool() -> type:
+    return prefork.TaskPool
+
+
+@pytest.fixture
+def state(monkeypatch: pytest.MonkeyPatch, pool: type) -> Any:
     """Celery's state of a worker in which three tasks wait. Time ends no hold."""
     made = SimpleNamespace(requests={}, reserved_requests={1, 2, 3}, active_requests=set())
     monkeypatch.setitem(sys.modules, "celery.worker.state", made)
     tasks = {name: SimpleNamespace(acks_late=name == "late") for name in NAMES}
     monkeypatch.setattr("celery.current_app", SimpleNamespace(tasks=tasks))
     monkeypatch.setattr("taskq.contrib.celery.acks.HOLD_SECONDS", 3600)
+    monkeypatch.setattr("taskq.contrib.celery.internals._has_pool_processes", threading.Event())
+    worker_ready.send(sender=Mock(pool=Mock(spec=pool)))
     return made
 
 
@@ -49,6 +60,14 @@ def test_late_ones_wait_for_as_many_as_wait_in_the_worker_and_early_ones_do_not(
     state.reserved_requests.clear()
     messages[4].ack()
     until(lambda: completed() == 5)
+
+
+@pytest.mark.parametrize("pool", [solo.TaskPool])
+def test_none_is_held_where_the_next_task_could_block_it(
+    messages: list[Any], completed: Callable[[], int]
+) -> None:
+    messages[0].ack()
+    assert until(completed) == 1
 
 
 def test_they_are_sent_after_a_while(
