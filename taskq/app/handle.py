@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from taskq.app.arguments import read_result
 from taskq.client import Client
-from taskq.client.calls.moment import Duration
+from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.handle import BaseHandle
 from taskq.client.pipeline.block import wait_for_pipeline_async
 from taskq.client.pipeline.sender import Pipelined
@@ -81,7 +82,12 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
     async def _result(self, timeout: Duration | None) -> Result:
         stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
         if isinstance(self._task, Pipelined):
-            await self._task.wait_async()
+            seconds = 0.0 if timeout is None else seconds_of(timeout, "timeout")
+            deadline = time.monotonic() + seconds if seconds else None
+            is_answered = self._task.answer is not None
+            await self._task.wait_async(deadline)
+            if deadline is not None and not is_answered:
+                timeout = round(max(0.0, deadline - time.monotonic()), 3)
         read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), stall)
         return read()
 

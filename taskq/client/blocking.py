@@ -192,13 +192,21 @@ class Client:
     def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
         return self._result_of(task_id_bytes(task_id), timeout)
 
+    _plain_result = result
+
+    def _has_own_result(self) -> bool:
+        """Whether a subclass or a mock has replaced `result`. Handles must then call that."""
+        return getattr(self.result, "__func__", None) is not Client._plain_result
+
     def _result_of(self, task: bytes | Ticket, timeout: Duration | None) -> bytes | None:
-        wait_for_pipeline(self.core.channel)
-        if isinstance(task, bytes):
-            return self._wait_for_result(task, timeout, time.monotonic())
-        task_id, _ = task.task()
         began, fetched = time.monotonic(), None
-        if timeout is None or seconds_of(timeout, "timeout") >= 2 * FETCH_SECONDS:
+        seconds = None if timeout is None else seconds_of(timeout, "timeout")
+        deadline = began + seconds if seconds else None
+        wait_for_pipeline(self.core.channel, deadline)
+        if isinstance(task, bytes):
+            return self._wait_for_result(task, timeout, began)
+        task_id, _ = task.task(deadline)
+        if seconds is None or began + seconds - time.monotonic() > FETCH_SECONDS + ANSWER_SECONDS:
             fetched = fetched_result(task, self.core.channel)
         result = fetched[0] if fetched else self._wait_for_result(task_id, timeout, began)
         collected(task, result)

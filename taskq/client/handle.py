@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
+from taskq.client.read_ahead import Ticket
 from taskq.client.views import CancelStatus, TaskStatus
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient  # noqa: F401  # named in a base class
     from taskq.client.blocking import Client  # noqa: F401
-    from taskq.client.read_ahead import Ticket
 
 
 AnyClient = TypeVar("AnyClient")
@@ -90,7 +90,12 @@ class TaskHandle(BaseHandle["Client"]):
 
     def result(self, timeout: Duration | None = None) -> bytes | None:
         """Waits for the result; see `Client.result`."""
-        return self._client._result_of(self._task, timeout)
+        client, task = self._client, self._task
+        if not isinstance(task, Ticket):
+            return client.result(task, timeout=timeout)
+        if client._has_own_result():
+            return client.result(self._id, timeout=timeout)
+        return client._result_of(task, timeout)
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""

@@ -8,6 +8,7 @@ the row of results that were just collected, so few of its questions are in vain
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 import weakref
 from contextlib import suppress
@@ -27,8 +28,11 @@ COUNT_MAX = 128
 SIZE_MAX = 1 * MIB
 # The deadline of a fetch.
 FETCH_SECONDS = 0.5
-# How long a result is kept: its task may be deleted meanwhile.
+# How long a result is kept: another process may delete its task meanwhile.
 FRESH_SECONDS = 1.0
+
+# Results whose fetch began before this time are not used.
+_forgotten_at = -math.inf
 
 
 class Ticket:
@@ -43,8 +47,8 @@ class Ticket:
         self.row = 0  # how many results were collected in order just before this one
         self.fetched: tuple[float, bytes | None] | None = None  # when, and the result
 
-    def task(self) -> tuple[bytes, bool]:
-        """The answer, for a request about the task."""
+    def task(self, deadline: float | None = None) -> tuple[bytes, bool]:
+        """The answer, for a request about the task. `deadline` is for submits in a pipeline."""
         assert isinstance(self.answer, tuple)
         return self.answer
 
@@ -86,10 +90,16 @@ def fetched_result(ticket: Ticket, channel: Channel) -> tuple[bytes | None] | No
     fetched, ticket.fetched = ticket.fetched, None
     if fetched is None:
         return None
-    if time.monotonic() - fetched[0] > FRESH_SECONDS:
+    if time.monotonic() - fetched[0] > FRESH_SECONDS or fetched[0] <= _forgotten_at:
         ticket.row = 0
         return None
     return (fetched[1],)
+
+
+def forget_fetched() -> None:
+    """This process may have deleted tasks: its clients use no result that they have fetched."""
+    global _forgotten_at  # noqa: PLW0603
+    _forgotten_at = time.monotonic()
 
 
 def collected(ticket: Ticket, result: bytes | None) -> None:

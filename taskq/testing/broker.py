@@ -12,6 +12,7 @@ from taskq.app.application import App
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.calls.moment import Duration, datetime_of, duration_ms, wall_ms
+from taskq.client.read_ahead import forget_fetched
 from taskq.machine.live.state import CancelWanted
 from taskq.testing.engine import Engine
 from taskq.testing.port import LoopbackPort
@@ -119,6 +120,7 @@ class Broker:
         ms = duration_ms(duration, "duration")
         with self._lock:
             self._engine.advance(ms)
+        forget_fetched()
 
     def run(self, app: App, *, replay: bool = False) -> int:
         """Runs the app's tasks until none is ready, one at a time, and returns the number of runs.

@@ -13,6 +13,7 @@ from taskq.client.calls.moment import Duration, wall_ms
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.operations.search import TaskFilter, filter_fields
 from taskq.client.operations.steps import Request, Steps, awaited, next_page, waited
+from taskq.client.read_ahead import forget_fetched
 from taskq.commands import PurgeQueue
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, StopWorker
 
@@ -76,6 +77,15 @@ def _ids_of(task_ids: Iterable[TaskIdLike]) -> list[bytes]:
     return list(dict.fromkeys(map(task_id_bytes, task_ids)))
 
 
+def _page(command: ActOnTasks, timeout: Duration | None) -> Steps[Acted]:
+    try:
+        page: Acted = yield Request(command, timeout)
+    finally:
+        if command.action == Action.DELETE.value:
+            forget_fetched()
+    return page
+
+
 class _Operation(Protocol):
     def __call__(
         self,
@@ -110,12 +120,12 @@ def _operation(action: Action, about: str) -> _Operation:
             total = _Sum(len(ids), progress)
             for start in range(0, len(ids), ACT_COUNT_MAX):
                 piece = command._replace(task_ids=ids[start : start + ACT_COUNT_MAX])
-                total.add((yield Request(piece, timeout)))
+                total.add((yield from _page(piece, timeout)))
             return total.result
         command = command._replace(all_tasks=bool(all_tasks), **fields)
         total = _Sum(_ERROR_COUNT_MAX, progress)
         while True:
-            page = yield Request(command, timeout)
+            page = yield from _page(command, timeout)
             total.add(page)
             if page.after is None:
                 return total.result

@@ -121,10 +121,11 @@ def current_pipeline(channel: Channel) -> Pipeline | None:
     return None
 
 
-def wait_for_pipeline(channel: Channel) -> None:
-    """For any other call of a client: it must not overtake the submits before it."""
+def wait_for_pipeline(channel: Channel, deadline: float | None = None) -> None:
+    """For any other call of a client: it must not overtake the submits before it. `deadline`: see
+    `Sender.wait`."""
     if (pipeline := current_pipeline(channel)) is not None:
-        pipeline._sender.wait(pipeline._sender.is_done)
+        pipeline._sender.wait(pipeline._sender.is_done, deadline)
 
 
 async def wait_for_pipeline_async(channel: Channel) -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextvars import copy_context
 from copy import copy
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
@@ -21,7 +22,14 @@ from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.read_ahead import Ticket
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.errors import ConnectionFailed, OutcomeUnknown, QueueFull, TaskqError, Unavailable
+from taskq.errors import (
+    ConnectionFailed,
+    InvalidRequest,
+    OutcomeUnknown,
+    QueueFull,
+    TaskqError,
+    Unavailable,
+)
 from taskq.limits import BATCH_COUNT_MAX, MIB
 from taskq.messages.flow import NewTask, Submit
 from taskq.telemetry.points import sending
@@ -71,13 +79,13 @@ class Pipelined(Ticket):
     def _is_answered(self) -> bool:
         return self.answer is not None
 
-    async def wait_async(self) -> None:
-        """Waits for the answer, on any event loop."""
-        await self.sender.wait_async(self._is_answered)
+    async def wait_async(self, deadline: float | None) -> None:
+        """Waits for the answer, on any event loop. `deadline`: see `Sender.wait`."""
+        await self.sender.wait_async(self._is_answered, deadline)
 
-    def task(self) -> tuple[bytes, bool]:
+    def task(self, deadline: float | None = None) -> tuple[bytes, bool]:
         """Waits for the answer, and returns it. Raises the error of a submit that failed."""
-        self.sender.wait(self._is_answered)
+        self.sender.wait(self._is_answered, deadline)
         if isinstance(self.answer, tuple):
             return self.answer
         if self.answer is None:
@@ -139,15 +147,24 @@ class Sender:
         """Whether every submit has its answer."""
         return not self._waiting and self._task is None
 
-    def wait(self, done: Callable[[], bool]) -> None:
-        """Blocks until `done()`. Returns at once in a forked child, where nothing is sent."""
+    def wait(self, done: Callable[[], bool], deadline: float | None = None) -> None:
+        """Blocks until `done()`. Returns at once in a forked child, where nothing is sent. Raises
+        TimeoutError at the `deadline` of a wait for a result, a time of `time.monotonic`."""
         if not done() and self.pid == os.getpid():
-            loop_thread().run(self._until(done), self._stall)
+            loop_thread().run(*self._wait(done, deadline))
 
-    async def wait_async(self, done: Callable[[], bool]) -> None:
+    async def wait_async(self, done: Callable[[], bool], deadline: float | None = None) -> None:
         """The same for a caller on an event loop."""
         if not done() and self.pid == os.getpid():
-            await loop_thread().run_async(self._until(done), self._stall)
+            await loop_thread().run_async(*self._wait(done, deadline))
+
+    def _wait(
+        self, done: Callable[[], bool], deadline: float | None
+    ) -> tuple[Coroutine[Any, Any, None], StallTimeout]:
+        if deadline is None:
+            return self._until(done), self._stall
+        seconds = max(0.0, deadline - time.monotonic())
+        return self._within(seconds, done), StallTimeout(seconds, times_out=True)
 
     def abandon(self, grace_seconds: float) -> None:
         """Goes on sending for at most so long. Then the submits that are left fail."""
@@ -166,10 +183,16 @@ class Sender:
             self._changed.clear()
             await self._changed.wait()
 
+    async def _within(self, seconds: float, done: Callable[[], bool]) -> None:
+        try:
+            async with asyncio.timeout(seconds):
+                await self._until(done)
+        except TimeoutError:
+            raise TimeoutError("no result in time: a pipeline has unanswered submits") from None
+
     async def _abandon(self, grace_seconds: float) -> None:
         try:
-            async with asyncio.timeout(grace_seconds):
-                await self._until(self.is_done)
+            await self._within(grace_seconds, self.is_done)
         except TimeoutError:
             self.stop_reason = self.stop_reason or "the pipeline was interrupted"
             if self._task is not None:
@@ -246,12 +269,23 @@ class Sender:
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
 
     async def _request(self, commands: list[Any], seconds: float) -> list[Any]:
-        send = self._core._send_submits
         with sending(commands, self._core.channel.name) as sent:
-            try:
-                return sent(await submit_all(sent.commands, send, seconds, retry_full=False))
-            except ConnectionFailed as error:  # the client is closed
-                return sent([error] * len(commands))
+            answers = await self._submit(sent.commands, seconds)
+            first = answers[0]
+            if isinstance(first, InvalidRequest) and all(one is first for one in answers):
+                # At feature level 1, a task with terms makes the cluster refuse its whole batch.
+                plain = [n for n, one in enumerate(commands) if type(one) is not NewTask]
+                if len(plain) < len(commands):
+                    again = await self._submit([sent.commands[n] for n in plain], seconds)
+                    for n, answer in zip(plain, again, strict=True):
+                        answers[n] = answer
+            return sent(answers)
+
+    async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
+        try:
+            return await submit_all(commands, self._core._send_submits, seconds, retry_full=False)
+        except ConnectionFailed as error:  # the client is closed
+            return [error] * len(commands)
 
     def _settle(self, one: Pipelined, answer: Any) -> None:
         command, one.command = one.command, None

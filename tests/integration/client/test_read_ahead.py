@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import weakref
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -12,6 +12,7 @@ import taskq
 from taskq import commands as c
 from taskq.client import read_ahead
 from taskq.results import TaskState
+from taskq.testing import Broker
 from tests.integration.client.scripted_node import ThreadedNode
 
 
@@ -92,3 +93,39 @@ def test_a_handle_keeps_no_other_alive(client):
     gc.collect(0)
     assert ticket() is None
     assert first._task.next() is None
+
+
+@pytest.mark.parametrize("by_retention", [False, True])
+def test_no_result_is_kept_after_this_process_has_deleted_tasks(by_retention):
+    with Broker() as broker:
+        client = broker.client()
+        handles = [client.submit("q") for _ in range(8)]
+        worker = client.worker()
+        for task in worker.claim(["q"], max_tasks=8):
+            worker.complete(task, b"done")
+        for handle in handles[:5]:
+            handle.result()
+        assert handles[5]._task.fetched
+        if by_retention:
+            broker.advance(8 * 86_400)
+        else:
+            broker.client().actions.delete([handles[5].id])
+        with pytest.raises(taskq.NotFound):
+            handles[5].result()
+
+
+def test_handles_call_the_result_of_a_subclass_or_a_mock(client, node):
+    class Own(taskq.Client):
+        def result(self, task_id, *, timeout=None):
+            return b"own " + super().result(task_id, timeout=timeout)
+
+    with Own(node.url) as own:
+        for handle in completed(own, node, 8):
+            assert handle.result() == own.task(handle.id).result() == b"own " + handle.id.bytes
+    (handle,) = completed(client, node, 1)
+    for target in (client, taskq.Client):
+        with patch.object(target, "result", return_value=b"mocked") as mocked:
+            assert handle.result(3) == b"mocked"
+        mocked.assert_called_once_with(handle.id.bytes, timeout=3)
+    stub = Mock()
+    assert taskq.TaskHandle(stub, handle.id.bytes).result() is stub.result.return_value
