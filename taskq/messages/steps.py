@@ -116,6 +116,8 @@ class Child(NamedTuple):
 
     name: StepName
     task: Annotated[NewTask, Record(NewTask), "the child"]
+    invalid: Annotated[Error, "set by nodes: why their configuration forbids this child"] = ""
+    denied: Annotated[Error, "set by nodes: why a graph from a limited key may not have it"] = ""
 
 
 class Timer(NamedTuple):
@@ -318,7 +320,8 @@ class RedriveFrom(NamedTuple):
 @route("GET /v1/queues/{queue}/holder", "Find the task that has a unique key")
 @message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
 class FindKey(NamedTuple):
-    """The task that has a unique key and has not ended; `NOT_FOUND` if there is none."""
+    """The task that has a unique key and has not ended; `NOT_FOUND` if there is none. If it is
+    being cancelled and has a successor, the answer is the successor."""
 
     queue: QueueName
     unique: Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]

@@ -57,7 +57,7 @@ class Access:
         self._enabled = enabled
         self._keys = tuple(keys)
         self.cursors = Cursors(key.hash for key in keys)
-        self._tenants = Tenants(_patterns_of(keys))
+        self.tenants = Tenants(_patterns_of(keys))
         self._codes = {role: codes_of(role) for role in ROLES}
 
     @classmethod
@@ -84,13 +84,13 @@ class Access:
         codes = self._codes[found.role]
         if found.queues == EVERY_QUEUE:
             return Grant(codes, None, found)
-        return Grant(codes & LIMITED_CODES, Scope(found.queues, self._tenants), found)
+        return Grant(codes & LIMITED_CODES, Scope(found.queues, self.tenants), found)
 
     def replace(self, keys: Sequence[ApiKey]) -> None:
         """Replaces the valid keys. Open sessions go on until the caller asks `still` about them."""
         self._keys = tuple(keys)
         self.cursors.renew(key.hash for key in keys)
-        self._tenants.renew(_patterns_of(keys))
+        self.tenants.renew(_patterns_of(keys))
 
     def still(self, grant: Grant) -> bool:
         """Whether the same grant would be given now."""

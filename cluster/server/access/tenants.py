@@ -56,14 +56,21 @@ class Tenants:
         if len(named) > _NAMED_COUNT_MAX:
             return refuse(ErrorCode.INVALID_REQUEST, "limits: too many for one request")
         for queue, name in sorted(named):
-            if self._is_of_others(name, queue):
-                text = f"limits: {name[:200]} belongs to the keys of other queues"
+            if text := self._why_not_limit(queue, name):
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return None
 
-    def _is_of_others(self, name: str, queue: str) -> bool:
+    def why_denied(self, fields: list[Any]) -> str:
+        """Why a limited key could not submit this new task to a queue of its own, or ""."""
+        # A task with more limits is refused anyway.
+        names = sorted(set(limit_names(terms_in(fields).get("limits", ""))))[:LIMITS_PER_TASK_MAX]
+        return next(filter(None, (self._why_not_limit(fields[_QUEUE], one) for one in names)), "")
+
+    def _why_not_limit(self, queue: str, name: str) -> str:
         owners = self._owners(name)
-        return bool(owners) and not any(fnmatchcase(queue, pattern) for pattern in owners)
+        if not owners or any(fnmatchcase(queue, pattern) for pattern in owners):
+            return ""
+        return f"limits: {name[:200]} belongs to the keys of other queues"
 
     def _find_owners(self, name: str) -> list[str]:
         """A limit belongs to the patterns that match its name. If none does, all may use it."""
@@ -73,7 +80,7 @@ class Tenants:
 def members_in(command: Any) -> list[Any]:
     """The new tasks that a command has as plain lists: those of a batch, or children."""
     if type(command) in (PutSteps, Wait):
-        return [fields for _, fields in command.children]
+        return [fields for _, fields, *_ in command.children]
     return list(command.tasks) if type(command) in (SubmitTasks, Enqueue) else []
 
 

@@ -71,7 +71,7 @@ class BrokerServer:
             replica,
             self.waiting,
             self.links,
-            access.cursors,
+            access,
             on_failure=on_failure,
             make_forwarding=partial(self._forwarding, replica, loop),
             server_version=server_version,

@@ -13,9 +13,8 @@ from typing import Any
 import structlog
 
 from cluster.history.series import Series
-from cluster.server.access.cursors import Cursors
+from cluster.server.access.access import Access
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
-from cluster.server.access.tenants import members_in
 from cluster.server.dispatch.actions import Acting
 from cluster.server.dispatch.backups import Backups
 from cluster.server.dispatch.cluster_questions import ClusterQuestions
@@ -51,8 +50,6 @@ RETRY_AFTER_MS = 200
 
 _GROWING = (commands.SubmitTask, commands.TaskResult, PutSteps, Wait)
 _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
-# Commands that have new tasks with terms.
-_WITH_TERMS = (Enqueue, PutSteps, Wait)
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
@@ -84,7 +81,7 @@ class Dispatcher:
         replica: ReplicaPort,
         waiting: Waiting,
         links: WorkerLinks,
-        cursors: Cursors,
+        access: Access,
         on_failure: Callable[[BaseException], None],
         make_forwarding: Callable[[Callable[[Requester], dict[int, Handler]]], Forwarding],
         server_version: str = "",
@@ -92,9 +89,8 @@ class Dispatcher:
     ) -> None:
         self.replica = replica
         self._on_failure = on_failure
-        self._waiting = waiting
-        self._links = links
-        self._cursors = cursors
+        self._waiting, self._links = waiting, links
+        self._cursors, self._tenants = access.cursors, access.tenants
         self._after_barrier = _AfterBarrier(self)
         self._turns = Turns(waiting.loop, self._answer_now)
         by_sort: dict[Sort, Handler] = {Sort.COMMAND: self._command, Sort.READ: self._read}
@@ -115,7 +111,8 @@ class Dispatcher:
             commands.ReadBackup: self.backups.read,
             commands.EndBackup: self.backups.end,
         }
-        self.handlers |= _by_code({**cluster, **dict.fromkeys(_WITH_TERMS, self._enqueue)})
+        with_terms = {Enqueue: self._enqueue, PutSteps: self._put_steps, Wait: self._put_steps}
+        self.handlers |= _by_code({**cluster, **with_terms})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
@@ -259,12 +256,22 @@ class Dispatcher:
         self._command(session, tag)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
-        for fields in members_in(tag.request.command):
+        for fields in tag.request.command.tasks:
             if refusal := self._may_not_notify(terms_in(fields)):
                 session.deliver(tag, refusal)
                 return
+        self._submit_many(session, tag)
+
+    def _put_steps(self, session: Requester, tag: Tag) -> None:
+        """A child that is refused fails its own step. Only nodes know the webhooks and keys of the
+        configuration, so they write into the `Child` what these forbid."""
+        for child in tag.request.command.children:
+            fields = child[1]
             if fields[_ID] is None:
                 fields[_ID] = new_task_id()
+            if terms := terms_in(fields):
+                refusal = self._may_not_notify(terms)
+                child[2:] = refusal.message if refusal else "", self._tenants.why_denied(fields)
         self._command(session, tag)
 
     def _schedule(self, session: Requester, tag: Tag) -> None:

@@ -21,7 +21,7 @@ from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Task, shown
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
-from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, StepOutcome
+from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
 
 _OUTCOMES: Final = {
     COMPLETED: OK,
@@ -33,10 +33,11 @@ _OUTCOMES: Final = {
 _SHORT_ERROR_SIZE: Final = 200
 
 
-def add_child(state: State, parent: Task, head: Head, name: str, new: NewTask) -> None:
+def add_child(state: State, parent: Task, head: Head, child: Child) -> None:
     """Submits a child and stores its step. If the child is refused, that is the step's result."""
+    name, new = child.name, child.task
     step = Stored(name, CHILD, head.last + 1, state.wall, child_id=new.id, child_name=new.name)
-    refusal = _submit(state, parent, head, new)
+    refusal = _submit(state, parent, head, child)
     if refusal is not None:
         step = step._replace(
             outcome=StepOutcome.REFUSED.value,
@@ -49,8 +50,11 @@ def add_child(state: State, parent: Task, head: Head, name: str, new: NewTask) -
     state.memory(Workflows).add(state, head, step)
 
 
-def _submit(state: State, parent: Task, head: Head, new: NewTask) -> Refusal | None:
+def _submit(state: State, parent: Task, head: Head, child: Child) -> Refusal | None:
+    new = child.task
     assert new.id is not None
+    if child.invalid:
+        return refuse(ErrorCode.INVALID_REQUEST, child.invalid)
     if head.depth >= steps.DEPTH_MAX:
         text = f"children may be nested at most {steps.DEPTH_MAX} deep"
         return refuse(ErrorCode.INVALID_REQUEST, text)
@@ -65,6 +69,8 @@ def _submit(state: State, parent: Task, head: Head, new: NewTask) -> Refusal | N
         scoped = _in_scope(new, parent.headers[SCOPE_HEADER])
         if isinstance(scoped, Refusal):
             return scoped
+        if child.denied:
+            return refuse(ErrorCode.PERMISSION_DENIED, child.denied)
         new = scoped
     draft = Draft(list(new))
     draft.task.parent = parent.id

@@ -51,7 +51,7 @@ def _by_run(state: State, command: Any, scope: Limit) -> Refusal | None:
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
         return no_task(command.task_id)
-    for queue in dict.fromkeys([new[1] for _, new in command.children]):
+    for queue in dict.fromkeys([new[1] for _, new, *_ in command.children]):
         if not scope.covers(queue):
             text = f"the key is limited to the queues {scope.pattern}, so it cannot make a child in"
             return refuse(ErrorCode.PERMISSION_DENIED, f"{text} {queue}")

@@ -11,6 +11,7 @@ from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import due_wall_ms
 from taskq.machine.reads.name_ranges import covers
+from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import TIMER, Head, Stored
@@ -147,7 +148,8 @@ def find_key(state: State, question: FindKey, limit: Limit | None) -> KeyHolder 
     if hold is None or hold.kept_until or not covers(limit, question.queue):
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
-    return KeyHolder(hold.holder)
+    holder = state.tasks.load(hold.holder) if hold.successor else None
+    return KeyHolder(hold.newest if holder is not None and is_stopping(holder) else hold.holder)
 
 
 def why_suspended(state: State, task: Task) -> Cause | None:

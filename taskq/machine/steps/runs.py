@@ -62,7 +62,9 @@ class _Wanted:
         lists: Any = command  # its records are lists, as they came
         self.results = [StepResult(*one) for one in lists.results if self._is_new(one[0])]
         self.children = [
-            Child(name, NewTask(*new)) for name, new in lists.children if self._is_new(name)
+            Child(name, NewTask(*new), *more)
+            for name, new, *more in lists.children
+            if self._is_new(name)
         ]
         self.timers = [Timer(*one) for one in lists.timers if self._is_new(one[0])]
 
@@ -248,7 +250,7 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
     for result in wanted.results:
         wanted.numbers[result.name] = _add_result(state, head, result)
     for child in wanted.children:
-        add_child(state, task, head, child.name, child.task)
+        add_child(state, task, head, child)
     for timer in wanted.timers:
         _add_timer(state, head, timer)
     if wanted.children and head.cancel and not head.cancel_point:

@@ -10,6 +10,7 @@ from taskq.messages.steps import (
     GRAPH_NAME,
     SCOPE_HEADER,
     Child,
+    FindKey,
     PutSteps,
     StepResult,
     Wait,
@@ -190,7 +191,9 @@ def test_signals_alone_do_not_change_what_a_cancel_does(runs):
 def test_a_submit_does_not_join_a_workflow_that_is_being_cancelled(runs):
     task_id = runs.sleeper(unique="k")
     runs.cancel(task_id)
-    assert not runs.submit(unique="k").joined
+    successor = runs.submit(unique="k")
+    assert not successor.joined
+    assert runs.machine.ask(FindKey("q", "k")).task_id == successor.task_id  # signals go there
 
 
 def test_a_cancel_reaches_grandchildren_and_spares_compensation(runs):

@@ -2,10 +2,11 @@
 
 import pytest
 
+from cluster.server.access.access import Access
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.messages import schedules
-from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.flow import Enqueue, NewTask, PutLimit
 from taskq.messages.steps import (
     GRAPH_NAME,
     SCOPE_HEADER,
@@ -29,8 +30,9 @@ from tests.unit.server.access.test_scope import (
     Alone,
     Behind,
     Filled,
+    key_of,
 )
-from tests.unit.server.rig import task_id
+from tests.unit.server.rig import claim, task_id
 
 NEW = task_id(50)
 FORGED = {SCOPE_HEADER: "*"}
@@ -69,7 +71,6 @@ def test_a_worker_makes_children_in_its_own_queues(filled):
         return code(filled.node.ask(worker, PutSteps(*run, [], [child])))
 
     assert put(THEIRS) == "PERMISSION_DENIED"
-    assert put(OURS, notify="http://receiver.test/") == "INVALID_REQUEST"  # webhooks are off
     assert put("mail.other") is None
     assert len(filled.node.ask(worker, LoadSteps(*run)).steps) == 1
     producer = filled.node.peer("mail producer")
@@ -95,6 +96,36 @@ def test_a_graph_carries_the_pattern_of_its_submitter(filled, make):
         assert code(filled.ask(command)) is None
     (graph,) = [one for one in filled.everything().tasks if one.name.startswith(GRAPH_NAME)]
     assert graph.headers[SCOPE_HEADER] == "mail.*"
+
+
+def outcomes_of_children(node, submitter, name, *terms):
+    """How children with these terms fare if a key for all queues runs their parent."""
+    keys = [key_of("admin", "root"), key_of("producer", "mail", "mail.*")]
+    place = node(Access(enabled=True, keys=[*keys, key_of("producer", "sms", "sms.*")]))
+    root = place.peer("root")
+    for limit in ("shared", "mail.api", "sms.api"):
+        assert code(place.ask(root, PutLimit(limit, concurrency=1))) is None
+    place.ask(place.peer(submitter), commands.SubmitTask(NEW, OURS, name))
+    (run,) = place.ask(root, claim(1, OURS, wait_ms=0)).tasks
+    children = [Child(str(at), NewTask(None, OURS, terms=one)) for at, one in enumerate(terms)]
+    assert code(place.ask(root, Wait(NEW, run.token, 1, 1, children=children))) is None
+    return [step.error_type for step in place.ask(root, ReadSteps(NEW)).steps]
+
+
+@pytest.mark.parametrize("node", [Alone, Behind])
+@pytest.mark.parametrize(
+    ("submitter", "name", "last"),
+    [("mail", GRAPH_NAME, "PERMISSION_DENIED"), ("root", GRAPH_NAME, ""), ("mail", "order", "")],
+)
+def test_a_graph_names_only_the_limits_that_its_submitter_may(node, submitter, name, last):
+    terms = [{"limits": one} for one in ("shared", "mail.api", "shared,sms.api")]
+    assert outcomes_of_children(node, submitter, name, *terms) == ["", "", last]
+
+
+@pytest.mark.parametrize("node", [Alone, Behind])
+def test_a_webhook_that_is_not_allowed_fails_only_its_child(node):
+    terms = {"notify": "http://receiver.test/"}, {}
+    assert outcomes_of_children(node, "root", "order", *terms) == ["INVALID_REQUEST", ""]
 
 
 def test_a_graph_needs_room_for_that_header(filled):
