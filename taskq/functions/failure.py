@@ -25,7 +25,7 @@ from taskq.limits import ERROR_SIZE_MAX
 
 # Frames of these folders say nothing about the user's function.
 _OURS = tuple(
-    str(Path(__file__).parents[1] / name) for name in ("functions", "worker", "workflows")
+    str(Path(__file__).parents[1] / name) for name in ("app", "functions", "worker", "workflows")
 )
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
 _TRACEBACK = "Traceback (most recent call last):"

@@ -25,6 +25,11 @@ class Placeholder:
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"cannot read .{name}: this placeholder {_ADVICE}")
 
+    def __eq__(self, other: object) -> bool:
+        return self is other or self._refuse()
+
+    __hash__ = object.__hash__
+
     def _refuse(self, *_: Any) -> NoReturn:
         raise TypeError(f"{self!r} {_ADVICE}")
 

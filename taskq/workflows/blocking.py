@@ -22,7 +22,8 @@ def workflow_run(caller: str) -> Run:
         return run
     step = current_step.get(None)
     if step is None:
-        raise RuntimeError(f"{caller}() works only in a function with @app.workflow")
+        place = "a function with @app.workflow, and not in threads that it starts"
+        raise RuntimeError(f"{caller}() works only in {place}")
     text = f"{caller}() cannot be called inside the step {step.name!r}; call it in the workflow"
     raise step.run.final(RuntimeError(text))
 

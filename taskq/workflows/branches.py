@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Container, Coroutine, Generator
+from types import FrameType
 from typing import Any
 from weakref import WeakSet
 
@@ -16,6 +17,11 @@ from taskq.functions.context import current_workflow
 # Code that waits here is woken by another task: modules of asyncio, and functions of its `tasks`.
 _BETWEEN_TASKS = frozenset({"asyncio.locks", "asyncio.queues", "asyncio.taskgroups"})
 _FOR_TASKS = frozenset({"_wait", "wait_for", "_cancel_and_wait"})
+# The same for anyio, whose task groups and locks await plain futures.
+_ANYIO = "anyio._backends._asyncio"
+_OF_ANYIO = frozenset(
+    {"TaskGroup.__aexit__", "TaskGroup.start", "Lock.acquire", "Semaphore.acquire"}
+)
 
 _watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
@@ -62,6 +68,10 @@ class Branch(Coroutine[Any, Any, Any]):
             return False
         return _is_among(awaited, known) or _is_woken_by_task(self._coroutine)
 
+    def place(self) -> str:
+        """The innermost functions of its wait, for a message."""
+        return " > ".join([frame.f_code.co_qualname for frame in _frames_of(self._coroutine)[-3:]])
+
 
 def _is_among(future: Any, known: Container[Any]) -> bool:
     if future in known:
@@ -73,15 +83,21 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
     return any(getattr(one, "__qualname__", "").startswith("shield.") for one, _ in callbacks)
 
 
-def _is_woken_by_task(coroutine: Any) -> bool:
+def _frames_of(coroutine: Any) -> list[FrameType]:
     frames = []
     while getattr(coroutine, "cr_frame", None) is not None:
         frames.append(coroutine.cr_frame)
         coroutine = coroutine.cr_await
+    return frames
+
+
+def _is_woken_by_task(coroutine: Any) -> bool:
+    frames = _frames_of(coroutine)
     module = frames[-1].f_globals.get("__name__") if frames else None
     if module == "asyncio.tasks":
         return frames[-1].f_code.co_name in _FOR_TASKS
-    if module not in _BETWEEN_TASKS:
+    is_of_anyio = module == _ANYIO and frames[-1].f_code.co_qualname in _OF_ANYIO
+    if module not in _BETWEEN_TASKS and not is_of_anyio:
         return False
     # A lock or queue of a module is shared with other runs, which may be the ones that wake it.
     own = frames[-1].f_locals.get("self")

@@ -10,11 +10,13 @@ import asyncio
 import contextlib
 import heapq
 import itertools
+import logging
 from collections.abc import Awaitable, Callable, Iterator
 from types import CoroutineType
 from typing import Any
 
 from taskq.functions.context import current_workflow
+from taskq.functions.rules import NoRetry
 from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, watch
 from taskq.workflows.errors import Suspended
@@ -30,6 +32,10 @@ POLL_SECS_MIN = 0.02
 POLL_SECS_MAX = 1.0
 # How long cancelled branches may take to end.
 UNWIND_SECS = 5.0
+# How long code outside steps may keep a run from being suspended before that is reported.
+HELD_UP_SECS = 5.0
+
+_log = logging.getLogger("taskq.worker")
 
 Waiter = asyncio.Future[Any]
 
@@ -65,6 +71,7 @@ class Conductor:
         self._unwound = asyncio.Event()  # all branches were cancelled
         self._poll: asyncio.TimerHandle | None = None
         self._poll_secs = POLL_SECS_MIN
+        self._held_up_secs = 0.0
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Awaits the function of a workflow. Returns or raises what `outcome` does."""
@@ -267,22 +274,41 @@ class Conductor:
         """No wait can end now. Returns whether there is more to do."""
         run = self.run
         needs = [need for _, need in self._waiting.values()]
-        known = {*self._waiting, *self._branches}
-        if not self._working_count and all(one.is_idle(known) for one in self._branches.values()):
+        if not self._working_count and self._busy_branch() is None:
             if not run.forget_cancel_point():
                 run.suspend(needs)
             return True
         for need in needs:
             need.arm(run)
         if self._poll is None:
-            self._poll = self.loop.call_later(self._poll_secs, self._read)
+            self._poll = self.loop.call_later(self._poll_secs, self._read, self._poll_secs)
         run.wants_flush = bool(run.pending)
         return run.wants_flush
 
-    def _read(self) -> None:
+    def _busy_branch(self) -> Branch | None:
+        known = {*self._waiting, *self._branches}
+        return next((one for one in self._branches.values() if not one.is_idle(known)), None)
+
+    def _read(self, secs: float) -> None:
         self._poll, self._poll_secs = None, min(2 * self._poll_secs, POLL_SECS_MAX)
         self.run.wants_read = bool(self._waiting) and not self.run.is_halted
+        is_watched = self.run.wants_read and self._held_up_secs < HELD_UP_SECS
+        if is_watched and not self._working_count and (busy := self._busy_branch()):
+            self._held_up_secs += secs
+            if self._held_up_secs >= HELD_UP_SECS:
+                self._report_held_up(busy)
         self._poke()
+
+    def _report_held_up(self, busy: Branch) -> None:
+        context = self.run.context
+        text = (
+            f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
+            f"step, in {busy.place()}. Move that into a step, or use taskq.sleep_async."
+        )
+        if context.is_stuck:  # as in a test: nothing else happens until this run has ended
+            self.run.fail(NoRetry(f"The workflow {text}"))
+        else:
+            _log.warning("Task %s %s %s", context.name, context.id, text)
 
     def _unwind(self) -> None:
         """Cancels all branches, once."""

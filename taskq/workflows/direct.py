@@ -49,7 +49,7 @@ class DirectRun(Run):
         self._last = 0
         self._serving: asyncio.Task[None] | None = None
 
-    def wants_retry(self, error: Exception) -> bool:
+    def wants_retry(self, error: BaseException) -> bool:
         """See `Run`."""
         return False
 

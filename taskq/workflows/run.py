@@ -20,12 +20,14 @@ from taskq.commands import Nack
 from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.codec import Codec
 from taskq.functions.context import TaskContext
+from taskq.functions.failure import describe, first_line
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry, Retry, Rules
 from taskq.limits import NOTE_SIZE_MAX
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
     SEPARATOR,
+    STEP_COUNT_MAX,
     LoadSteps,
     PutSteps,
     Restart,
@@ -147,6 +149,10 @@ class Run:
                 )
             )
         self._used.add(name)
+        if stored is None and len(self._used) > STEP_COUNT_MAX:  # before anything has an effect
+            limit = f"a task may have at most {STEP_COUNT_MAX:,} steps, children and signals"
+            advice = "Restart the workflow, or split it into children"
+            raise self.fail(NoRetry(f"The step {name!r} is one too many: {limit}. {advice}."))
         if stored is not None and stored.kind != kind:
             self._check_kind(stored, kind)
         return stored
@@ -188,11 +194,11 @@ class Run:
         """Whether an exception, or one in a group, was marked by `final`."""
         return any(id(leaf) in self._final for leaf in _leaves(error))
 
-    def wants_retry(self, error: Exception) -> bool:
+    def wants_retry(self, error: BaseException) -> bool:
         """Whether the task's options allow a retry after this exception of a step."""
         return not self.is_final(error) and self.definition.rules.retries(error)
 
-    def will_retry(self, error: Exception) -> bool:
+    def will_retry(self, error: BaseException) -> bool:
         """Whether it gets one."""
         is_free = isinstance(error, Retry) and not error.counts
         return self.wants_retry(error) and (is_free or self.retries_left != 0)
@@ -236,7 +242,7 @@ class Run:
 
     def _raise_cancel(self, name: str, place: str) -> CancelRequested:
         if self.history.cancel_point is None:
-            point = f"{name}{SEPARATOR}cancel"
+            point = f"{name}{SEPARATOR}(cancel)"
             self.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         self.cancel = 0
         self.version += 1
@@ -298,6 +304,8 @@ class Run:
         if was_halted:
             return
         leaves = [] if error is None else list(_leaves(error))
+        if isinstance(error, BaseExceptionGroup):  # its own text names no step
+            error.add_note(f"(the first is {first_line(describe(leaves[0]))})")
         # New code may lack the place at which an earlier run began to compensate.
         has_missed_cancel = not leaves and self.cancel and self.history.cancel_point is not None
         if not all(isinstance(leaf, Exception) for leaf in leaves):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import time
 from collections.abc import Awaitable, Callable
 from datetime import datetime
@@ -170,14 +171,14 @@ class _Attempt:
         self._run, self._name, self._form = run, name, form
         self._is_strict = returns is not UNSET
         self.value: Any = None
-        self.error: Exception | None = None
+        self.error: BaseException | None = None
 
     def __enter__(self) -> _Attempt:
         run = self._run
         running = RunningStep(self._name, run.history.generation, run)
         self._tokens = current_workflow.set(None), current_step.set(running)
         self._observed = stepping(run.context, self._name).__enter__()
-        self._began = time.monotonic()
+        self._began, self._process = time.monotonic(), os.getpid()
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
@@ -185,7 +186,7 @@ class _Attempt:
         self._observed.__exit__(None, error, None)
         current_workflow.reset(self._tokens[0])
         current_step.reset(self._tokens[1])
-        if not isinstance(error, Exception):
+        if error is None or not self._is_own(error):
             return False
         self.error, run = error, self._run
         if run.wants_retry(error):
@@ -193,6 +194,15 @@ class _Attempt:
             run.wants_flush = True
             run.wants_read = run.wants_read or run.retries_left is None
         return True
+
+    def _is_own(self, error: BaseException) -> bool:
+        """Whether the function has failed. Other exceptions stop the run, or a forked process."""
+        if isinstance(error, asyncio.CancelledError) and self._run.conductor is not None:
+            task = asyncio.current_task()
+            return task is not None and not task.cancelling()
+        if isinstance(error, SystemExit):
+            return os.getpid() == self._process and not self._run.is_direct
+        return isinstance(error, Exception)
 
     def store(self) -> None:
         """Makes the result pending, or fails the run so that the step is retried."""
@@ -208,7 +218,7 @@ class _Attempt:
         run.store(self._result)
         run.wants_flush = True
 
-    def _failure(self, error: Exception) -> StepResult:
+    def _failure(self, error: BaseException) -> StepResult:
         return StepResult(self._name, STEP, None, _type_name(error), stored_text(error))
 
     def _success(self) -> StepResult:
@@ -247,7 +257,7 @@ class _Attempt:
         return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
 
 
-def _type_name(error: Exception) -> str:
+def _type_name(error: BaseException) -> str:
     """A coroutine gets a private subclass of SoftTimeout."""
     return (SoftTimeout if isinstance(error, SoftTimeout) else type(error)).__name__[:200]
 

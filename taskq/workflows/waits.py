@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
@@ -28,6 +28,8 @@ class Need:
     is_stored = False
     # The name of the timer that ends it at the latest.
     timer = ""
+    # That timer, until it is started.
+    _unstarted: Timer | None = None
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""
@@ -38,6 +40,9 @@ class Need:
 
     def arm(self, run: Run) -> None:
         """Starts its timer, because it cannot end now."""
+        if self._unstarted is not None:
+            run.pending.add_timer(self._unstarted)
+            self._unstarted = None
 
     def open_children(self, run: Run) -> int:
         """How many children must end before it can; 0 if it waits for none."""
@@ -77,11 +82,6 @@ class Sleep(Need):
     def number(self, run: Run) -> int:
         stored = run.history.steps.get(self.name)
         return 0 if stored is None else stored.number
-
-    def arm(self, run: Run) -> None:
-        if self._unstarted is not None:
-            run.pending.add_timer(self._unstarted)
-            self._unstarted = None
 
     def note(self, run: Run) -> str:
         return f"the end of the sleep {_quoted(self.name)}"
@@ -137,9 +137,9 @@ class Choice(Need):
         self._stored = run.use(name, kind, is_checked)
         self.is_stored = self._stored is not None
         self.timer, self._unstarted = "", None
-        if self._stored is None and timeout is not None:
+        if timeout is not None:
             self.timer = f"{name}{SEPARATOR}timeout"
-            if self.timer not in run.history.steps:
+            if run.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
     def number(self, run: Run) -> int:
@@ -198,11 +198,6 @@ class Choice(Need):
         run.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
         return winner.kind, winner.name
 
-    def arm(self, run: Run) -> None:
-        if self._unstarted is not None:
-            run.pending.add_timer(self._unstarted)
-            self._unstarted = None
-
     def open_children(self, run: Run) -> int:
         return 1 if self._children else 0
 
@@ -227,6 +222,8 @@ def _timer(run: Run, name: str, until: Duration | datetime, argument: str) -> Ti
     try:
         if isinstance(until, datetime):
             return Timer(name, 0, wall_ms(until, argument))
+        if isinstance(until, timedelta):  # the time that is left until a date may be over
+            until = max(until, timedelta(0))
         return Timer(name, duration_ms(until, argument))
     except (TypeError, ValueError) as error:
         raise run.final(type(error)(f"step {name!r}: {error}")) from None

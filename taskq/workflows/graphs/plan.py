@@ -164,12 +164,20 @@ class _Reader:
             raise TypeError("keys: must be an object")
         inputs: dict[int, None] = {}
         body = self._body(given, codec, inputs)
+        for index in inputs:
+            self._keep_result(index)
         needs = tuple(inputs | {self._index(one, "after"): None for one in after})
         step = self._step(given.get("step"), name)
         self._indices[step] = len(self.parts)
         self.parts.append(
             Planned(step, name, queue, options, codec, body, bool(inputs), needs, keys)
         )
+
+    def _keep_result(self, index: int) -> None:
+        """Otherwise the parts that take it would get None."""
+        part = self.parts[index]
+        if not part.options.get("keep_result", True):
+            self.parts[index] = part._replace(options={**part.options, "keep_result": True})
 
     def _options(self, name: str, queue: Any, given: dict[str, Any]) -> dict[str, Any]:
         key = repr((name, queue, given))

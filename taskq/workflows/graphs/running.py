@@ -6,7 +6,7 @@ part needs at least. So a stage takes one wake, however many parts it has.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
@@ -19,12 +19,13 @@ from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, cod
 from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
+from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
 from taskq.typed.scalars import Base64
 from taskq.typed.shape import Mismatch
 from taskq.typed.signature import Call, Types
 from taskq.workflows.apps import find_task
-from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.children import error_of, start
 from taskq.workflows.graphs.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
 from taskq.workflows.history import OK
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from taskq.app.application import App
 
 _BASE64 = Base64(bytes)
+# Bytes of payloads that a run holds before it submits them. Many parts may take one large result.
+_HELD_SIZE_MAX = 4 * MIB
 
 
 def graph_workflow(app: App) -> Workflow[..., Any]:
@@ -106,6 +109,8 @@ class _Progress:
     def __init__(self, run: Run, plan: Plan) -> None:
         self._run, self._plan = run, plan
         self._started: set[str] = set()
+        self._ready: dict[str, TaskSpec] = {}
+        self._ready_size = 0
         # By step, why a part could not be submitted.
         self._problems: dict[str, str] = {}
         headers = run.context.headers
@@ -120,7 +125,6 @@ class _Progress:
         self._run.check_cancel(OUTLINE_STEP)
         steps, least = self._run.history.steps, len(self._plan.parts)
         states: list[_State] = []
-        ready: dict[str, TaskSpec] = {}
         running: list[str] = []
         for part in self._plan.parts:
             stored = steps.get(part.step)
@@ -135,27 +139,50 @@ class _Progress:
             elif count := needed.count(_State.OPEN):
                 state, least = _State.WAITING, min(least, count)
             else:
-                state = self._prepare(part, ready)
+                state = self._prepare(part)
             states.append(state)
             if state is _State.OPEN:
                 running.append(part.step)
-        if ready:
-            start(self._run, ready)
-            self._started.update(ready)
+        self._start_ready()
         return _Stage(running, min(least, len(running))) if running else None
 
-    def _prepare(self, part: Planned, ready: dict[str, TaskSpec]) -> _State:
+    def _prepare(self, part: Planned) -> _State:
         try:
-            ready[part.step] = self._spec(part)
+            spec = self._ready[part.step] = self._spec(part)
         except (TypeError, ValueError, InvalidRequest) as error:
             self._problems[part.step] = str(error)
             return _State.FAILED
+        self._ready_size += len(spec.payload)
+        if self._ready_size > _HELD_SIZE_MAX:
+            self._start_ready()
+            self._run.wants_flush = True
+            exchange(self._run)
         return _State.OPEN
+
+    def _start_ready(self) -> None:
+        if self._ready:
+            start(self._run, self._ready)
+            self._started.update(self._ready)
+            self._ready, self._ready_size = {}, 0
+
+    def _filled(self, data: Any, value_of: Callable[[Planned], Any]) -> Any:
+        """Raises ValueError as soon as the results in it could not be sent any more."""
+        room = FRAME_SIZE_MAX
+
+        def counted(index: int) -> Any:
+            nonlocal room
+            part = self._plan.parts[index]
+            room -= len(self._run.history.steps[part.step].value or b"")
+            if room < 0:
+                raise ValueError(f"the results that it takes exceed {FRAME_SIZE_MAX:,} bytes")
+            return value_of(part)
+
+        return filled(data, counted)
 
     def _spec(self, part: Planned) -> TaskSpec:
         body = part.body
         if part.has_placeholders:
-            body = filled(body, lambda index: self._argument(self._plan.parts[index], part.codec))
+            body = self._filled(body, lambda other: self._argument(other, part.codec))
         payload = body
         if part.codec is not None and not isinstance(part.body, bytes):
             payload = _encoded(body, part.codec, "payload", is_plain=not part.has_placeholders)
@@ -219,8 +246,8 @@ class _Progress:
             raise run.final(TaskFailed(error.task_id, text), list(failed))
         for name, problem in self._problems.items():
             raise PayloadError(f"The part {name!r} cannot be submitted: {problem}")
-        result = filled(self._plan.result, lambda index: self._data(parts[index], codec))
         try:
+            result = self._filled(self._plan.result, lambda part: self._data(part, codec))
             return _encoded(result, codec, "its result")
         except ValueError as error:
             raise PayloadError(f"The graph cannot end: {error}") from None

@@ -7,10 +7,12 @@ from __future__ import annotations
 import asyncio
 import threading
 
+import anyio
 import pytest
 import uvloop
 
 import taskq
+from taskq.workflows import conductor
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -371,3 +373,60 @@ def test_on_uvloop_with_a_task_factory_of_the_program(app, broker, monkeypatch):
     broker.run(app)
     assert handle.result(0) == ["Ann", 1]
     assert "Signal.wait_async" in {getattr(one, "__qualname__", "") for one in made}
+
+
+def test_a_task_group_of_anyio_is_suspended(app, broker, work):
+    @app.workflow
+    async def side_by_side():
+        lock, done = anyio.Lock(), []
+
+        async def one(number):
+            async with lock:
+                await taskq.sleep_async(f"nap {number}", 60)
+            done.append(await taskq.step_async(f"work {number}", later, number))
+
+        async with anyio.create_task_group() as group:
+            for number in range(2):
+                group.start_soon(one, number)
+        return done
+
+    handle = side_by_side.submit()
+    for _ in range(2):
+        work()
+        assert state_of(handle) == "SCHEDULED"
+        broker.advance(61)
+    work()
+    assert handle.result(timeout=0) == [0, 1]
+
+
+def test_a_branch_that_keeps_the_run_from_its_suspension_is_named(app, broker, monkeypatch, caplog):
+    monkeypatch.setattr(conductor, "HELD_UP_SECS", 0.01)
+
+    async def heartbeat():
+        while "cannot be suspended" not in caplog.text:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    @app.workflow
+    async def beating():
+        await asyncio.gather(heartbeat(), taskq.sleep_async("nap", 60))
+
+    handle = beating.submit()
+    broker.run(app)
+    assert "heartbeat > sleep. Move that into a step" in error_of(handle)
+    caplog.clear()
+    asyncio.run(beating())  # only a warning
+    assert "heartbeat > sleep" in caplog.text
+
+
+def test_the_reason_of_a_task_group_names_the_step(app, work):
+    async def cancelled():
+        raise asyncio.CancelledError
+
+    @app.workflow(max_retries=0)
+    async def grouped():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(taskq.step_async("charge", cancelled))
+
+    handle = grouped.submit()
+    work()
+    assert "step 'charge' failed with CancelledError" in handle.status().reason

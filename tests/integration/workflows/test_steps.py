@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -444,3 +445,57 @@ def test_sentry_hears_of_failures_only(app, broker):
             broker.advance(2)
     client.close()
     assert events == [LookupError, taskq.StepFailed]
+
+
+def test_an_exit_in_a_step_is_its_failure(app, work):
+    @app.workflow(max_retries=0)
+    def leaving():
+        try:
+            return taskq.step("tool", sys.exit, 3)
+        except taskq.StepFailed as error:
+            return error.type
+
+    handle = leaving.submit()
+    work()
+    assert handle.result(timeout=0) == "SystemExit"
+
+
+def test_time_that_is_over_ends_a_sleep_at_once(app, work):
+    handle = app.workflow(name="late")(lambda: taskq.sleep("rest", timedelta(seconds=-1))).submit()
+    work()
+    assert state_of(handle) == "COMPLETED"
+
+
+def test_the_timer_of_a_wait_has_a_name_of_its_own(app, work):
+    @app.workflow
+    def clashing():
+        taskq.step("go/timeout", int)
+        taskq.Signal("go").wait(timeout=60)
+
+    handle = clashing.submit()
+    work()
+    assert "'go/timeout' is used twice" in error_of(handle)
+
+
+def test_a_compensation_may_be_named_after_its_step(app, work):
+    @app.workflow
+    def trip():
+        try:
+            taskq.sleep("hotel", 60)
+        except taskq.CancelRequested:
+            taskq.step("hotel/cancel", int)
+            raise
+
+    handle = trip.submit()
+    work()
+    handle.cancel()
+    work()
+    steps = {step.name: step.kind for step in app.client.steps.read(handle.id).steps}
+    assert (state_of(handle), steps["hotel/cancel"]) == ("CANCELLED", "step")
+
+
+def test_too_many_children_are_refused_before_the_first_starts(app, broker):
+    spec = app.task(name="one")(lambda: 1).spec()
+    handle = app.workflow(name="wide")(lambda: taskq.gather("all", [spec] * 20_000)).submit()
+    assert broker.run(app) == 1
+    assert "at most 20,000 steps" in error_of(handle)

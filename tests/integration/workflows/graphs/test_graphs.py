@@ -11,6 +11,7 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
+from taskq.workflows.graphs import running
 from tests.integration.workflows.conftest import Work, error_of, state_of
 
 
@@ -267,3 +268,27 @@ def test_mistakes_are_named_before_the_submit(app: taskq.App, shop: Shop) -> Non
         with pytest.raises(kind, match=text):
             call()
     assert list(app.client.tasks()) == []
+
+
+def test_a_result_that_is_taken_is_kept(app: taskq.App, shop: Shop, work: Work) -> None:
+    handle = taskq.chain(shop.add.options(keep_result=False).spec(1), shop.add).submit()
+    work()
+    assert handle.result(timeout=0) == 3
+
+
+def test_a_placeholder_cannot_be_compared(shop: Shop) -> None:
+    with pytest.raises(TypeError, match="has not run yet"):
+        taskq.chain(shop.add.spec(1), lambda number: shop.echo.spec(number == 2)).submit()
+
+
+def test_copies_of_a_large_result_do_not_fill_the_memory(
+    app: taskq.App, broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(running, "_HELD_SIZE_MAX", 150_000)
+    large = app.task(name="large")(lambda: "x" * 100_000)
+    size = app.task(name="size")(lambda text: len(text))  # noqa: PLW0108
+    many = taskq.chain(large, taskq.group([size] * 5)).submit()
+    too_many = taskq.chain(large, lambda text: size.spec([text] * 50_000)).submit()
+    broker.run(app)
+    assert many.result(timeout=0) == [100_000] * 5
+    assert "'size' cannot be submitted: the results that it takes exceed" in error_of(too_many)
