@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+import weakref
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NoReturn, Self
 
@@ -24,7 +25,8 @@ NAMED_COUNT_MAX = 3
 _QUIET_ENDS = (SystemExit, GeneratorExit)
 
 # The innermost comes first. A copy of the context may outlive them, or move to another thread.
-_entered: ContextVar[tuple[Pipeline, ...]] = ContextVar("taskq_pipelines", default=())
+# Weak: a signal handler's exception can skip `__exit__`, and the block must not stay open for ever.
+_entered: ContextVar[tuple[weakref.ref[Pipeline], ...]] = ContextVar("taskq_pipelines", default=())
 
 
 class PipelineFailed(TaskqError):
@@ -71,12 +73,12 @@ class Pipeline:
         wait_for_pipeline(self._core.channel)
         self._sender = Sender(self._core)
         self._owner = os.getpid(), threading.get_ident()
-        _entered.set((self, *_entered.get()))
+        _entered.set((weakref.ref(self), *_entered.get()))
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         sender, self._owner = self._sender, None
-        _entered.set(tuple(one for one in _entered.get() if one is not self))
+        _entered.set(tuple(one for one in _entered.get() if one() not in (self, None)))
         if sender.pid != os.getpid():
             return  # the parent sends what was submitted before the fork
         if error is None or isinstance(error, (Exception, *_QUIET_ENDS)):
@@ -115,8 +117,11 @@ class Pipeline:
 
 def current_pipeline(channel: Channel) -> Pipeline | None:
     """The innermost pipeline that this thread has open for a client."""
-    for one in _entered.get():
-        if one._core.channel is channel and one._owner == (os.getpid(), threading.get_ident()):
+    for entered in _entered.get():
+        one = entered()
+        if one is None or one._core.channel is not channel:
+            continue
+        if one._owner == (os.getpid(), threading.get_ident()):
             return one
     return None
 

@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import copy_context
 from copy import copy
 
@@ -261,6 +262,18 @@ def test_other_threads_and_clients_submit_as_usual(client, node):
             other.submit("q")
         context.run(client.submit, "q")
     assert node.count(c.SubmitTask) == 3
+
+
+def test_a_block_whose_end_was_interrupted_takes_no_later_submits(client, node, monkeypatch):
+    def interrupted(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(block.Pipeline, "__exit__", interrupted)
+    with suppress(KeyboardInterrupt), client.pipeline():
+        pass
+    node.script = lambda _: FULL
+    with pytest.raises(taskq.QueueFull):
+        client.submit("q")
 
 
 def test_a_pipeline_is_open_once(client):
