@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import select
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -23,7 +22,7 @@ from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
 from taskq.client.network.direct_socket import DirectSocket, Miss
 from taskq.client.network.tls import ClientTls
-from taskq.client.runtime.green import start_thread
+from taskq.client.runtime.green import has_green_sockets, start_thread
 from taskq.commands import SPARE_PREFIX
 from taskq.errors import TaskqError
 
@@ -163,5 +162,4 @@ class Direct:
 
 def _is_possible() -> bool:
     """Windows has no `poll`. Greenlets switch cheaply, and their sockets belong to one thread."""
-    is_green = "gevent.monkey" in sys.modules or "eventlet.patcher" in sys.modules
-    return hasattr(select, "poll") and not is_green
+    return hasattr(select, "poll") and not has_green_sockets()

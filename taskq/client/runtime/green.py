@@ -28,6 +28,17 @@ def green_library() -> str:
     return ""
 
 
+def has_green_sockets() -> bool:
+    """Whether a library has replaced sockets, `select` or threads. Importing it, as Sentry does,
+    replaces nothing."""
+    monkey, patcher = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool(green_library()) or any(
+        (monkey is not None and monkey.is_module_patched(name))
+        or (patcher is not None and patcher.is_monkey_patched(name))
+        for name in ("socket", "ssl", "select")
+    )
+
+
 def start_thread(target: Callable[[], None], name: str) -> None:
     """Starts a daemon thread, which may be a greenlet. Raises RuntimeError if none can start."""
     if green_library() == GEVENT and not sys.modules["gevent"].get_hub().main_hub:

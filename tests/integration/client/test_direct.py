@@ -191,3 +191,9 @@ def test_the_exception_of_a_signal_handler_reaches_the_caller(client, node, erro
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert client.submit("q").id.bytes in node.tasks
+
+
+def test_an_import_of_gevent_without_a_patch_leaves_it_on():
+    import gevent.monkey  # noqa: F401  # as Sentry does
+
+    assert direct._is_possible()
