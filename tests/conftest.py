@@ -65,6 +65,12 @@ if hasattr(signal, "SIGHUP"):  # the same under nohup
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """A thorough test is slow, too, so that `make test` leaves it out."""
+    if item.get_closest_marker("thorough") is not None:
+        item.add_marker(pytest.mark.slow)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Modules and tests live to the end. Each search for garbage among them would stall a test."""

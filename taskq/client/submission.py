@@ -83,7 +83,8 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
 
     def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
         """Without the task that has made it, which belongs to this process."""
-        own = {one.name: getattr(self, one.name) for one in fields(self)}
+        names = (one.name for one in fields(self))
+        own = {name: getattr(self, name) for name in names if hasattr(self, name)}
         return getattr(self, "__dict__", None) or None, own
 
     def __setstate__(self, state: tuple[dict[str, Any] | None, dict[str, Any]]) -> None:

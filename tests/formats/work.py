@@ -111,8 +111,8 @@ def counts(client: Client) -> dict[str, int]:
 
 
 def told(view: TaskView | Refusal) -> list[Any]:
-    """All that is known of a task, or that it is not known, as JSON has it."""
-    return [_plain(value) for value in view]
+    """All that the first release knew of a task, or that it is not known, as JSON has it."""
+    return [_plain(value) for value in view[: TaskView._fields.index("attempts") + 1]]
 
 
 def _plain(value: Any) -> Any:
