@@ -37,7 +37,7 @@ def test_what_operators_do_is_linked_and_not_said_to_be_missing() -> None:
     pages = sorted((DOCS / "operations").glob("*.md"))
     assert [page.name for page in pages if f"(docs/operations/{page.name})" not in README] == []
     missing = README.partition("\n## What is not there yet\n")[2].partition("\n## ")[0]
-    assert "Workflows" in missing
+    assert "Workflows" not in missing
     assert "members" not in missing
 
 
