@@ -8,9 +8,20 @@ from loads import STEP_COUNT, TIMEOUT_SECS, serve  # type: ignore[import-not-fou
 app = Celery("bench")
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
 
-add_one = app.task(lambda number: number + 1, name="add_one")
-part = app.task(lambda number: number, name="part")
-total = app.task(lambda numbers: sum(numbers), name="total")  # noqa: PLW0108 - needs a function
+
+def plus_one(number: int) -> int:
+    return number + 1
+
+
+def echo(number: int) -> int:
+    return number
+
+
+def sum_of(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+add_one, part, total = (app.task(one, name=one.__name__) for one in (plus_one, echo, sum_of))
 
 
 def ten_steps() -> Any:
