@@ -155,7 +155,8 @@ def _on_temporal(stack: ExitStack, home: Path, folder: Path) -> Program:
     server = [temporal, "server", "start-dev", *settings.split()]
     variables = {"HOME": str(home), "TEMPORAL_VERSION_CHECK_DISABLED": "1"}
     start_server(stack, server, port, home / "temporal.log", variables)
-    version = f"{version_of(temporal)} with the library {_installed(folder, 'temporalio')}"
+    said = subprocess.check_output([temporal, "--version"], text=True).partition("Server ")[2]
+    version = f"{said.partition(',')[0]} with the library {_installed(folder, 'temporalio')}"
     return Program(stack, version, [str(folder / _PYTHON), "with_temporal.py", f"{HOST}:{port}"])
 
 
