@@ -20,6 +20,11 @@ def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done)
     if holding is None or holding.phase is not Phase.OPEN:
         done(lease_lost())
         return
+    if type(command) is LoadSteps:
+        # A node that knows the token has applied the claim, and so all that earlier runs have
+        # stored. It needs no barrier until this run has stored something, or has read more.
+        command = command._replace(stale=not holding.has_asked)
+    holding.has_asked = True
     try:
         future = link.request(command)
     except Exception as error:  # noqa: BLE001 - the run must not wait for ever
@@ -34,6 +39,8 @@ def _answered(
     error = lease_lost() if future.cancelled() else future.exception()
     if error is None:
         done(future.result())
+    elif type(command) is LoadSteps and command.stale:  # the node may be behind
+        ask(link, held, command, done)
     elif _has_children(command) if isinstance(error, QueueFull) else not is_temporary(error):
         done(error)
     else:

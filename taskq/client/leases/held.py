@@ -43,6 +43,8 @@ class Holding:
     was_repeated: bool = False
     # How long the run took, if the holder has measured it.
     run_secs: float = 0.0
+    # Whether its run has sent a request about its steps.
+    has_asked: bool = False
 
 
 class Held(dict[int, Holding]):
