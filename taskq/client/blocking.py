@@ -59,7 +59,7 @@ _DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
-    return client._submitted(Ticket(handle._identity()))
+    return TaskHandle(client, handle._id, handle._joined)
 
 
 def _handles(
@@ -161,7 +161,8 @@ class Client:
         channel = self.core.channel
         given = None if timeout is None else seconds_of(timeout, "timeout")
         if (pipeline := current_pipeline(channel)) is not None:
-            return self._submitted(pipeline._put(command, given, bool(retry_full)))
+            ticket = pipeline._put(command, given, bool(retry_full))
+            return TaskHandle(self, self.core._read_ahead.submitted(ticket))
         seconds = channel.timeout if given is None else given
         if type(command) is NewTask and current_run.get(None) is not None:
             submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
@@ -172,10 +173,7 @@ class Client:
                 reply = request(channel, alone, seconds, retry_full=bool(retry_full))
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
-        return self._submitted(Ticket(task_in(reply)))
-
-    def _submitted(self, ticket: Ticket) -> TaskHandle:
-        return TaskHandle(self, self.core._read_ahead.submitted(ticket))
+        return TaskHandle(self, *task_in(reply))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They

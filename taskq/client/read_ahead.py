@@ -1,8 +1,10 @@
-"""Fetches results ahead for a program that collects them in the order of its submits.
+"""Fetches results ahead for a program that collects those of a pipeline in order.
 
 Each question costs a round trip, and the leader one to another node. Many at once cost little more.
 Only the results of completed tasks are kept, because those never change. A fetch is no larger than
 the row of results that were just collected, so few of its questions are in vain.
+
+Other handles ask for each result when it is wanted, so that they never miss a deletion (P7).
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ import asyncio
 import math
 import time
 import weakref
+from abc import ABC, abstractmethod
 from contextlib import suppress
 
 from taskq.client.network.channel import Channel
@@ -35,30 +38,29 @@ FRESH_SECONDS = 1.0
 _forgotten_at = -math.inf
 
 
-class Ticket:
-    """A submit of a blocking client, kept by its handle. `answer`: its task's id and whether that
-    is an earlier task; the error; or None, as long as a pipeline has it."""
+class Ticket(ABC):
+    """A submit in a pipeline, kept by its handle. `answer`: its task's id and whether that is an
+    earlier task; the error; or None, as long as the pipeline has it."""
 
     __slots__ = ("__weakref__", "answer", "fetched", "following", "row")
 
-    def __init__(self, answer: tuple[bytes, bool] | None) -> None:
-        self.answer: tuple[bytes, bool] | TaskqError | None = answer
+    def __init__(self) -> None:
+        self.answer: tuple[bytes, bool] | TaskqError | None = None
         self.following: weakref.ref[Ticket] | None = None  # the client's next submit
         self.row = 0  # how many results were collected in order just before this one
         self.fetched: tuple[float, bytes | None] | None = None  # when, and the result
 
+    @abstractmethod
     def task(self, deadline: float | None = None) -> tuple[bytes, bool]:
-        """The answer, for a request about the task. `deadline` is for submits in a pipeline."""
-        assert isinstance(self.answer, tuple)
-        return self.answer
+        """The answer, for a request about the task. Waits for it until `deadline`."""
 
+    @abstractmethod
     def has_identity(self) -> bool:
         """Whether `identity` returns without waiting."""
-        return True
 
+    @abstractmethod
     def identity(self) -> tuple[bytes, bool]:
         """The answer, for the handle's attributes."""
-        return self.task()
 
     def next(self) -> Ticket | None:
         """The next submit, if the program still has its handle."""

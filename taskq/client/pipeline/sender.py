@@ -63,7 +63,7 @@ class Pipelined(Ticket):
     __slots__ = ("command", "how", "id", "may_join", "position", "sender", "size")
 
     def __init__(self, sender: Sender, command: Submit, seconds: float, retry_full: bool) -> None:
-        super().__init__(None)
+        super().__init__()
         assert command.id is not None
         terms = command.terms if type(command) is NewTask else {}
         self.sender = sender

@@ -1,4 +1,4 @@
-"""Results that are collected in the order of their submits come in batches."""
+"""Results of a pipeline that are collected in order come in batches."""
 
 from __future__ import annotations
 
@@ -86,11 +86,21 @@ def test_a_result_is_kept_for_one_call_and_a_short_time(client, node, monkeypatc
         handles[6].result()
 
 
-def test_a_handle_keeps_no_other_alive(client):
-    first, second = client.submit("q"), client.submit("q")
+def test_other_handles_never_miss_a_deletion(client, node):
+    handles = [client.submit("q") for _ in range(8)]
+    node.ended.update({one.id.bytes: TaskState.COMPLETED for one in handles})
+    for handle in handles[:5]:
+        handle.result()
+    node.tasks.clear()
+    with pytest.raises(taskq.NotFound):
+        handles[5].result()
+
+
+def test_a_handle_keeps_no_other_alive(client, node):
+    first, second = completed(client, node, 2)
     ticket = weakref.ref(second._task)
     del second
-    gc.collect(0)
+    gc.collect()
     assert ticket() is None
     assert first._task.next() is None
 
@@ -99,7 +109,8 @@ def test_a_handle_keeps_no_other_alive(client):
 def test_no_result_is_kept_after_this_process_has_deleted_tasks(by_retention):
     with Broker() as broker:
         client = broker.client()
-        handles = [client.submit("q") for _ in range(8)]
+        with client.pipeline():
+            handles = [client.submit("q") for _ in range(8)]
         worker = client.worker()
         for task in worker.claim(["q"], max_tasks=8):
             worker.complete(task, b"done")
