@@ -133,11 +133,13 @@ def steps_table(reader: Reader, status: TaskStatus) -> list[Any]:
     now = task.time or datetime.now().astimezone()
     title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
     cells = [_cells(row, why, now) for row in rows]
-    length = _room(cells)
+    length, has_ids = _room(cells)
     cells = [(*others, _cut(text, length)) for *others, text in cells]
     parts: list[Any] = [
         table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_SPARE)
     ]
+    if not has_ids:
+        parts += map(Text, _dead_children(rows))
     if task.hidden:
         parts.append(Text("The values are hidden, as the arguments are.", style="dim"))
     if tree.is_abridged or not reader.is_complete:
@@ -208,8 +210,16 @@ def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, 
     )
 
 
-def _room(cells: Sequence[Sequence[Any]]) -> int:
-    """The width of the last column. A folded line would break the branches of the tree."""
+def _dead_children(rows: Sequence[_Row]) -> Iterator[str]:
+    """Their ids lead to their errors, so they are shown even if their column is not."""
+    for _, one in rows:
+        if isinstance(one, Entry) and one.state == "dead" and one.step and one.step.child_id:
+            yield f"Dead child {_cut(one.name, _NAME_LENGTH)}: {one.step.child_id}"
+
+
+def _room(cells: Sequence[Sequence[Any]]) -> tuple[int, bool]:
+    """The width of the last column, and whether the ids fit beside it. A folded line would break
+    the branches of the tree."""
     sizes = {
         name: max(len(name), *(len(str(row[at])) for row in cells)) + 2
         for at, name in enumerate(_COLUMNS[:-1])
@@ -217,7 +227,7 @@ def _room(cells: Sequence[Sequence[Any]]) -> int:
     for name in _SPARE:
         if console().width - sum(sizes.values()) - 2 < _TEXT_LENGTH_MIN:
             del sizes[name]
-    return max(console().width - sum(sizes.values()) - 2, _TEXT_LENGTH_MIN // 2)
+    return max(console().width - sum(sizes.values()) - 2, _TEXT_LENGTH_MIN // 2), "task" in sizes
 
 
 def _cut(text: str, length: int) -> str:

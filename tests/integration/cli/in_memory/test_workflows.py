@@ -145,6 +145,18 @@ def test_redrive_from_a_step(shop: SimpleNamespace, taskq: Any) -> None:
     assert (shop.charges, taskq("result", order).stdout) == ([17, 17], '"parcel-17"')
 
 
+@pytest.mark.parametrize("width", ["80", "110", "160"])
+def test_the_id_of_a_dead_child_is_shown_once_at_any_width(
+    shop: SimpleNamespace, taskq: Any, monkeypatch: pytest.MonkeyPatch, width: str
+) -> None:
+    fail = shop.app.task(name="fails with a long name", max_retries=0)(lambda: 1 / 0)
+    parent = shop.app.workflow(name="parent")(lambda: fail.submit().result()).submit()
+    shop.work()
+    monkeypatch.setenv("COLUMNS", width)
+    (child,) = shop.app.client.steps.read(parent.id).steps
+    assert taskq("status", str(parent.id)).stdout.count(str(child.child_id)) == 1
+
+
 def test_cancel(shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any) -> None:
     asked, forced, *_ = (waiting_order(shop, number) for number in range(4))
     assert taskq("cancel", asked).stdout == f"{asked} ready; the workflow was asked to stop\n"

@@ -37,6 +37,14 @@ def ask(site: SimpleNamespace, key: str, method: str, path: str, **how: Any) -> 
     return site.rest.request(method, f"/v1/{path}", headers=headers, **how)
 
 
+def test_the_last_stage_is_in_sight_on_a_laptop(browser: Browser, site: SimpleNamespace) -> None:
+    url = f"{site.office.url}#/tasks/{at_rest(site.count.submit(9), 'signal')}"
+    with looking(browser, url, viewport={"width": 1200, "height": 800}) as page:
+        log_in(page, "boss")
+        graph = page.get_by_role("group", name="Graph of the steps")
+        assert graph.evaluate("one => one.scrollWidth - one.clientWidth") == 0
+
+
 def test_a_signal_and_a_run_from_a_step(browser: Browser, site: SimpleNamespace) -> None:
     site.broken.add(1)
     handle = site.order.submit(1)
