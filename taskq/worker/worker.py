@@ -39,6 +39,7 @@ from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.messages.steps import StepsStored
 from taskq.results import ClaimedTask
 from taskq.worker import signals, step_requests
 from taskq.worker.declaration import declare
@@ -54,7 +55,7 @@ from taskq.worker.logs.off_loop import OffLoop, replay
 from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.unknown import unknown_release
-from taskq.workflows.host import Done
+from taskq.workflows.host import Done, Draining
 
 _log = logging.getLogger("taskq.worker")
 
@@ -394,7 +395,12 @@ class Worker:
 
     def ask(self, command: Any, done: Done) -> None:
         """See `Runs`."""
-        step_requests.ask(self._link, self._keeper.held, command, done)
+
+        def tell(reply: Any) -> None:
+            is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
+            done(Draining(reply) if is_draining else reply)
+
+        step_requests.ask(self._link, self._keeper.held, command, tell)
 
     # --- the end ----------------------------------------------------------------------------------
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 from taskq.client.identifier import new_task_id
-from taskq.messages.steps import STEPS_SUFFIX
+from taskq.messages.steps import STEPS_SUFFIX, StepsStored
 from taskq.results import ClaimedTask
 from taskq.workflows.history import Histories
 
@@ -18,6 +18,12 @@ Send = Callable[[Any, Done], None]
 
 # Tells a run that its task has steps. The value is the cluster's id, for the cache.
 RESUMED_HEADER = "taskq-resumed"
+
+
+class Draining(NamedTuple):
+    """A reply by which a worker also tells a run that it is shutting down."""
+
+    reply: StepsStored
 
 
 class Host:

@@ -42,7 +42,7 @@ from taskq.telemetry.points import waited
 from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
-from taskq.workflows.host import Host
+from taskq.workflows.host import Draining, Host
 from taskq.workflows.pending import Pending
 from taskq.workflows.values import Form, problem_of
 
@@ -129,6 +129,7 @@ class Run:
         # By step, how many names were used when its error was first raised.
         self._raised_at: dict[str, int] = {}
         self._is_cut_off = False
+        self._is_draining = False
 
     # --- names and values -------------------------------------------------------------------------
 
@@ -273,6 +274,12 @@ class Run:
         """Halts the run; the task is ready at once."""
         self._halt(Nack(self.context._id, self.context.token))
 
+    def leave_if_draining(self) -> None:
+        """Between steps: gives the task back if the worker is shutting down. Later it might have
+        to interrupt a step."""
+        if self._is_draining and not self.is_halted:
+            self.start_again()
+
     def restart(self, payload: bytes) -> Suspended:
         """Halts the run; the task starts anew without its steps."""
         signals = self.history.signals
@@ -377,6 +384,8 @@ class Run:
         """Takes the reply to a request, or the exception that came instead."""
         if self._is_cut_off:
             return
+        if isinstance(reply, Draining):
+            self._is_draining, reply = True, reply.reply
         if isinstance(reply, StepsStored):
             assert isinstance(command, PutSteps)
             for result, number in zip(command.results, reply.numbers, strict=True):

@@ -70,6 +70,7 @@ def step(
     form = _form(run, function, returns)
     if stored is not None:
         return _result(run, stored, form)
+    run.leave_if_draining()
     run.wants_flush = run.has_urgent
     exchange(run)
     run.check_cancel(name)
@@ -114,6 +115,8 @@ async def step_async(
     if stored is None:
         if not conductor.is_alone:
             await conductor.wait(Turn(name, Turn.LAST))
+        else:
+            run.leave_if_draining()
         run.wants_flush = run.wants_flush or run.has_urgent
         await conductor.exchange()
         run.check_cancel(name, is_in_turn=True)

@@ -44,7 +44,7 @@ from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
 from taskq.worker.logs.to_parent import send_records
-from taskq.workflows.host import Done, Host
+from taskq.workflows.host import Done, Draining, Host
 
 _log = logging.getLogger("taskq.worker")
 
@@ -355,9 +355,12 @@ class PoolChild:
         self._asked[number] = message.reply, done
         self._parent.send([pipe.ASK, number, message.code, command])
 
-    def _answered(self, number: int, reply: list[Any] | None, code: str, text: str) -> None:
+    def _answered(
+        self, number: int, is_draining: bool, reply: list[Any] | None, code: str, text: str
+    ) -> None:
         shape, done = self._asked.pop(number)
-        done(as_exception(Refusal(code, text)) if reply is None else revive(shape, reply))
+        answer: Any = as_exception(Refusal(code, text)) if reply is None else revive(shape, reply)
+        done(Draining(answer) if is_draining else answer)
 
     # --- longer leases --------------------------------------------------------------------------
 

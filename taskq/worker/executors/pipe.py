@@ -7,7 +7,7 @@
                       [STUCK, token, stuck]                  whether its wait for a task can end
                       [RECALL]                               give back what has not been started
                       [EXTENDED, token, lease ms or None, code, text]
-                      [ANSWER, number, reply or None, code, text]
+                      [ANSWER, number, draining, reply or None, code, text]
     child -> parent   [READY, reports] or [BROKEN, text]     the answer to LOAD. `reports`: it tells
                                                              Sentry of failed runs by itself
                       [ENDED, token, secs, stopped, ...]     then the fields of Ended. `stopped`:

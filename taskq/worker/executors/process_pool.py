@@ -34,6 +34,7 @@ from taskq.worker.executors.started_programs import Guard, kill_marked
 from taskq.worker.executors.usage import resident_size
 from taskq.worker.executors.waits import Waits
 from taskq.worker.logs.off_loop import replay
+from taskq.workflows.host import Draining
 
 _log = logging.getLogger("taskq.worker")
 
@@ -380,9 +381,11 @@ class ProcessPool:
         """The run of a workflow has a request for the cluster."""
 
         def done(reply: Any) -> None:
+            is_draining = isinstance(reply, Draining)
+            reply = reply.reply if is_draining else reply
             is_error = isinstance(reply, Exception)
             answer = [None, *pipe.refusal_of(reply)] if is_error else [reply, "", ""]
-            process.send([pipe.ANSWER, number, *answer])
+            process.send([pipe.ANSWER, number, is_draining, *answer])
             process.flush()
 
         self._runs.ask(MESSAGES[code].shape(*fields), done)

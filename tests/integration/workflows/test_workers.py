@@ -66,6 +66,16 @@ def hangs():
         note("stopped")
         raise
 
+@app.workflow(name="long")
+def long():
+    taskq.step("charge", lambda: note("charge") or charge(30))
+    taskq.step("ship", note, "ship")
+
+@app.workflow(name="long async")
+async def long_async():
+    await taskq.step_async("charge", lambda: note("charge") or charge(30))
+    await taskq.step_async("ship", note, "ship")
+
 def fork():
     if os.fork():
         os.wait()
@@ -123,6 +133,25 @@ def test_under_gevent(lab: Lab, executor: str) -> None:  # noqa: F811
     lab.write(shop=GEVENT + SHOP)
     lab.work("shop:app", "--executor", executor, "--concurrency", "1")
     assert lab.result("tree", 1) == 1_200_000
+
+
+@pytest.mark.parametrize(("executor", "name"), [("process", "long"), ("thread", "long async")])
+def test_a_worker_that_stops_gives_it_back_between_steps(
+    lab: Lab,  # noqa: F811
+    executor: str,
+    name: str,
+) -> None:
+    lab.write(shop=SHOP)
+    worker = lab.work("shop:app", "--executor", executor, "--concurrency", "1")
+    handle = lab.running(name)
+    worker.terminate()
+    until(lambda: "Stopping" in lab.log())
+    (lab.folder / "go on").touch()
+    assert worker.wait(30) == 0
+    assert (state_of(handle), effects(lab)) == ("READY", ["charge"])
+    lab.work("shop:app", "--executor", "thread")
+    handle.result(30)
+    assert effects(lab) == ["charge", "ship"]
 
 
 def test_a_process_that_is_killed_after_each_step(lab: Lab) -> None:  # noqa: F811
