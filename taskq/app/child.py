@@ -120,7 +120,10 @@ class ChildSubmit:
     def send(self, submission: Submission[..., Any], spec: TaskSpec[Any]) -> Any:
         """Makes the child, and returns its handle."""
         if self.handle is None:  # a hook may call twice
-            (task_id,) = start(self._child.run, {self._child.name: spec})
+            run, name = self._child.run, self._child.name
+            (task_id,) = start(run, {name: spec})
+            if name in run.history.dropped:  # the dead child may go on: the next run has its id
+                run.start_again()
             self.handle = self._kind(submission, task_id, self._child)
         return self.handle
 

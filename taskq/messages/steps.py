@@ -112,7 +112,10 @@ class StepResult(NamedTuple):
 
 class Child(NamedTuple):
     """A step whose result is the end of a new task. If that task is refused, if its id is known or
-    if its unique key is taken, the step gets the outcome `refused` at once."""
+    if its unique key is taken, the step gets the outcome `refused` at once.
+
+    If the step was dropped, and its child is dead and has the same queue, name and payload, that
+    task is redriven instead, and the step keeps its id."""
 
     name: StepName
     task: Annotated[NewTask, Record(NewTask), "the child"]

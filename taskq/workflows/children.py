@@ -75,7 +75,10 @@ def error_of(stored: Step) -> TaskError | None:
             return TaskFailed(
                 task_id, f"the result of {child} is too large: {stored.error or limit}"
             )
-    return TaskFailed(task_id, stored.error or f"{child} is dead")
+    error = TaskFailed(task_id, stored.error or f"{child} is dead")
+    if stored.error:
+        error.add_note(f"(in {child})")
+    return error
 
 
 def result_of(run: Run, stored: Step, form: Form) -> Any:

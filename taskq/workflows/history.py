@@ -41,6 +41,8 @@ class History:
         # By name. Signals have names of their own.
         self.steps: dict[str, Step] = {}
         self.signals: dict[str, Step] = {}
+        # The names of steps that were dropped because they killed the task.
+        self.dropped: set[str] = set()
         # For each wait, the kind and name of its winner.
         self.winners: dict[str, tuple[str, str]] = {}
         # Where `CancelRequested` was raised.
@@ -58,6 +60,7 @@ class History:
             self._clear(first.origin, first.generation)
         self.last, self.size = first.last, first.size + (first.count + 2) * _STEP_SIZE
         steps = [step for page in pages for step in page.steps if not step.dropped]
+        self.dropped.update(step.name for page in pages for step in page.steps if step.dropped)
         signals = [step for step in steps if step.kind == SIGNAL and step.number <= first.last]
         for step in sorted(signals, key=lambda one: one.number):
             if step.name not in self.signals:

@@ -234,7 +234,7 @@ class _Attempt:
         except (Mismatch, ValueError, TypeError) as error:
             text = (
                 f"step {self._name!r}: its result{problem_of(error)}. Annotate what the function "
-                "returns, or pass the type as returns=..."
+                "returns, pass the type as returns=..., or return plain data such as an id"
             )
             raise self._run.final(TypeError(text)) from None
         if len(packed) > VALUE_SIZE_MAX:

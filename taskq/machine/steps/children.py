@@ -13,6 +13,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
+from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, Head, Stored, child_key
@@ -48,6 +49,25 @@ def add_child(state: State, parent: Task, head: Head, child: Child) -> None:
         )
         head.ended += 1
     state.memory(Workflows).add(state, head, step)
+
+
+def redrive_child(state: State, head: Head, child: Child, dropped: Stored) -> bool:
+    """A run asks again for a child whose death has killed the parent. If that is the same work, the
+    dead task goes on under a new step. So its own steps are not repeated, and no dead letter stays
+    for work that was done. Returns whether it does."""
+    task = None if dropped.child_id is None else state.tasks.load(dropped.child_id)
+    if task is None or task.parent != head.id or task.state != DEAD:
+        return False
+    new, memory = child.task, state.memory(Workflows)
+    if (task.queue, task.name, state.tasks.payload_of(task)) != (new.queue, new.name, new.payload):
+        return False
+    memory.wanted_child = task.id
+    refusal = redrive(state, task)
+    memory.wanted_child = b""
+    if refusal is None:
+        step = Stored(child.name, CHILD, head.last + 1, state.wall, child_id=task.id)
+        memory.add(state, head, step._replace(child_name=task.name))
+    return refusal is None
 
 
 def _submit(state: State, parent: Task, head: Head, child: Child) -> Refusal | None:

@@ -88,7 +88,9 @@ def keeps_id(state: State, task_id: bytes) -> bool:
 
 
 def why_no_redrive(state: State, task: Task) -> Refusal | None:
-    """The parent has the end of its child, and makes a new one if it is redriven itself."""
+    """The parent has the end of its child, and redrives it if it is redriven itself."""
+    if task.id == state.memory(Workflows).wanted_child:
+        return None
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
         return None

@@ -60,6 +60,7 @@ class Workflows:
         self.names: set[bytes] = set()
         # Of the present entry.
         self.ends: list[ChildEnd] = []
+        self.wanted_child = b""  # its parent redrives it just now
         self.has_new_chores = False
         self.work_left = WORK_MAX
         self._heads: dict[bytes, Head] = {}

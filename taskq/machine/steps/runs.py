@@ -10,7 +10,7 @@ from taskq.machine.records.record import pack
 from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
 from taskq.machine.rules.outcome import end_lease, repeated, stale
 from taskq.machine.rules.submit import why_full
-from taskq.machine.steps.children import add_child
+from taskq.machine.steps.children import add_child, redrive_child
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -249,8 +249,10 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
         memory.remove(state, head, position, step)
     for result in wanted.results:
         wanted.numbers[result.name] = _add_result(state, head, result)
+    dropped = {step.name: step for _, step in wanted.replaced}
     for child in wanted.children:
-        add_child(state, task, head, child)
+        if not (child.name in dropped and redrive_child(state, head, child, dropped[child.name])):
+            add_child(state, task, head, child)
     for timer in wanted.timers:
         _add_timer(state, head, timer)
     if wanted.children and head.cancel and not head.cancel_point:

@@ -376,3 +376,35 @@ def test_a_refused_child_is_logged_unless_it_is_awaited(app, work, day, caplog, 
     work()
     assert state_of(handle) == "COMPLETED"
     assert caplog.text.count("its child 'day' was refused") == (then != "waits for it")
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+def test_a_redrive_goes_on_with_the_dead_child(app, work, is_same):
+    charges, ids, state = [], [], {"is_broken": True, "number": 1}
+
+    @app.task(max_retries=0)
+    def ship(number):
+        assert not state["is_broken"]
+        return number
+
+    @app.workflow(unique=["number"])
+    def order(number):
+        taskq.step("charge", charges.append, number)
+        return taskq.gather("parcels", [ship.spec(number)])
+
+    @app.workflow
+    async def basket():
+        child = await order.submit_async(state["number"])
+        await taskq.step_async(f"note {state['is_broken']}", ids.append, child.id)
+        return await child
+
+    handle = basket.submit()
+    work()
+    assert "(in the child" in error_of(handle)
+    state.update(is_broken=False, number=1 if is_same else 2)
+    app.client.redrive([handle.id])
+    work()
+    assert handle.result(timeout=0) == [state["number"]]
+    dead = list(app.client.tasks(state=taskq.TaskState.DEAD))
+    expected = ([1], True, 0) if is_same else ([1, 2], False, 2)
+    assert (charges, ids[0] == ids[1], len(dead)) == expected
