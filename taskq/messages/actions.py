@@ -62,6 +62,7 @@ class SkipReason(StrEnum):
     CHANGED = "changed"  # it was submitted, or changed its state, after it was selected
     KEY_HELD = "key_held"  # another task holds its unique key
     NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
+    LEFT_TO_PARENT = "left_to_parent"  # it is a child: a redrive of its parent runs it again
 
 
 ActionName = Annotated[Word, "`cancel`, `redrive`, `delete` or `run_now`"]
@@ -77,7 +78,9 @@ class SkippedTask(NamedTuple):
 
     task_id: TaskId
     reason: Annotated[
-        Word, "not_found, wrong_state, running, changed, key_held or no_arguments; more may come"
+        Word,
+        "not_found, wrong_state, running, changed, key_held, no_arguments or left_to_parent; "
+        "more may come",
     ]
     message: Annotated[Words, "the reason as human-readable text"]
 

@@ -28,8 +28,6 @@ class Need:
     is_stored = False
     # The name of the timer that ends it at the latest.
     timer = ""
-    # That timer, until it is started.
-    _unstarted: Timer | None = None
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""
@@ -40,9 +38,6 @@ class Need:
 
     def arm(self, run: Run) -> None:
         """Starts its timer, because it cannot end now."""
-        if self._unstarted is not None:
-            run.pending.add_timer(self._unstarted)
-            self._unstarted = None
 
     def open_children(self, run: Run) -> int:
         """How many children must end before it can; 0 if it waits for none."""
@@ -70,10 +65,23 @@ class Turn(Need):
         return self._number
 
 
-class Sleep(Need):
-    """Waits for a timer."""
+class _Timed(Need):
+    """A wait that may have a timer."""
 
     __slots__ = ("_unstarted", "timer")
+
+    _unstarted: Timer | None
+
+    def arm(self, run: Run) -> None:
+        if self._unstarted is not None:
+            run.pending.add_timer(self._unstarted)
+            self._unstarted = None
+
+
+class Sleep(_Timed):
+    """Waits for a timer."""
+
+    __slots__ = ()
 
     def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
         self.name = self.place = self.timer = name
@@ -116,11 +124,11 @@ class Children(Need):
         return f"{whose} {_quoted(self.name)}"
 
 
-class Choice(Need):
+class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
     Returns the kind of the winner, and the name of the child or the value of the signal."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored", "_unstarted", "is_stored", "timer")
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "is_stored")
 
     def __init__(
         self,

@@ -48,6 +48,7 @@ _REASONS: dict[str, str] = {
     SkipReason.CHANGED: "changed in the meantime",
     SkipReason.KEY_HELD: "another task holds the same unique key",
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
+    SkipReason.LEFT_TO_PARENT: "runs again with its parent",
 }
 _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND,

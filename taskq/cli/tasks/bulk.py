@@ -143,7 +143,7 @@ class Run:
                 twice = min(asked, self.stopping - asked)  # running tasks that were asked before
                 self.done, self.stopping = self.done - twice, self.stopping - twice
         self.skipped = Counter({why: n for why, n in self.skipped.items() if why not in _MOVED})
-        if not self.skipped:
+        if self.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
             self.errors = {}
         if self.exact and (rest := self._total - self.done - self.skipped.total()) > 0:
             self.skipped[SkipReason.CHANGED.value] = rest

@@ -35,6 +35,7 @@ from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqErro
 from taskq.functions.codec import JSON
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
 from taskq.results import TaskState
+from taskq.workflows.blocking import refuse_in_workflow
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
 _CHECKED_SIZE_MIN = 64 * KIB
@@ -82,6 +83,7 @@ class Backend(BaseTaskBackend):
         self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> TaskResult[Any]:
         """Submits a task; inside a transaction at its commit. Raises as `Client.submit`."""
+        refuse_in_workflow("enqueue")
         self.validate_task(task)
         result = results.new_result(task, str(UUID(bytes=new_task_id())), args, kwargs)
         results.update(result, backend=self.alias)

@@ -111,8 +111,11 @@ def _redrive(state: State, task: Task) -> SkippedTask | None:
     refusal = redrive(state, task)
     if refusal is None:
         return None
-    is_key = refusal.code == ErrorCode.ALREADY_EXISTS
-    reason = SkipReason.KEY_HELD if is_key else SkipReason.WRONG_STATE
+    reason = SkipReason.WRONG_STATE
+    if refusal.code == ErrorCode.ALREADY_EXISTS:
+        reason = SkipReason.KEY_HELD
+    elif refusal.code == ErrorCode.WRONG_STATE and task.parent:
+        reason = SkipReason.LEFT_TO_PARENT
     return _skip(task, reason, f"cannot run again: {refusal.message}")
 
 

@@ -263,3 +263,14 @@ def test_values_that_are_hidden_or_not_json(shop: SimpleNamespace, taskq: Any) -
         assert "secret" not in taskq("status", *words, "--all").stdout
         found = json.loads(taskq("status", *words, "--all", "--json").stdout)["steps"]
         assert {(one["value"], one["value_base64"]) for one in found} == {(None, None)}
+
+
+def test_a_redrive_of_a_queue_leaves_children_to_their_parent(
+    shop: SimpleNamespace, taskq: Any
+) -> None:
+    child = shop.app.task(name="broken", max_retries=0)(lambda: 1 / 0)
+    shop.app.workflow(name="parent")(lambda: child.submit().result()).submit()
+    shop.work()
+    answer = taskq("redrive", "--queue", "shop", "--yes")
+    assert (answer.exit_code, answer.stdout.strip()) == (0, "1 task redriven.")
+    assert "Left alone: 1 left to parent." in answer.stderr

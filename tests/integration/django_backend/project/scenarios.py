@@ -173,6 +173,16 @@ def test_a_pipeline_takes_the_submits_of_a_commit():
     assert all(map(exists, results))
 
 
+def test_a_workflow_enqueues_only_inside_a_step():
+    @taskq.App().workflow
+    def eager():
+        taskq.step("once", lambda: unserved.enqueue().id)
+        unserved.enqueue()
+
+    with pytest.raises(RuntimeError, match="would submit again in each run"):
+        eager()
+
+
 def test_in_a_test_case_the_callbacks_of_one_database_submit():
     class Case(TestCase):
         databases = frozenset({"default", "other"})

@@ -107,7 +107,7 @@ def test_a_child_is_not_redriven_while_its_parent_may_go_on(runs):
     parent = runs.parent_of(runs.child("a"))
     child = runs.run("children")
     runs.bury(child)
-    assert runs.outcome("redrive", child.task_id) == (0, ["wrong_state"])
+    assert runs.outcome("redrive", child.task_id) == (0, ["left_to_parent"])
     runs.bury(runs.run())
     assert "redrive that instead" in runs.act("redrive", child.task_id).skipped[0].message
     runs.act("redrive", parent)
