@@ -142,6 +142,8 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         "stop_worker": {"worker_id": worker_id},
         **dict.fromkeys(("pause", "resume"), of_queue),
         **dict.fromkeys(("cancel", "redrive", "delete"), of_task),
+        "signal": {**of_task, "name": "approved", "key": "click"},
+        "redrive_from": {"task_id": task_id},
         **dict.fromkeys(("pause_schedule", "resume_schedule", "trigger_schedule"), named),
         **dict.fromkeys(("block", "unblock"), named),
         "put_limit": {**named, "concurrency": 1},
