@@ -63,7 +63,8 @@ def test_the_counts_are_the_same(example: Example) -> None:
         broken.write_text("import mended")
         example.run(f"taskq dead redrive {graph}")
         assert json.loads(client.result(graph, timeout=30)) == wanted
-        assert len(list(client.tasks(name="imports.imported_by"))) == len(files) + 3
+        tasks = list(client.tasks(name="imports.imported_by"))
+        assert Counter(one.state.name for one in tasks) == {"COMPLETED": len(files) + 2}
     shutil.rmtree(sources / "asyncio")
     shutil.rmtree(sources / "email")
     assert example.run(command)[0].splitlines()[0].split() == ["3", "_json"]
