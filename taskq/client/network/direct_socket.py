@@ -22,6 +22,8 @@ from taskq.protocol.connection import ClientConnection
 from taskq.registry import MESSAGE_OF
 from taskq.results import HelloReply
 
+_select: Any = select  # Windows has no `poll`, and uses no such connection
+
 # A frame of this size fits into the empty buffer of a socket.
 FRAME_SIZE_MAX = 16 * KIB
 # More than a record of TLS, so that nothing stays where `poll` does not see it.
@@ -55,8 +57,8 @@ class DirectSocket:
             self.close()
             raise
         self._socket.setblocking(False)
-        self._poll = select.poll()
-        self._poll.register(self._socket, select.POLLIN)
+        self._poll = _select.poll()
+        self._poll.register(self._socket, _select.POLLIN)
 
     def _greet(self, client: str, key: str | None) -> HelloReply:
         self._socket.sendall(self._wire.greet(client, key))

@@ -154,14 +154,14 @@ class Parent:
         # A longer value may take several writes, and RunStopped must not come between them.
         is_long = len(packed) > _WHOLE_SIZE_MAX and sys.platform != "win32"
         with self._lock:
-            before = is_long and _signal.pthread_sigmask(signal.SIG_BLOCK, [INTERRUPT_SIGNAL])
+            before = is_long and _signal.pthread_sigmask(_signal.SIG_BLOCK, [INTERRUPT_SIGNAL])
             try:
                 left = memoryview(packed)
                 while left:
                     left = left[os.write(self._answers, left) :]
             finally:
                 if is_long:
-                    _signal.pthread_sigmask(signal.SIG_SETMASK, before)
+                    _signal.pthread_sigmask(_signal.SIG_SETMASK, before)
 
     def receive(self) -> list[list[Any]]:
         """The next values, all that are there; empty at the end. Blocks."""
