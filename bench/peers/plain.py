@@ -2,29 +2,24 @@
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from subprocess import PIPE
-from typing import Any
 
 from bench.harness.broker import free_port
 from bench.harness.earlier import cluster_of
 from bench.peers import installed, ours
 from bench.peers.loads import Figures
 from bench.peers.programs.caller import TASK_COUNT
-from bench.peers.system import HOST, NODE_COUNT, cpu_secs, kill, start_server
+from bench.peers.running import RunningProgram
+from bench.peers.system import HOST, NODE_COUNT, cpu_secs, start_server
 
 CELERY = "Celery on Redis"
 _PROGRAMS = Path(__file__).with_name("programs")
 
 
-class Program:
+class Program(RunningProgram):
     """A running caller and worker. `servers`: the processes of their broker."""
 
     def __init__(
@@ -36,42 +31,22 @@ class Program:
         worker: Sequence[str],
         variables: Mapping[str, str],
     ) -> None:
-        def start(command: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
-            process = subprocess.Popen(command, cwd=_PROGRAMS, env=environment, **streams)
-            stack.enter_context(process)
-            stack.callback(kill, process)
-            return process
-
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("CELERY_")}
-        environment |= variables
-        self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # `stack` closes it
+        super().__init__(stack, _PROGRAMS, [sys.executable, caller], worker, variables)
         self.version = version
-        self._caller = start([sys.executable, caller], stdin=PIPE, stdout=PIPE)
         self._pids = {
             "nodes_us": servers,
-            "worker_us": [start(worker, stdout=self._log, stderr=self._log).pid],
-            "caller_us": [self._caller.pid],
+            "worker_us": self.worker_pids,
+            "caller_us": [self.caller.pid],
         }
-        self._run("trips")  # until the worker is there, and warm
+        self.run("trips")  # until the worker is there, and warm
 
     def turn(self) -> Figures:
         """The figures of all loads, and the processor time of a task of the loop."""
         before = {name: cpu_secs(pids) for name, pids in self._pids.items()}
-        figures = self._run("loop")
+        figures = self.run("loop")
         for name, pids in self._pids.items():
             figures[name] = (cpu_secs(pids) - before[name]) * 1e6 / TASK_COUNT
-        return figures | self._run("trips") | self._run("pipeline")
-
-    def _run(self, load: str) -> Figures:
-        assert self._caller.stdin is not None
-        assert self._caller.stdout is not None
-        self._caller.stdin.write(f"{load}\n".encode())
-        self._caller.stdin.flush()
-        if not (answer := self._caller.stdout.readline()):
-            self._log.seek(0)
-            said = self._log.read()[-2000:].decode(errors="replace")
-            raise RuntimeError(f"the caller failed; its error is above. The worker's log:\n{said}")
-        return dict(json.loads(answer))
+        return figures | self.run("trips") | self.run("pipeline")
 
 
 def on_taskq(stack: ExitStack, tree: Path) -> Program:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import subprocess
@@ -12,8 +11,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from subprocess import PIPE
-from typing import Any
 
 import click
 
@@ -21,8 +18,8 @@ from bench.harness.broker import free_port
 from bench.harness.earlier import cluster_of
 from bench.peers import ours
 from bench.peers.installed import version_of
-from bench.peers.loads import Figures
-from bench.peers.system import HOST, NODE_COUNT, START_SECS, kill, start_server
+from bench.peers.running import RunningProgram
+from bench.peers.system import HOST, NODE_COUNT, START_SECS, start_server
 from bench.workflows.programs.loads import AT_ONCE
 from bench.workflows.tables import CELERY, DBOS, TEMPORAL
 
@@ -33,7 +30,7 @@ _NEEDED = (_PYTHON, "bin/postgres", "bin/redis-server", "bin/temporal")
 _PROGRAMS = Path(__file__).with_name("programs")
 
 
-class Program:
+class Program(RunningProgram):
     """A running caller, and its worker if that is a process of its own."""
 
     def __init__(
@@ -44,35 +41,9 @@ class Program:
         worker: Sequence[str] = (),
         variables: Mapping[str, str] | None = None,
     ) -> None:
-        def start(command: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
-            process = subprocess.Popen(
-                command, cwd=_PROGRAMS, env=environment, stderr=self._log, **streams
-            )
-            stack.enter_context(process)
-            stack.callback(kill, process)
-            return process
-
-        theirs = ("CELERY_", "DBOS", "TEMPORAL_", "TASKQ_URL", "TASKQ_APP_URL")
-        environment = {name: one for name, one in os.environ.items() if not name.startswith(theirs)}
-        environment |= variables or {}
-        self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # `stack` closes it
+        super().__init__(stack, _PROGRAMS, caller, worker, variables or {})
         self.version = version
-        self._caller = start(caller, stdin=PIPE, stdout=PIPE)
-        if worker:
-            start(worker, stdout=self._log)
         self.run("warm-up")
-
-    def run(self, load: str) -> Figures:
-        """One run of a load of `programs/loads.py`."""
-        assert self._caller.stdin is not None
-        assert self._caller.stdout is not None
-        self._caller.stdin.write(f"{load}\n".encode())
-        self._caller.stdin.flush()
-        if not (answer := self._caller.stdout.readline()):
-            self._log.seek(0)
-            said = self._log.read()[-3000:].decode(errors="replace")
-            raise RuntimeError(f"the program has failed:\n{said}")
-        return dict(json.loads(answer))
 
 
 def on_taskq(stack: ExitStack, tree: Path) -> Program:
