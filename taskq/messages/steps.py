@@ -93,7 +93,7 @@ Told = Annotated[Count, "how many signals, timers and cancels have come so far; 
 Generation = Annotated[Count, "grows whenever steps are dropped"]
 Origin = Annotated[Count, "tells the steps from those of an earlier task with this id; 0: none"]
 Last = Annotated[Count, "the greatest number that the task has given out"]
-CancelNumber = Annotated[Count, "number of the request to cancel the task; 0: there is none"]
+CancelNumber = Annotated[Count, "number of the cancellation request, or 0 without one"]
 RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
 After = Annotated[Count, "only steps that were made, ended or dropped after this number"]
 
@@ -323,7 +323,7 @@ class RedriveFrom(NamedTuple):
 @route("GET /v1/queues/{queue}/holder", "Find the task that has a unique key")
 @message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
 class FindKey(NamedTuple):
-    """The task that has a unique key and has not ended; `NOT_FOUND` if there is none. If it is
+    """Finds the unfinished task with a unique key, or is refused with `NOT_FOUND`. If it is
     being cancelled and has a successor, the answer is the successor."""
 
     queue: QueueName
