@@ -24,8 +24,9 @@ from typing import Any, NamedTuple
 
 from celery import Celery
 
-from bench.harness.broker import Cluster, free_port
+from bench.harness.broker import Cluster
 from bench.report.record import circumstances
+from chaos.ports import free_port
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/celery.md"

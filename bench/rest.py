@@ -20,9 +20,10 @@ from typing import Any
 import grpc
 import psutil
 
-from bench.harness.broker import Broker, free_port
+from bench.harness.broker import Broker
 from bench.harness.loads import requests
 from bench.report.record import circumstances, save
+from chaos.ports import free_port
 from cluster.gateway.grpc.messages import class_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE
 from taskq import AsyncClient

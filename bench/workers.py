@@ -33,9 +33,9 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
-from bench.harness.broker import free_port
 from bench.harness.earlier import ROOT, cluster_of, export
 from bench.report.record import circumstances, save
+from chaos.ports import free_port
 
 TIMEOUT_SECS = 180.0
 LOOK_SECS = 0.02

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -18,6 +17,7 @@ from typing import Any
 import psutil
 
 from bench.harness.cgroup import MemoryGroup
+from chaos.ports import free_port
 from taskq import Client
 
 START_SECS = 20.0
@@ -172,10 +172,3 @@ class Cluster:
         for broker in self.brokers.values():
             broker.stop()
         shutil.rmtree(self._home, ignore_errors=True)
-
-
-def free_port() -> int:
-    """A port that nobody listens on just now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

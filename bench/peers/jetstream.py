@@ -15,9 +15,9 @@ from typing import Any
 
 import nats
 
-from bench.harness.broker import free_port
 from bench.peers import installed
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, START_SECS, System, start_server
+from chaos.ports import free_port
 
 _CONSUMER = "workers"
 # Fetches that a worker has under way, so that it works while it waits.

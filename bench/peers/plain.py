@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.harness.broker import free_port
 from bench.harness.earlier import cluster_of
 from bench.peers import installed, ours
 from bench.peers.loads import Figures
 from bench.peers.programs.caller import TASK_COUNT
 from bench.peers.running import RunningProgram
 from bench.peers.system import HOST, NODE_COUNT, cpu_secs, start_server
+from chaos.ports import free_port
 
 CELERY = "Celery on Redis"
 _PROGRAMS = Path(__file__).with_name("programs")

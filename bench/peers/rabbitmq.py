@@ -13,9 +13,9 @@ from typing import Any
 import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 
-from bench.harness.broker import free_port
 from bench.peers import installed
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, System, start_server
+from chaos.ports import free_port
 
 _PERSISTENT = pika.BasicProperties(delivery_mode=2)
 # Also for the short-lived Erlang nodes of the start script.

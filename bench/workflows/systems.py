@@ -14,7 +14,6 @@ from pathlib import Path
 
 import click
 
-from bench.harness.broker import free_port
 from bench.harness.earlier import cluster_of
 from bench.peers import ours
 from bench.peers.installed import version_of
@@ -22,6 +21,7 @@ from bench.peers.running import RunningProgram
 from bench.peers.system import HOST, NODE_COUNT, START_SECS, start_server
 from bench.workflows.programs.loads import AT_ONCE
 from bench.workflows.tables import CELERY, DBOS, TEMPORAL
+from chaos.ports import free_port
 
 FOLDER = Path("/var/tmp/taskq-workflow-peers")
 # Below that folder.

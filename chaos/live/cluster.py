@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import shutil
-import socket
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -15,13 +13,11 @@ from typing import Any
 from chaos.live.asking import ask
 from chaos.live.ground import Ground
 from chaos.live.node import LiveNode, NodeDied
+from chaos.ports import free_ports
 from taskq.commands import GetCluster
 from taskq.errors import TaskqError
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
-# Below the ports that the system gives to outgoing connections: one of those could take the port
-# of a node that is down.
-PORTS = range(12_000, 32_000)
 SECRET = "of this experiment only"
 # How often to ask who leads.
 LOOK_SECS = 0.02
@@ -240,18 +236,3 @@ class LiveCluster:
         trace: TracebackType | None,
     ) -> None:
         self.close()
-
-
-def free_ports(count: int) -> list[int]:
-    """Different ports of 127.0.0.1 that nobody listens on, and no outgoing connection takes."""
-    found: list[int] = []
-    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        found.append(port)
-        if len(found) == count:
-            return found
-    raise OSError("no free ports")

@@ -13,12 +13,13 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
-from chaos.live.cluster import LiveCluster, free_ports
+from chaos.live.cluster import LiveCluster
 from chaos.live.ground import FOLDER, HERE
 from chaos.live.members import address_of
 from chaos.live.nemesis import FOLLOWER, LEADER, Nemesis, Scene
 from chaos.live.node import LiveNode
 from chaos.live.process_faults import stopped
+from chaos.ports import free_ports
 
 NEEDS = frozenset({FOLDER, HERE})
 BESIDE_SECS = (1.0, 6.0)

@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.live.shim.control import ShimmedDisk
+from chaos.ports import free_port
 
 START_SECS = 30.0
 STOP_SECS = 20.0
@@ -221,10 +221,3 @@ class LiveNode:
     def __exit__(self, *_: object) -> None:
         if self.running:
             self.kill()
-
-
-def free_port() -> int:
-    """A port of 127.0.0.1 that nobody listens on."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from tests.integration.cli.conftest import wait_for
 
 HOST = "127.0.0.1"

@@ -9,7 +9,7 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from cluster.replication.offline import existing
 from taskq.cli.main import cli
 from taskq.commands import GetCluster

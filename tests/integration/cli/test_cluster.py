@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.local.local_folder import free_ports
+from chaos.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

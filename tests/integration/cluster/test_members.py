@@ -15,12 +15,13 @@ import httpx
 import pytest
 
 from chaos.history import History
-from chaos.live.cluster import LiveCluster, free_ports
+from chaos.live.cluster import LiveCluster
 from chaos.live.load import Load
 from chaos.live.members import address_of, change, grow, shrink
 from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
 from chaos.live.verdict import judged
+from chaos.ports import free_ports
 from taskq import AsyncClient
 from taskq.commands import AddMember, GetStats, RemoveMember, TransferLeadership
 from taskq.errors import NotFound, OutcomeUnknown, RequestRefused, Unavailable

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from chaos.ports import free_port
 from cluster.node import CannotStart
 from taskq import QueueFull, RequestRefused
 from taskq.commands import ClaimTask, Ping
@@ -20,13 +20,6 @@ from tests.integration.config.live_node import Link, hello, running, until
 from tests.integration.config.tested_keys import acts
 
 WORKER = bytes(16)
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def parked(number: int, queue: str = "empty", wait_ms: int = 300) -> ClaimTask:

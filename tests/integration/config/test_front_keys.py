@@ -13,11 +13,11 @@ from urllib.request import urlopen
 import pytest
 
 import taskq
+from chaos.ports import free_port
 from cluster.config import ConfigError, load_config
 from cluster.node import CannotStart
 from tests.integration.config.live_node import running
 from tests.integration.config.node_process import serving
-from tests.integration.config.test_broker_keys import free_port
 from tests.integration.config.tested_keys import acts
 from tests.integration.tls.files import Files
 

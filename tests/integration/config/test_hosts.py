@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from chaos.ports import free_ports
 from cluster.listening import has_ipv6_alone, listen
 from taskq import AsyncClient
 from tests.integration.config.live_node import running, until
-from tests.integration.config.test_raft_keys import A_SECRET, free_ports, leads
+from tests.integration.config.test_raft_keys import A_SECRET, leads
 
 
 async def answers(host: str, port: int) -> bool:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.ports import free_ports
 from cluster.config import Config, ConfigError, load_config
 from cluster.config_translation import group_of
 from cluster.node import CannotStart
@@ -32,13 +33,6 @@ def refusal(*settings: str) -> str:
     with pytest.raises(ConfigError) as raised:
         load(*settings)
     return str(raised.value)
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now."""
-    with contextlib.ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [one.getsockname()[1] for one in sockets]
 
 
 async def leads(node: object) -> bool:

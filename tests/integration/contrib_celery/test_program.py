@@ -15,7 +15,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from chaos.live.cluster import LiveCluster, free_ports
+from chaos.live.cluster import LiveCluster
+from chaos.ports import free_ports
 from taskq import Client
 from taskq.commands import ListWorkers
 from taskq.messages.actions import StopWorker

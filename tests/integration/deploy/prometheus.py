@@ -15,7 +15,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import yaml
 
-from chaos.live.node import free_port
+from chaos.ports import free_port
 
 # Without the proxy that http_proxy names: the server is on this machine.
 _open = build_opener(ProxyHandler({})).open

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 import taskq
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from tests.integration.examples.conftest import Example, Started, until
 
 # The largest prime below 2^63: minutes of work.

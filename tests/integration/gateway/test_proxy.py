@@ -17,7 +17,7 @@ from typing import NamedTuple
 import httpx
 import pytest
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving
 from tests.integration.gateway.rest_node import REST, until
 from tests.integration.gateway.test_callers import lines

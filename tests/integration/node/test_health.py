@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from chaos.live.cluster import LiveCluster
-from chaos.live.node import LiveNode, free_port
+from chaos.live.node import LiveNode
+from chaos.ports import free_port
 from cluster.config import load_config
 from cluster.node import Addresses, serve
 from cluster.storage.folder.recovery import Recovery

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from taskq import Client
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from cluster.replication.core import DiskPolicy
 from cluster.replication.disk_space import DiskSpace
 from cluster.replication.links.build import OWN_BUILD

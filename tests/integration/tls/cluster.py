@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from chaos.live.cluster import free_ports
 from chaos.live.node import LiveNode
+from chaos.ports import free_ports
 from taskq import Client
 from taskq.commands import GetCluster
 from taskq.results import ClusterStatus

@@ -16,8 +16,8 @@ import pytest
 from cryptography import x509
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from chaos.live.cluster import free_ports
 from chaos.live.node import LiveNode
+from chaos.ports import free_ports
 from taskq import Client
 from taskq.commands import GetCluster
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from chaos.live.cluster import free_ports
+from chaos.ports import free_ports
 from tests.integration.gateway.rest_node import until
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")

@@ -16,7 +16,8 @@ from unittest.mock import patch
 
 import httpx
 
-from chaos.live.cluster import LiveCluster, free_ports
+from chaos.live.cluster import LiveCluster
+from chaos.ports import free_ports
 from taskq.results import TaskState
 from tests.integration.gateway.page import shop
 from tests.integration.gateway.rest_node import until
