@@ -23,6 +23,7 @@ _PACKAGES = {
     ),
     "taskq.machine.rules": "advance claim ending outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
+    "taskq.machine.steps": "children feature hooks memory questions records runs waking",
     "taskq.machine.store": (
         "bundle bundles counters draft finished forgotten_ids late_writes leases state_counts"
         " tag_index task task_index tasks timeline young"

@@ -24,6 +24,7 @@ from taskq.machine.steps.records import (
     Stored,
     child_key,
     name_key,
+    size_of,
     step_key,
     timer_rest,
 )
@@ -91,7 +92,7 @@ class Workflows:
             return head
         parent = self.read_head(task.parent) if task.parent else None
         depth = 0 if parent is None else parent.depth + 1
-        head = self._heads[task.id] = Head(task.id, False, state.token + 1, depth)
+        head = self._heads[task.id] = Head(task.id, state.token + 1, depth)
         task.steps = HAS_STEPS
         state.step_counts.is_changed = True
         return head
@@ -168,7 +169,7 @@ class Workflows:
         view.create(STEP + head.id + position, pack(*resolved))
         view.put(name_key(head.id, step.name), position)
         self._close_child(head, step)
-        growth = resolved.size - step.size
+        growth = size_of(resolved) - size_of(step)
         head.size += growth
         state.step_counts.add_size(head.phase, growth)
 
@@ -204,7 +205,7 @@ class Workflows:
 
 
 def _count_step(counts: StepCounts, head: Head, step: Stored, sign: int) -> None:
-    size = sign * step.size
+    size = sign * size_of(step)
     head.count += sign
     head.size += size
     if step.kind == SIGNAL:

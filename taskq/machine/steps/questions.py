@@ -82,7 +82,7 @@ def _content_type(task: Task) -> str:
 
 def _head_of(state: State, task: Task) -> Head:
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
-    return head or Head(task.id, False, 0, 0)
+    return head or Head(task.id)
 
 
 def _page(state: State, task: Task, head: Head, after: int, count_max: int) -> StepPage:

@@ -12,14 +12,13 @@ X                          counts (`StepCounts`)    X <queue> 00 <name>   a name
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, COMPLETED, DEAD, NO_DUE
 from taskq.messages.steps import StepKind, StepOutcome
+from taskq.primitives.hints import mypyc_attr
 
 HEAD: Final = b"H"
 STEP: Final = b"Y"
@@ -67,69 +66,79 @@ class Stored(NamedTuple):
     due_ms: int = 0
     marked_by: int = 0  # the token of a run that wants it dropped if the task dies
 
-    @property
-    def size(self) -> int:
-        """The bytes that it is counted with."""
-        texts = self.name + self.error_type + self.error + self.child_name
-        return STEP_SIZE + len(texts.encode()) + len(self.value or b"")
+
+def size_of(step: Stored) -> int:
+    """The bytes that a step is counted with."""
+    texts = step.name + step.error_type + step.error + step.child_name
+    return STEP_SIZE + len(texts.encode()) + len(step.value or b"")
 
 
-@dataclass(slots=True)
+@mypyc_attr(acyclic=True)
 class Head:
-    """What a task has beside its steps. Stored by position: add new fields at the end."""
+    """What a task has beside its steps."""
 
-    id: bytes
-    is_stored: bool
-    origin: int  # tells it from the head of an earlier task with the same id
-    depth: int
-    phase: int = OPEN
-    last: int = 0
-    low: int = 0  # no step has a position up to here
-    ended: int = 0
-    told: int = 0
-    generation: int = 0
-    count: int = 0
-    size: int = 0
-    signal_count: int = 0
-    signal_size: int = 0
-    open_children: int = 0
-    # The last wait. `wanted_told` is 0 once a count has been reached.
-    wanted_ended: int = 0
-    wanted_told: int = 0
-    note: str = ""
-    until: int = 0  # the position of a timer
-    # The numbers of the request to cancel, and of the step at which a run has noticed it.
-    cancel: int = 0
-    cancel_point: int = 0
-    # The token of the last run that marked steps, and those of such runs in which the task died.
-    marked_by: int = 0
-    fatal_runs: list[int] = field(default_factory=list)
-    # What `chores.py` has yet to do: first the sweep, then the drop.
-    has_chore: bool = False
-    cursor: int = 0
-    sweep: int = NO_SWEEP
-    drop_from: int = 0
-    read_signals: list[int] | None = None  # not None: the drop is that of a restart
-    change_id: bytes | None = None  # of the last `RedriveFrom`
-    # For traces: when the last wait began, or 0 if it was over at once; and `attempt` then.
-    waited_wall: int = 0
-    waited_attempt: int = 0
+    def __init__(self, task_id: bytes, origin: int = 0, depth: int = 0) -> None:
+        self.id = task_id
+        self.is_stored = False
+        self.origin = origin  # tells it from the head of an earlier task with the same id
+        self.depth = depth
+        self.phase = OPEN
+        self.last = 0
+        self.low = 0  # no step has a position up to here
+        self.ended = self.told = self.generation = 0
+        self.count = self.size = self.signal_count = self.signal_size = self.open_children = 0
+        # The last wait. `wanted_told` is 0 once a count has been reached.
+        self.wanted_ended = self.wanted_told = 0
+        self.note = ""
+        self.until = 0  # the position of a timer
+        # The numbers of the request to cancel, and of the step at which a run has noticed it.
+        self.cancel = self.cancel_point = 0
+        # The token of the last run that marked steps, and those of such runs in which it died.
+        self.marked_by = 0
+        self.fatal_runs: list[int] = []
+        # What `chores.py` has yet to do: first the sweep, then the drop.
+        self.has_chore = False
+        self.cursor = 0
+        self.sweep = NO_SWEEP
+        self.drop_from = 0
+        self.read_signals: list[int] | None = None  # not None: the drop is that of a restart
+        self.change_id: bytes | None = None  # of the last `RedriveFrom`
+        # For traces: when the last wait began, or 0 if it was over at once; and `attempt` then.
+        self.waited_wall = self.waited_attempt = 0
 
     def encode(self) -> bytes:
-        """The record."""
-        return pack(*_stored_fields(self))
+        """The record; must list the fields in the order of `decode`. New ones go at the end."""
+        # fmt: off
+        return pack(
+            self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
+            self.generation, self.count, self.size, self.signal_count, self.signal_size,
+            self.open_children, self.wanted_ended, self.wanted_told, self.note, self.until,
+            self.cancel, self.cancel_point, self.marked_by, self.fatal_runs, self.has_chore,
+            self.cursor, self.sweep, self.drop_from, self.read_signals, self.change_id,
+            self.waited_wall, self.waited_attempt,
+        )
+        # fmt: on
 
     @staticmethod
     def decode(task_id: bytes, record: bytes) -> Head:
         """The head of a record."""
-        return Head(task_id, True, *unpack(record))
+        head = Head(task_id)
+        head.is_stored = True
+        # fmt: off
+        (
+            head.origin, head.depth, head.phase, head.last, head.low, head.ended, head.told,
+            head.generation, head.count, head.size, head.signal_count, head.signal_size,
+            head.open_children, head.wanted_ended, head.wanted_told, head.note, head.until,
+            head.cancel, head.cancel_point, head.marked_by, head.fatal_runs, head.has_chore,
+            head.cursor, head.sweep, head.drop_from, head.read_signals, head.change_id,
+            head.waited_wall, head.waited_attempt,
+        ) = unpack(record)
+        # fmt: on
+        return head
 
     def is_dropped(self, step: Stored) -> bool:
         """Whether a step is only kept to be shown."""
         return step.marked_by in self.fatal_runs
-
-
-_stored_fields: Final = attrgetter(*[one.name for one in fields(Head)[2:]])
 
 
 def phase_of(task_state: int) -> int:

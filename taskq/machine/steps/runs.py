@@ -23,6 +23,7 @@ from taskq.machine.steps.records import (
     Head,
     Stored,
     name_key,
+    size_of,
     step_key,
     timer_rest,
     workflow_key,
@@ -211,7 +212,7 @@ def _why_too_large(wanted: _Wanted) -> Refusal | None:
     size += len("".join(texts).encode())
     if wanted.head is not None:
         count += wanted.head.count - len(wanted.replaced)
-        size += wanted.head.size - sum([step.size for _, step in wanted.replaced])
+        size += wanted.head.size - sum([size_of(step) for _, step in wanted.replaced])
     if count > steps.STEP_COUNT_MAX:
         text = f"a task may have at most {steps.STEP_COUNT_MAX} steps, children and signals"
     elif size > steps.STEPS_SIZE_MAX:

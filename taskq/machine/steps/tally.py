@@ -22,6 +22,7 @@ from taskq.machine.steps.records import (
     child_key,
     name_key,
     phase_of,
+    size_of,
     timer_rest,
 )
 from taskq.machine.store.counters import StepCounts
@@ -76,7 +77,7 @@ class StepTally:
             named += hash(child_key(task_id, step.child_id) + position)
             is_open_child = True
         left["the names of steps do not match the steps"] += named
-        sums = (1, step.size, is_signal, is_signal * step.size, is_open_child)
+        sums = (1, size_of(step), is_signal, is_signal * size_of(step), is_open_child)
         left["the steps do not match their heads"] -= _weighed(task_id, sums)
 
     def take_task(self, task: Task) -> None:

@@ -13,7 +13,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import CANCEL, OK, SIGNAL, SPARING, Head, Stored, name_key
+from taskq.machine.steps.records import CANCEL, OK, SIGNAL, SPARING, Head, Stored, name_key, size_of
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
@@ -124,9 +124,9 @@ def _why_no_signal(task: Task, head: Head | None, step: Stored) -> Refusal | Non
     if head is None:
         return None
     count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX
-    if head.signal_count >= count_max // 2 or head.signal_size + step.size > size_max // 2:
+    if head.signal_count >= count_max // 2 or head.signal_size + size_of(step) > size_max // 2:
         text = f"a task may keep {count_max // 2} signals of {size_max // 2} bytes in all"
-    elif head.count >= count_max or head.size + step.size > size_max:
+    elif head.count >= count_max or head.size + size_of(step) > size_max:
         text = f"a task may have {count_max} steps and signals of {size_max} bytes in all"
     else:
         return None
