@@ -41,6 +41,7 @@ from taskq.app.workflow import Workflow
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration
+from taskq.client.current_run import refuse_in_workflow
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -71,7 +72,6 @@ from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
 from taskq.worker.worker import Worker
 from taskq.workflows.apps import APPS
-from taskq.workflows.blocking import refuse_in_workflow
 from taskq.workflows.graphs.building import Graph
 from taskq.workflows.graphs.running import graph_workflow
 

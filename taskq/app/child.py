@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from taskq.app.handle import AsyncHandle, Handle, _AppHandle
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
+from taskq.client.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.client.views import CancelStatus, TaskStatus
-from taskq.functions.context import current_workflow
 from taskq.results import TaskState
 from taskq.workflows.blocking import blocking_run, exchange
 from taskq.workflows.children import ChildOfRun, id_of, start

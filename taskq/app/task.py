@@ -24,12 +24,12 @@ from taskq.app.keys import Keys
 from taskq.app.open_spec import HasPlaceholders, OpenSpec
 from taskq.app.options import CallOptions
 from taskq.app.tags import tags_of_call
+from taskq.client.current_run import current_workflow
 from taskq.client.keywords import takes
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import Result, TaskSpec
 from taskq.functions.codec import Codec
-from taskq.functions.context import current_workflow
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop

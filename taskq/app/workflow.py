@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from taskq.app.arguments import Arguments
 from taskq.app.task import Task
+from taskq.client.current_run import current_workflow
 from taskq.functions.codec import Codec
-from taskq.functions.context import current_workflow
 
 if TYPE_CHECKING:
     from taskq.app.application import App

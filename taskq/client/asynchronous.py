@@ -15,7 +15,7 @@ from uuid import UUID
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, seconds_of, wall_ms
-from taskq.client.current_run import current_run
+from taskq.client.current_run import current_run, refuse_in_workflow
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
 from taskq.client.features.limits import AsyncLimits
@@ -217,6 +217,7 @@ class AsyncClient:
     async def _submit(
         self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
+        refuse_in_workflow("Client.submit")
         with sending([command], self.channel.name) as sent:
             alone = as_request(sent.commands[0])
             try:
@@ -239,6 +240,7 @@ class AsyncClient:
         retry_full: bool = False,
     ) -> list[AsyncTaskHandle]:
         """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
+        refuse_in_workflow("Client.submit_atomic")
         specs = [as_spec(task) for task in tasks]
         if len(specs) > BATCH_COUNT_MAX:
             raise ValueError(f"tasks: must be at most {BATCH_COUNT_MAX}, not {len(specs)}")
@@ -266,6 +268,7 @@ class AsyncClient:
         again within it.
         """
         seconds = self.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        refuse_in_workflow("Client.submit_many")
         commands = [as_command(task) for task in tasks]
         with sending(commands, self.channel.name) as sent:
             answers = sent(

@@ -16,7 +16,7 @@ from typing import Any, Self
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking_methods import blocking, converting, documented_as, iterating, run_for
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.current_run import current_run
+from taskq.client.current_run import current_run, refuse_in_workflow
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -158,6 +158,7 @@ class Client:
         return self._submit(as_spec(task).command(), timeout, retry_full)
 
     def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
+        refuse_in_workflow("Client.submit")
         channel = self.core.channel
         given = None if timeout is None else seconds_of(timeout, "timeout")
         if (pipeline := current_pipeline(channel)) is not None:

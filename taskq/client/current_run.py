@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextvars import ContextVar
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
+
+if TYPE_CHECKING:
+    from taskq.workflows.run import Run
 
 
 class WaitingRun(Protocol):
@@ -51,3 +54,12 @@ def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
 
 
 current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
+# Set in the code of a workflow, but not inside its steps.
+current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
+
+
+def refuse_in_workflow(caller: str) -> None:
+    """Raises RuntimeError in the code of a workflow, where `caller` would submit at each wake."""
+    if (run := current_workflow.get(None)) is not None:
+        text = f"{caller}() would submit again in each run of a workflow; use children, or a step"
+        raise run.final(RuntimeError(text))

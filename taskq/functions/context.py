@@ -21,7 +21,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.current_run import current_run
+from taskq.client.current_run import current_run, current_workflow
 from taskq.errors import TaskqError
 from taskq.functions.rules import NoRetry
 
@@ -50,8 +50,6 @@ class RunningStep(NamedTuple):
         return str(uuid.uuid5(self.run.context.id, f"{self.generation} {self.name}"))
 
 
-# Set in the code of a workflow, but not inside its steps.
-current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 current_step: ContextVar[RunningStep | None] = ContextVar("taskq_current_step")
 
 

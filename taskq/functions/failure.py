@@ -21,6 +21,7 @@ import traceback
 from pathlib import Path
 from types import TracebackType
 
+from taskq.errors import TaskFailed
 from taskq.limits import ERROR_SIZE_MAX
 
 # Frames of these folders say nothing about the user's function.
@@ -42,13 +43,20 @@ def describe(error: BaseException) -> str:
     """The text of an exception, at most ERROR_SIZE_MAX bytes. If it is longer, the middle goes."""
     headline = _headline(error)
     parts = [headline, *_related(error)]
-    summary = first_line(headline)
+    summary = _summary(headline, error)
     if frames := _frames(error.__traceback__):
         summary = f"{summary} ({_place(error.__traceback__)})"
         parts.append(f"{_TRACEBACK}\n{frames}\n{summary}")
     elif headline != summary or len(parts) > 1:
         parts.append(summary)
     return cut_middle("\n\n".join(parts))
+
+
+def _summary(headline: str, error: BaseException) -> str:
+    """The first line, and the notes that name a step or child: a long message would hide them."""
+    line = first_line(headline)
+    places = [note for note in _notes(error) if note.startswith("(in the ") and note not in line]
+    return " ".join([line, *map(first_line, places)])
 
 
 def cut_middle(text: str) -> str:
@@ -81,11 +89,14 @@ def _headline(error: BaseException) -> str:
         message = str(error)
     except Exception as broken:  # noqa: BLE001 - the user's __str__; the outcome must not be lost
         return f"{name} (its text cannot be shown: {type(broken).__name__})"
-    lines = [f"{name}: {message}" if message else name]
+    if kind is TaskFailed:  # it may have passed through many parents
+        message = message.removeprefix(f"{name}: ")
+    return "\n".join([f"{name}: {message}" if message else name, *_notes(error)]).rstrip()
+
+
+def _notes(error: BaseException) -> list[str]:
     notes = getattr(error, "__notes__", None)
-    if isinstance(notes, list | tuple):
-        lines += [note for note in notes if isinstance(note, str)]
-    return "\n".join(lines).rstrip()
+    return [one for one in notes if isinstance(one, str)] if isinstance(notes, list | tuple) else []
 
 
 def _related(error: BaseException) -> list[str]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from taskq.functions.context import current_step, current_workflow
+from taskq.client.current_run import current_workflow
+from taskq.functions.context import current_step
 from taskq.messages.steps import GRAPH_NAME
 
 if TYPE_CHECKING:

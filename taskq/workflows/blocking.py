@@ -7,8 +7,9 @@ from collections.abc import Callable
 from types import CoroutineType
 from typing import Any
 
+from taskq.client.current_run import current_workflow
 from taskq.client.runtime.bell import Bell
-from taskq.functions.context import current_step, current_workflow
+from taskq.functions.context import current_step
 from taskq.functions.returned_coroutine import LOOK_SECS
 from taskq.workflows.errors import Suspended
 from taskq.workflows.run import Run
@@ -39,13 +40,6 @@ def blocking_run(caller: str, instead: str = "") -> Run:
     else:
         text = f"{caller}() would block a coroutine; await {instead or f'{caller}_async(...)'}"
     raise run.final(RuntimeError(text))
-
-
-def refuse_in_workflow(caller: str) -> None:
-    """Raises RuntimeError in the code of a workflow, where `caller` would submit at each wake."""
-    if (run := current_workflow.get(None)) is not None:
-        text = f"{caller}() would submit again in each run of a workflow; use gather, or a step"
-        raise run.final(RuntimeError(text))
 
 
 def drive(run: Run, function: Callable[[], Any]) -> Any:

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any
 from weakref import WeakSet
 
-from taskq.functions.context import current_workflow
+from taskq.client.current_run import current_workflow
 
 # Code that waits here is woken by another task: modules of asyncio, and functions of its `tasks`.
 _BETWEEN_TASKS = frozenset({"asyncio.locks", "asyncio.queues", "asyncio.taskgroups"})

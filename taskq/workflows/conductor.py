@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from types import CoroutineType
 from typing import Any
 
-from taskq.functions.context import current_workflow
+from taskq.client.current_run import current_workflow
 from taskq.functions.rules import NoRetry
 from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, watch
@@ -280,6 +280,8 @@ class Conductor:
             return True
         for need in needs:
             need.arm(run)
+        if not self._working_count:
+            run.wait_in_place()
         if self._poll is None:
             self._poll = self.loop.call_later(self._poll_secs, self._read, self._poll_secs)
         run.wants_flush = bool(run.pending)

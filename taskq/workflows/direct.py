@@ -17,9 +17,10 @@ from inspect import iscoroutine
 from typing import Any
 
 from taskq.client.calls.moment import wall_ms
+from taskq.client.current_run import current_workflow
 from taskq.client.identifier import new_task_id
 from taskq.functions.codec import CONTENT_TYPE_HEADER, Codec
-from taskq.functions.context import TaskContext, current_step, current_workflow
+from taskq.functions.context import TaskContext, current_step
 from taskq.functions.function import Call, Ended, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored

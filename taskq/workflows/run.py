@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from taskq.client.leases.link import without_children
 from taskq.commands import Nack
-from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
+from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.codec import Codec
 from taskq.functions.context import TaskContext
 from taskq.functions.failure import describe, first_line
@@ -43,7 +43,7 @@ from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
 from taskq.workflows.host import Draining, Host
-from taskq.workflows.pending import Pending
+from taskq.workflows.pending import Batch, Pending
 from taskq.workflows.values import Form, problem_of
 
 if TYPE_CHECKING:
@@ -56,6 +56,7 @@ _log = logging.getLogger("taskq.worker")
 
 Error = TypeVar("Error", bound=BaseException)
 
+_REFUSED = StepOutcome.REFUSED.value
 _ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
 
 
@@ -130,6 +131,8 @@ class Run:
         self._raised_at: dict[str, int] = {}
         self._is_cut_off = False
         self._is_draining = False
+        self._has_raised = False
+        self._has_begun = history is not None
 
     # --- names and values -------------------------------------------------------------------------
 
@@ -270,6 +273,12 @@ class Run:
             self._wait(least and ended + least, told + 1, note=note[:NOTE_SIZE_MAX], until=until)
         )
 
+    def wait_in_place(self) -> None:
+        """The run waits, and keeps its lease. A cancel becomes a result only once the task has
+        begun its steps, so it does that now, if need be with none."""
+        if not (self._has_begun or self.pending):
+            self.pending.append(Batch())
+
     def start_again(self) -> None:
         """Halts the run; the task is ready at once."""
         self._halt(Nack(self.context._id, self.context.token))
@@ -308,8 +317,12 @@ class Run:
         self.is_concluded = self.wants_flush = True
         was_halted, self.is_halted = self.is_halted, True
         self.wants_read = self._may_have_refusals and self._is_last()
-        if was_halted:
-            return
+        if not was_halted:
+            self._judge(error)
+        self._fail_if_refused()
+
+    def _judge(self, error: BaseException | None) -> None:
+        self._has_raised = error is not None
         leaves = [] if error is None else list(_leaves(error))
         if isinstance(error, BaseExceptionGroup):  # its own text names no step
             error.add_note(f"(the first is {first_line(describe(leaves[0]))})")
@@ -328,7 +341,9 @@ class Run:
     def last_command(self) -> Report | None:
         """After the last request: what ends the run, unless it completes or fails."""
         if self._is_last():
-            self._warn_of_refusals()
+            for step in self._unseen_refusals():
+                text = "Task %s %s: its child %r was refused, and will not run: %s"
+                _log.warning(text, self.context.name, self.context.id, step.name, step.error)
         elif isinstance(self.report, Wait) and self.pending:
             last = self.pending.pop()
             self.report = self.report._replace(
@@ -341,13 +356,29 @@ class Run:
         is_over = self.report is None or isinstance(self.report, Restart)
         return self.is_concluded and is_over and self.failure is None
 
-    def _warn_of_refusals(self) -> None:
-        """Nobody else would hear of a refused child that the function has not waited for."""
+    def _unseen_refusals(self) -> list[Step]:
+        """The refused children that the function has submitted, and whose errors it has not got."""
         raised = {name for _, names in self._final.values() for name in names}
-        for step in self.history.steps.values():
-            if step.outcome == StepOutcome.REFUSED and step.name not in raised:
-                text = "Task %s %s: its child %r was refused, and will not run: %s"
-                _log.warning(text, self.context.name, self.context.id, step.name, step.error)
+        refused = [step for step in self.history.steps.values() if step.outcome == _REFUSED]
+        return [step for step in refused if step.name in self._used and step.name not in raised]
+
+    def _fail_if_refused(self) -> None:
+        """Once all is stored and read: such a child kills the task as an uncaught error does,
+        unless another task has its key or id, and so does its work."""
+        if not self._is_last() or self._has_raised or self._is_cut_off:
+            return
+        if self.pending or self.wants_read or self._pages:
+            return
+        lost = [
+            one for one in self._unseen_refusals() if one.error_type != ErrorCode.ALREADY_EXISTS
+        ]
+        for step in lost:
+            self.pending.add_drop(step.name)
+        if lost:
+            self.wants_flush = True
+            more = f" and {len(lost) - 1:,} more were" if len(lost) > 1 else " was"
+            why = f"{lost[0].error} [{lost[0].error_type}]"
+            self.fail(NoRetry(f"The child {lost[0].name!r}{more} refused: {why}"))
 
     def close(self) -> None:
         """Nothing more is requested, and late answers are ignored."""
@@ -388,6 +419,7 @@ class Run:
             self._is_draining, reply = True, reply.reply
         if isinstance(reply, StepsStored):
             assert isinstance(command, PutSteps)
+            self._has_begun = True
             for result, number in zip(command.results, reply.numbers, strict=True):
                 self.numbers[result.name] = number
             self.is_behind = (reply.ended, reply.told) != self._counts
@@ -402,6 +434,8 @@ class Run:
             self._halt(without_children(self._wait(0, self._counts[1] + 1)))
         else:
             self.cut_off(reply)
+        if self.is_concluded:
+            self._fail_if_refused()
 
     def _add_page(self, page: StepPage) -> None:
         if page.waited_wall_ms and not self._has_read:

@@ -13,11 +13,12 @@ from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.blocking_methods import run_for
 from taskq.client.calls.moment import Duration
+from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.submission import TaskSpec
 from taskq.functions.codec import JSON
-from taskq.functions.context import current_step, current_workflow
+from taskq.functions.context import current_step
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
 from taskq.typed.shape import Mismatch
 from taskq.workflows.apps import app_for, source_of

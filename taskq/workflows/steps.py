@@ -14,7 +14,8 @@ from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.functions.context import RunningStep, current_step, current_workflow
+from taskq.client.current_run import current_workflow
+from taskq.functions.context import RunningStep, current_step
 from taskq.functions.hooks.around import in_thread, is_coroutine
 from taskq.functions.hooks.django import close_connections
 from taskq.functions.soft_limit import SoftTimeout

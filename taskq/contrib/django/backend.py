@@ -15,6 +15,7 @@ from django.utils import timezone
 from taskq.app.application import App
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
+from taskq.client.current_run import refuse_in_workflow
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
@@ -35,7 +36,6 @@ from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqErro
 from taskq.functions.codec import JSON
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
 from taskq.results import TaskState
-from taskq.workflows.blocking import refuse_in_workflow
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
 _CHECKED_SIZE_MIN = 64 * KIB

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 from contextvars import ContextVar
 from datetime import date
 
@@ -344,9 +345,10 @@ def test_a_workflow_that_has_compensated_is_cancelled_although_new_code_returns(
 
 @pytest.mark.parametrize("then", ["returns", "makes a step", "sleeps", "restarts", "waits for it"])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_refused_child_is_logged_unless_it_is_awaited(app, work, day, caplog, then, is_async):
-    reindex = day.options(unique="index", debounce=5)
-    reindex.submit(1)
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_refused_child_does_not_go_unnoticed(app, work, day, caplog, then, is_async, is_lost):
+    reindex = day.options(unique="index", **{"debounce" if is_lost else "delay": 5})
+    holder = reindex.submit(1)
 
     def plain(is_first=True):
         child = reindex.submit(2) if is_first else None
@@ -374,8 +376,16 @@ def test_a_refused_child_is_logged_unless_it_is_awaited(app, work, day, caplog, 
 
     handle = app.workflow(name="edit")(coroutine if is_async else plain).submit()
     work()
+    is_unseen = then != "waits for it"
+    if is_lost and is_unseen:
+        assert "The child 'day' was refused" in error_of(handle)
+        assert handle.status().attempt == 1
+        holder.cancel()
+        app.client.redrive([handle.id])
+        work()
+        assert [one.args for one in app.client.search(state="scheduled")] == ["2"]
     assert state_of(handle) == "COMPLETED"
-    assert caplog.text.count("its child 'day' was refused") == (then != "waits for it")
+    assert caplog.text.count("its child 'day' was refused") == (is_unseen and not is_lost)
 
 
 @pytest.mark.parametrize("is_same", [True, False])
@@ -401,6 +411,9 @@ def test_a_redrive_goes_on_with_the_dead_child(app, work, is_same):
     handle = basket.submit()
     work()
     assert "(in the child" in error_of(handle)
+    reason = handle.status().reason
+    assert reason.startswith("taskq.errors.TaskFailed: AssertionError")
+    assert re.search(r"\(in the child '\S*order'\)", reason)
     state.update(is_broken=False, number=1 if is_same else 2)
     app.client.redrive([handle.id])
     work()
@@ -408,3 +421,22 @@ def test_a_redrive_goes_on_with_the_dead_child(app, work, is_same):
     dead = list(app.client.tasks(state=taskq.TaskState.DEAD))
     expected = ([1], True, 0) if is_same else ([1, 2], False, 2)
     assert (charges, ids[0] == ids[1], len(dead)) == expected
+
+
+@pytest.mark.parametrize("method", ["submit", "submit_many", "submit_atomic"])
+def test_a_client_submits_only_inside_a_step(app, broker, method):
+    given = "plain" if method == "submit" else [{"queue": "plain"}]
+
+    def send():
+        getattr(app.client, method)(given)
+
+    async def send_async():
+        async with taskq.AsyncClient(broker.url) as client:
+            await getattr(client, method)(given)
+
+    refused = [app.workflow(one).submit() for one in (send, send_async)]
+    app.workflow(name="in a step")(lambda: taskq.step("send", send)).submit()
+    broker.run(app)
+    for handle in refused:
+        assert f"Client.{method}() would submit again in each run" in error_of(handle)
+    assert len(list(app.client.tasks(queue="plain"))) == 1

@@ -63,6 +63,39 @@ def square(number: int) -> int:
 def squares(count: int) -> list[int]:
     return taskq.gather("squares", [square.spec(number) for number in range(count)])
 """
+HEARTBEAT = """
+import asyncio
+
+go = taskq.Signal("go")
+
+@app.task(name="child")
+def child():
+    pass
+
+async def beat():
+    while True:
+        await asyncio.sleep(0.01)
+
+@app.workflow(name="without steps")
+async def without_steps():
+    beats = asyncio.create_task(beat())
+    note("began")
+    await go.wait_async()
+
+@app.workflow(name="beating")
+async def beating():
+    beats = asyncio.create_task(beat())
+    await taskq.sleep_async("nap", 0.05)
+    await (await child.submit_async())
+    note("waits")
+    await go.wait_async()
+    note("signalled")
+    try:
+        await go.wait_async(name="again")
+    except taskq.CancelRequested:
+        await taskq.step_async("undo", note, "undone")
+        raise
+"""
 BEFORE_DEPLOY = """
 approved = taskq.Signal("approved", str)
 
@@ -202,3 +235,17 @@ def test_a_parent_gets_each_of_10_000_results_once_through_ten_kills(tmp_path: P
         assert handle.result(timeout=60) == [number * number for number in range(count)]
         assert Counter(lines(lab)) == dict.fromkeys(map(str, range(count)), 1)
         assert lab.client.stats().totals["submitted"] == count + 1
+
+
+def test_results_and_a_cancel_reach_a_run_that_cannot_be_suspended(lab: Lab) -> None:
+    lab.write(shop=HEAD + HEARTBEAT)
+    handle, bare = lab.submit("beating"), lab.submit("without steps")
+    lab.work("shop:app", "--concurrency=3")
+    until(lambda: {"began", "waits"} <= set(lines(lab)))
+    lab.client.steps.signal(handle.id, "go")
+    until(lambda: "signalled" in lines(lab))
+    for one in (handle, bare):
+        one.cancel()
+        with pytest.raises(taskq.TaskCancelled):
+            one.result(timeout=10)
+    assert sorted(lines(lab)) == ["began", "signalled", "undone", "waits"]

@@ -111,7 +111,7 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
     if key:
         hold = living_hold(state, key) if state.runs(3) else find_hold(state, key)
     if hold is not None and new.parent:
-        return key_is_taken(hold.newest)
+        return _child_meets(terms, hold)
     if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
         return answer
     # The parent of a child has asked for room.
@@ -222,6 +222,15 @@ def _why_not_all(
 def _is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
     """Whether a submit is neither joined to the task of its key nor refused because of it."""
     return state.runs(3) and will_not_do_it(state, hold, read_tokens(written.get(SUBMITTER, "")))
+
+
+def _child_meets(terms: Terms, hold: Hold) -> Refusal:
+    """`ALREADY_EXISTS` tells a workflow that no work is lost. Newer arguments would be."""
+    taken = key_is_taken(hold.newest)
+    if not terms.debounce_ms and terms.on_conflict != REPLACE:
+        return taken
+    text = f"{taken.message}; a child cannot replace or debounce it, so submit it inside a step"
+    return refuse(ErrorCode.WRONG_STATE, text)
 
 
 def _meet(
