@@ -7,9 +7,11 @@ from functools import partial
 from typing import Any
 
 from taskq.client.leases.contact import PAUSE_SECS, is_temporary
-from taskq.client.leases.held import Held, Phase
+from taskq.client.leases.held import Held, Holding, Phase
 from taskq.client.leases.link import WorkerLink
-from taskq.errors import ErrorCode, QueueFull, StaleToken
+from taskq.client.network.channel import Channel
+from taskq.client.network.direct_socket import Miss
+from taskq.errors import ErrorCode, QueueFull, Refusal, StaleToken
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.workflows.host import Done
 
@@ -20,17 +22,38 @@ def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done)
     if holding is None or holding.phase is not Phase.OPEN:
         done(lease_lost())
         return
-    if type(command) is LoadSteps:
-        # A node that knows the token has applied the claim, and so all that earlier runs have
-        # stored. It needs no barrier until this run has stored something, or has read more.
-        command = command._replace(stale=not holding.has_asked)
-    holding.has_asked = True
+    command = _next_of(holding, command)
     try:
         future = link.request(command)
     except Exception as error:  # noqa: BLE001 - the run must not wait for ever
         done(error)
     else:
         future.add_done_callback(partial(_answered, link, held, command, done))
+
+
+def ask_directly(channel: Channel, held: Held, command: PutSteps | LoadSteps) -> Any:
+    """In the thread of the worker's only run, which saves two changes of thread. Returns the reply,
+    or None if the request is left to `ask`. Both requests may be repeated."""
+    holding, direct = held.get(command.token), channel.direct
+    if holding is None or holding.phase is not Phase.OPEN or direct is None:
+        return None
+    if held.unfinished_count() > 1:  # on the loop, the requests of several runs share a write
+        return None
+    had_asked = holding.has_asked
+    reply = direct.ask(_next_of(holding, command), channel.timeout)
+    if reply is Miss.NOT_SENT:
+        holding.has_asked = had_asked
+    return None if isinstance(reply, Miss | Refusal) else reply
+
+
+def _next_of(holding: Holding, command: PutSteps | LoadSteps) -> PutSteps | LoadSteps:
+    """The request as it is sent now."""
+    if type(command) is LoadSteps:
+        # A node that knows the token has applied the claim, and so all that earlier runs have
+        # stored. It needs no barrier until this run has stored something, or has read more.
+        command = command._replace(stale=not holding.has_asked)
+    holding.has_asked = True
+    return command
 
 
 def _answered(

@@ -400,7 +400,15 @@ class Worker:
             is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
             done(Draining(reply) if is_draining else reply)
 
-        step_requests.ask(self._link, self._keeper.held, command, tell)
+        assert self._loop is not None
+        held, loop = self._keeper.held, asyncio._get_running_loop()
+        may_block = loop is None and self._given_link is None
+        if may_block and (reply := step_requests.ask_directly(self._client.channel, held, command)):
+            tell(reply)
+        elif loop is self._loop:
+            step_requests.ask(self._link, held, command, tell)
+        else:
+            self._loop.call_soon_threadsafe(step_requests.ask, self._link, held, command, tell)
 
     # --- the end ----------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from weakref import WeakSet
 from taskq.client.calls.belief import Earlier
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
+from taskq.client.network.direct import Direct
 from taskq.client.network.direct_socket import Miss
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, Listener
@@ -103,6 +104,12 @@ class Channel:
         if link is None or not loop_thread().runs_elsewhere(link.loop):
             return Miss.NOT_SENT
         return link.direct.ask(command, seconds)
+
+    @property
+    def direct(self) -> Direct | None:
+        """The link's second connection, for threads of this process that may block."""
+        link = self._link
+        return None if link is None else link.direct
 
     @property
     def cluster_id(self) -> str:

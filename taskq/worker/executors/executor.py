@@ -68,7 +68,8 @@ class Runs(Protocol):
         """Asks the cluster for a longer lease; what it granted. Raises TaskqError."""
 
     def ask(self, command: Any, done: Done) -> None:
-        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError."""
+        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError. For any
+        thread; one without an event loop may be blocked meanwhile."""
 
 
 class Executor(Protocol):
@@ -114,13 +115,13 @@ def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
     return extend
 
 
-def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
+def host_of(runs: Runs) -> Host:
     """What workflows in this process reach the cluster with, from any thread."""
     process = os.getpid()
 
     def send(command: Any, done: Done) -> None:
         if os.getpid() != process:
             os._exit(0)  # a step has forked; its result is the parent's
-        loop.call_soon_threadsafe(runs.ask, command, done)
+        runs.ask(command, done)
 
     return Host(send)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 import pytest
 
 import taskq
+from taskq.messages.steps import ReadSteps
 from tests.integration.app.conftest import lab, node, until  # noqa: F401
 from tests.integration.app.lab import Lab
 from tests.integration.workflows.conftest import state_of
@@ -93,6 +96,25 @@ def killed():
             open(f"killed {number}", "w").close()
             os.kill(os.getpid(), signal.SIGKILL)
 """
+LOSES_ANSWERS = """
+from taskq.client.network import direct
+direct.REOPEN_SECONDS = 0
+real, asked = direct.DirectSocket.ask, []
+
+def ask(*arguments):
+    asked.append(real(*arguments))
+    return asked[-1] if len(asked) % 5 else direct.Miss.LOST
+
+direct.DirectSocket.ask = ask
+
+@app.workflow(name="quick steps")
+def quick_steps():
+    count = 0
+    while len(asked) < 12:
+        taskq.step(f"step {count}", note, str(count))
+        count += 1
+    return count
+"""
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 go = taskq.Signal("go", str)
 
@@ -126,6 +148,15 @@ def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
         handle.result(30)
     assert effects(lab) == ["stopped", "refund"]
     assert "Traceback" not in lab.log()
+
+
+def test_a_lone_thread_stores_steps_itself_and_repeats_lost_ones(lab: Lab) -> None:  # noqa: F811
+    lab.write(shop=SHOP + LOSES_ANSWERS)
+    lab.work("shop:app", "--executor", "thread")
+    handle = lab.submit("quick steps")
+    count = handle.result(30)
+    assert effects(lab) == [str(number) for number in range(count)]
+    assert lab.client.call(ReadSteps(UUID(str(handle.id)).bytes)).count == count
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
