@@ -27,7 +27,6 @@ from taskq.levels import LEVEL_LIMIT
 from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
     NAME,
-    STATE,
     U63,
     BackupBegun,
     BackupChunk,
@@ -52,6 +51,7 @@ from taskq.results import (
     MaybeData,
     MaybeDuration,
     MemberChange,
+    OfState,
     OutcomeReply,
     PingReply,
     Priority,
@@ -323,7 +323,7 @@ class ListTasks(NamedTuple):
     kept."""
 
     queue: MaybeQueue = None
-    state: Annotated[int | None, Maybe(STATE), "only tasks in this state; nil: any"] = None
+    state: OfState = None
     after: Cursor = None
     limit: ListLimit = 100
     stale: Stale = False

@@ -64,6 +64,10 @@ class StateNumber(Int):
     """The number of a `TaskState`."""
 
 
+class StateFilter(StateNumber):
+    """The same in a filter, which may also ask for suspended workflows."""
+
+
 class PriorityNumber(Int):
     """The priority of a task. REST also accepts the name of a tier."""
 

@@ -25,6 +25,7 @@ from taskq.fields import (
     Position,
     PriorityNumber,
     Record,
+    StateFilter,
     StateNumber,
     TermTexts,
     Text,
@@ -119,6 +120,13 @@ FINAL_STATES = frozenset(
 
 STATE = StateNumber(1, len(TaskState))
 State = Annotated[int, STATE, "state of the task"]
+# In a filter: the suspended workflows, which are among the scheduled tasks. No task has this state.
+ONLY_SUSPENDED = len(TaskState) + 1
+OfState = Annotated[
+    int | None,
+    Maybe(StateFilter(1, ONLY_SUSPENDED)),
+    f"only tasks in this state, or with {ONLY_SUSPENDED} (`suspended`) those workflows; nil: any",
+]
 
 
 class Done(NamedTuple):

@@ -51,7 +51,7 @@ from taskq.client.views import (
     WorkerStatus,
     outcome_of,
     queue_status,
-    state_of,
+    state_filter,
     task_details,
     task_status,
     worker_status,
@@ -423,12 +423,13 @@ class AsyncClient:
         newest: bool = False,
     ) -> AsyncIterator[TaskStatus]:
         """Tasks in the order of their ids, at most `limit`; with `newest` the greatest id first.
-        `queue`, `state` and `name` leave out all other tasks.
+        `queue`, `state` and `name` leave out all other tasks. `state="suspended"` selects the
+        workflows that wait; their state is SCHEDULED.
 
         The ids that taskq makes are UUIDv7, which begin with the time on the submitter's clock. So
         their order is that of the submits. A `task_id` of another kind is sorted by its value,
         whenever it was submitted: nearly every uuid4 is greater than all UUIDv7."""
-        number = None if state is None else int(state_of(state))
+        number = None if state is None else state_filter(state)
         wanted = ListTasks(queue, number, name=name, newest=newest)
         async for page in self.pages(wanted, limit):
             for view in page:

@@ -21,11 +21,12 @@ from uuid import UUID
 
 from taskq import fields
 from taskq.client.calls.moment import datetime_of
-from taskq.results import TaskState
+from taskq.results import ONLY_SUSPENDED, TaskState
 
 Convert = Callable[[Any], Any]
 
 STATE_WORDS = {int(state): state.name.lower() for state in TaskState}
+FILTER_WORDS = STATE_WORDS | {ONLY_SUSPENDED: "suspended"}
 
 
 @dataclass(frozen=True, eq=False)
@@ -54,6 +55,7 @@ def _base64(data: bytes) -> str:
 _WORDS: dict[type[fields.Kind], Convert] = {
     fields.Id: lambda data: str(UUID(bytes=data)),
     fields.StateNumber: STATE_WORDS.__getitem__,
+    fields.StateFilter: FILTER_WORDS.__getitem__,
 }
 _REST: dict[type[fields.Kind], Convert] = {
     fields.Time: time_text,

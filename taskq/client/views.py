@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from uuid import UUID
 
-from taskq.client.forms import PYTHON, converted
+from taskq.client.forms import FILTER_WORDS, PYTHON, converted
 from taskq.client.waiting import WaitReason, wait_reason
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
 from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
@@ -170,13 +170,12 @@ def arguments_of(payload: bytes | None, size: int, headers: Mapping[str, str]) -
     return shown_arguments(payload, size, headers)
 
 
-def state_of(state: TaskState | str) -> TaskState:
-    """A state by its name. Raises ValueError, which names all states."""
-    try:
-        return TaskState[state.upper()] if isinstance(state, str) else TaskState(state)
-    except (KeyError, ValueError):
-        names = ", ".join(known.name.lower() for known in TaskState)
-        raise ValueError(f"state: must be one of {names}, not {state!r}") from None
+def state_filter(state: TaskState | str) -> int:
+    """The number by which a filter asks for a state, or for "suspended". Raises ValueError."""
+    for number, word in FILTER_WORDS.items():
+        if state.lower() == word if isinstance(state, str) else state == number:
+            return number
+    raise ValueError(f"state: must be one of {', '.join(FILTER_WORDS.values())}, not {state!r}")
 
 
 def task_status(view: TaskView) -> TaskStatus:

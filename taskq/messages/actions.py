@@ -14,7 +14,6 @@ from taskq.messages.search import (
     OfMessage,
     OfName,
     OfQueue,
-    OfState,
     OfTag,
     OfText,
     Seen,
@@ -24,10 +23,12 @@ from taskq.messages.search import (
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
     NEXT_PAGE,
+    STATE,
     U63,
     Count,
     Cursor,
     Flag,
+    OfState,
     Repeated,
     TaskId,
     TaskName,
@@ -51,6 +52,7 @@ class Action(StrEnum):
     REDRIVE = "redrive"
     DELETE = "delete"
     RUN_NOW = "run_now"
+    PURGE = "purge"
 
 
 class SkipReason(StrEnum):
@@ -65,7 +67,7 @@ class SkipReason(StrEnum):
     LEFT_TO_PARENT = "left_to_parent"  # it is a child: a redrive of its parent runs it again
 
 
-ActionName = Annotated[Word, "`cancel`, `redrive`, `delete` or `run_now`"]
+ActionName = Annotated[Word, "`cancel`, `redrive`, `delete`, `run_now` or `purge`"]
 AsOf = Annotated[
     WallMs,
     JsonName("as_of"),
@@ -101,6 +103,7 @@ class Acted(NamedTuple):
     repeated: Repeated = False
 
 
+@route("POST /v1/actions/purge", "End waiting tasks at once, also workflows", action="purge")
 @route("POST /v1/actions/run-now", "Run scheduled and retrying tasks now", action="run_now")
 @route("POST /v1/actions/delete", "Delete tasks", action="delete")
 @route("POST /v1/actions/redrive", "Run tasks again", action="redrive")
@@ -113,6 +116,7 @@ class ActOnTasks(NamedTuple):
     `cancel` ends waiting tasks, and asks running ones to stop. `redrive` makes dead tasks ready
     again, and cancelled or expired ones that kept their arguments. `delete` removes tasks that do
     not run; waiting ones are cancelled first. `run_now` makes scheduled and retrying tasks ready.
+    `purge` cancels waiting tasks as PurgeQueue does: workflows end at once, and run no code.
 
     Give the `time` of a count as `as_of_wall_ms` to act only on the tasks that were counted. The
     same request can then be repeated: no task is redriven or run early twice.
@@ -137,7 +141,9 @@ class ActOnTasks(NamedTuple):
     as_of_wall_ms: AsOf = 0
     after: Cursor = None
     if_state: Annotated[
-        OfState, "with `task_ids`: skip tasks in another state, or in this one only since `as_of`"
+        int | None,
+        Maybe(STATE),
+        "with `task_ids`: skip tasks in another state, or in this one only since `as_of`",
     ] = None
 
 

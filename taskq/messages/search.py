@@ -9,13 +9,13 @@ from taskq.commands import ListLimit, MaybeName, MaybeQueue, Stale
 from taskq.fields import Int, JsonName, ListOf, Maybe, Record, Text
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
-    STATE,
     Count,
     Cursor,
     Flag,
     Headers,
     MaybeCount,
     MaybeData,
+    OfState,
     Priority,
     QueueName,
     Short,
@@ -39,7 +39,6 @@ _Part = Annotated[str | None, Maybe(Text(TEXT_SIZE_MAX))]
 
 # The fields of the filter. A message with a filter has all of them, under the names in `Filter`.
 OfQueue = MaybeQueue
-OfState = Annotated[int | None, Maybe(STATE), "only tasks in this state; nil: any"]
 OfName = Annotated[MaybeName, "only tasks of this name; nil: any"]
 OfTag = Annotated[str | None, Maybe(TAG), "only tasks with this tag, or with `*:value`; nil: any"]
 Since = Annotated[WallMs, "only tasks submitted at this time or later; 0: any"]

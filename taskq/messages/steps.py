@@ -96,6 +96,9 @@ Last = Annotated[Count, "the greatest number that the task has given out"]
 CancelNumber = Annotated[Count, "number of the cancellation request, or 0 without one"]
 RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
 After = Annotated[Count, "only steps that were made, ended or dropped after this number"]
+SignalName = Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
+SignalValue = Annotated[Data, "JSON of at most 1 MiB; empty: null"]
+UniqueKey = Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]
 
 
 class StepResult(NamedTuple):
@@ -264,11 +267,11 @@ class Signal(NamedTuple):
     has as many as it may with `QUEUE_FULL`."""
 
     task_id: TaskId
-    name: Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
+    name: SignalName
     key: Annotated[
         str, Text(NAME_SIZE_MAX), "tells a repeat from a further signal; REST and gRPC can make one"
     ] = ""
-    value: Annotated[Data, "JSON of at most 1 MiB; empty: null"] = b""
+    value: SignalValue = b""
 
 
 @route("GET /v1/tasks/{task_id}/steps", "List the steps of a workflow")
@@ -327,5 +330,28 @@ class FindKey(NamedTuple):
     being cancelled and has a successor, the answer is the successor."""
 
     queue: QueueName
-    unique: Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]
+    unique: UniqueKey
+    stale: Stale = False
+
+
+@message(0x0F, Sort.COMMAND, role=Role.WORKER, reply=Signalled, since=LEVEL, scope=By.FEATURE)
+class SendSignal(NamedTuple):
+    """Signal, for a running task. Its token must be valid, and the key must cover both tasks."""
+
+    task_id: TaskId
+    token: Token
+    to: Annotated[bytes, Id(), "id of the task that gets the signal"]
+    name: SignalName
+    key: Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
+    value: SignalValue = b""
+
+
+@message(0x2F, Sort.READ, role=Role.WORKER, reply=KeyHolder, scope=By.FEATURE)
+class FindReceiver(NamedTuple):
+    """FindKey, for a running task. Its token must be valid, and the key must cover both tasks."""
+
+    task_id: TaskId
+    token: Token
+    queue: QueueName
+    unique: UniqueKey
     stale: Stale = False

@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import datetime
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
-from uuid import UUID
+from uuid import UUID, uuid4
 from zlib import crc32
 
 from taskq.client.asynchronous import AsyncClient
@@ -17,9 +17,10 @@ from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.submission import TaskSpec
+from taskq.errors import ErrorCode, RequestRefused
 from taskq.functions.codec import JSON
 from taskq.functions.context import current_step
-from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
+from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, FindReceiver, SendSignal
 from taskq.typed.shape import Mismatch
 from taskq.workflows.apps import app_for, source_of
 from taskq.workflows.blocking import blocking_run, wait
@@ -244,5 +245,21 @@ class _Sending:
         running, key = current_step.get(None), self._key
         if key is None and self._is_step and running is not None:
             key = running.key  # the step may run twice
-        to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
-        return await client.steps.signal(to, self._name, self._value, key=key)
+        try:
+            to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
+            return await client.steps.signal(to, self._name, self._value, key=key)
+        except RequestRefused as error:
+            is_denied = error.code == ErrorCode.PERMISSION_DENIED
+            if not is_denied or running is None or running.run.is_direct:
+                raise
+        return await self._send_by_lease(client, running.run, uuid4().hex if key is None else key)
+
+    async def _send_by_lease(self, client: AsyncClient, run: Run, key: str) -> bool:
+        """With a worker's key."""
+        lease, to = (run.context._id, run.context.token), self._to
+        if isinstance(to, UUID):
+            receiver = to.bytes
+        else:
+            receiver = (await client.send(FindReceiver(*lease, *to))).task_id
+        sent = await client.send(SendSignal(*lease, receiver, self._name, key, self._value))
+        return not sent.known

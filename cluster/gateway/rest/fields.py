@@ -13,12 +13,12 @@ from typing import Any
 from uuid import UUID
 
 from taskq import fields as kinds
-from taskq.client.forms import REST, STATE_WORDS, converter, name_in
+from taskq.client.forms import FILTER_WORDS, REST, converter, name_in
 from taskq.client.options import PRIORITIES
 from taskq.fields import Kind, Maybe, Text, compile_kind, kinds_of
 
 Schema = dict[str, Any]
-STATES = {word: number for number, word in STATE_WORDS.items()}
+_STATES = {word: number for number, word in FILTER_WORDS.items()}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 # RFC 3339, section 5.6. `datetime` takes more.
@@ -161,8 +161,9 @@ def _number(kind: kinds.Int) -> Reader:
     schema: Schema = {"type": "integer", "minimum": kind.low, "maximum": kind.high}
     match kind:
         case kinds.StateNumber():
-            schema = {"type": "string", "enum": list(STATES)}
-            return Reader(schema, f"one of {', '.join(STATES)}", _read_state)
+            words = [word for word, number in _STATES.items() if number <= kind.high]
+            schema = {"type": "string", "enum": words}
+            return Reader(schema, f"one of {', '.join(words)}", _read_state)
         case kinds.PriorityNumber():
             schema = {"anyOf": [schema, {"type": "string", "enum": list(PRIORITIES)}]}
             return Reader(schema, f"{', '.join(PRIORITIES)} or {kind.allowed()}", _read_priority)
@@ -171,8 +172,8 @@ def _number(kind: kinds.Int) -> Reader:
             return Reader(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
         case kinds.Duration():
             low, high = kind.low / 1000, kind.high / 1000
-            words = f"a number of seconds from {low:.10g} to {high:.10g}"
-            return Reader({"type": "number", "minimum": low, "maximum": high}, words, _read_seconds)
+            text = f"a number of seconds from {low:.10g} to {high:.10g}"
+            return Reader({"type": "number", "minimum": low, "maximum": high}, text, _read_seconds)
     return Reader(schema, kind.allowed(), _read_int)
 
 
@@ -182,9 +183,9 @@ def _read_int(value: Any) -> Any:
 
 
 def _read_state(value: Any) -> int:
-    if not isinstance(value, str) or value not in STATES:
+    if not isinstance(value, str) or value not in _STATES:
         raise ValueError
-    return STATES[value]
+    return _STATES[value]
 
 
 def _read_priority(value: Any) -> Any:

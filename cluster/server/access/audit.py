@@ -16,6 +16,7 @@ import structlog
 
 from cluster.config.groups import ApiKey
 from cluster.server.access.access import Grant
+from taskq.client.forms import FILTER_WORDS
 from taskq.errors import Refusal
 from taskq.messages.actions import Acted, ActOnTasks
 from taskq.messages.search import Filter, filter_of
@@ -23,7 +24,7 @@ from taskq.protocol.codec import Request
 from taskq.protocol.revive import revive
 from taskq.protocol.unpack import unpack
 from taskq.registry import MESSAGES, Role, Sort
-from taskq.results import BatchReply, MemberChange, Purged, TaskState
+from taskq.results import BatchReply, MemberChange, Purged
 
 log = structlog.get_logger("audit")
 
@@ -73,7 +74,7 @@ def _fields(command: Any) -> dict[str, Any]:
     wanted = filter_of(command)._asdict().items()
     conditions = {key: one for key, one in wanted if one != Filter._field_defaults[key]}
     if command.state is not None:
-        conditions["state"] = TaskState(command.state).name.lower()
+        conditions["state"] = FILTER_WORDS[command.state]
     return {**fields, "filter": conditions}
 
 

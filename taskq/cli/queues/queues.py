@@ -11,7 +11,7 @@ import click
 from taskq.cli.command import DURATION, CommandGroup, confirm, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.queues.reasons import reasons_of
-from taskq.cli.tasks.bulk import CANCEL, INEXACT, WAITING, Counted, Run, count_tasks
+from taskq.cli.tasks.bulk import INEXACT, PURGE, WAITING, Counted, Run, count_tasks
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.progress import working
 from taskq.cli.terminal.quantity import count_text, counted
@@ -138,8 +138,8 @@ def resume_queue(client: Client, name: str, as_json: bool) -> None:
 def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Cancel all waiting and scheduled tasks of a queue. Running tasks continue.
 
-    Tasks that begin to wait while the question is open stay. Workflows that have begun are asked to
-    stop, as by `taskq cancel`; with --yes they end at once, and cannot undo their steps.
+    Tasks that begin to wait while the question is open stay. Workflows end at once, and cannot undo
+    their steps; `taskq cancel --queue` lets them.
     """
     found = [queue for queue in client.queues() if queue.name == name]
     waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
@@ -149,19 +149,18 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     if tasks is not None:
         if tasks.total:
             confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
-        run = Run(client, CANCEL, tasks.total)
+        run = Run(client, PURGE, tasks.total)
         run.on_counted(tasks)
-        count, stopping, exact = run.done, run.stopping, run.exact
+        count, exact = run.done, run.exact
     else:
         if not yes:
             question = f"Cancel all waiting tasks of {name} ({count_text(waiting)} at the moment)?"
             confirm(question, "purge", "purged")
         with working("cancelled", waiting) as work:
             result = waited(purge)(client, name, work.reach)
-        count, stopping, exact = result.done, 0, result.exact
-    cancelled = f"{'' if exact else 'at least '}{counted(count - stopping, 'task')} cancelled"
-    asked = f"; {counted(stopping, 'workflow')} asked to stop" if stopping else ""
-    text = f"Queue {name} purged, {cancelled}{asked}."
+        count, exact = result.done, result.exact
+    cancelled = f"{'' if exact else 'at least '}{counted(count, 'task')} cancelled"
+    text = f"Queue {name} purged, {cancelled}."
     print_answer({"queue": name, "done": "purged", "count": count, "exact": exact}, text, as_json)
     if not exact:
         note(INEXACT)

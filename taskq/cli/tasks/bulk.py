@@ -43,10 +43,11 @@ class Verb(NamedTuple):
     other_states: tuple[str, ...] = ()
 
 
-CANCEL = Verb(Action.CANCEL, "Cancel {}", "cancelled", (*WAITING, "leased"))
+CANCEL = Verb(Action.CANCEL, "Cancel {}", "cancelled", (*WAITING, "leased"), ("suspended",))
 REDRIVE = Verb(Action.REDRIVE, "Redrive {}", "redriven", ("dead",), ("cancelled", "expired"))
-DELETE = Verb(Action.DELETE, "Delete {}", "deleted", (*WAITING, *_ENDED))
+DELETE = Verb(Action.DELETE, "Delete {}", "deleted", (*WAITING, *_ENDED), ("suspended",))
 RUN_NOW = Verb(Action.RUN_NOW, "Run {} now", "made ready", ("scheduled", "retrying"))
+PURGE = Verb(Action.PURGE, "Cancel {}", "cancelled", WAITING)
 
 
 @dataclass(frozen=True)
@@ -134,7 +135,8 @@ class Run:
         """Acts on the tasks that were counted, state by state. With `follows`, also on those that
         have gone on to another state since."""
         with working(self._verb.done, self._total) as work:
-            for state in tasks.by_state:
+            # A purge also ends the workflows that it wakes itself, by ending their relatives.
+            for state in WAITING if self._verb is PURGE and tasks.total else tasks.by_state:
                 self._call(work, **{**tasks.where, "state": state}, as_of=tasks.as_of)
             if follows and self.done < self._total:
                 # Last, because without a state the action also passes all tasks that have ended.

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from taskq.cli.completion import queue_names
+from taskq.client.forms import FILTER_WORDS
 from taskq.client.operations.search import TaskFilter
-from taskq.results import TaskState
 from taskq.text.duration import parse_duration
 from taskq.text.spelling import plain
 
-STATES = [state.name.lower() for state in TaskState]
+STATES = list(FILTER_WORDS.values())
 
 
 class Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on

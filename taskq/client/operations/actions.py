@@ -16,6 +16,7 @@ from taskq.client.operations.steps import Request, Steps, awaited, next_page, wa
 from taskq.client.read_ahead import forget_fetched
 from taskq.commands import PurgeQueue
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnTasks, StopWorker
+from taskq.results import ONLY_SUSPENDED
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient
@@ -116,6 +117,8 @@ def _operation(action: Action, about: str) -> _Operation:
         as_of_wall_ms = 0 if as_of is None else max(wall_ms(as_of, "as_of"), 1)
         command = ActOnTasks(action.value, [], as_of_wall_ms=as_of_wall_ms)
         if task_ids is not None:
+            if fields.get("state") == ONLY_SUSPENDED:
+                raise ValueError('state: with task_ids, a suspended workflow is "scheduled"')
             ids, command = _ids_of(task_ids), command._replace(if_state=fields.get("state"))
             total = _Sum(len(ids), progress)
             for start in range(0, len(ids), ACT_COUNT_MAX):
@@ -143,6 +146,7 @@ _redrive = _operation(
 )
 _delete = _operation(Action.DELETE, "Deletes tasks that do not run, with their results.")
 _run_now = _operation(Action.RUN_NOW, "Makes scheduled and retrying tasks ready at once.")
+_purge = _operation(Action.PURGE, "Cancels waiting tasks. Workflows end at once, and run no code.")
 
 
 class AsyncActions:
@@ -155,6 +159,7 @@ class AsyncActions:
     redrive = awaited(_redrive)
     delete = awaited(_delete)
     run_now = awaited(_run_now)
+    purge = awaited(_purge)
 
 
 class Actions:
@@ -176,6 +181,7 @@ class Actions:
     redrive = waited(_redrive)
     delete = waited(_delete)
     run_now = waited(_run_now)
+    purge = waited(_purge)
 
 
 def purge_queue(
@@ -186,7 +192,7 @@ def purge_queue(
     number so far. The number is too low if an answer was lost, as when the leader fails.
 
     Tasks that are submitted during the purge may be cancelled too. To leave them alone, use
-    `actions.cancel` with `queue`, `state` and `as_of`."""
+    `actions.purge` with `queue` and `as_of`."""
     return (yield from purge(name, progress, timeout)).done
 
 

@@ -13,7 +13,7 @@ from taskq.client.calls.moment import Duration, datetime_of, wall_ms
 from taskq.client.features.terms import as_label, as_text
 from taskq.client.forms import PYTHON, converted
 from taskq.client.operations.steps import Request, Steps, Stream, next_page
-from taskq.client.views import arguments_of, state_of
+from taskq.client.views import arguments_of, state_filter
 from taskq.limits import KIB
 from taskq.messages.search import CountTasks, SearchTasks
 from taskq.primitives.exact import exact
@@ -49,7 +49,7 @@ def filter_fields(where: TaskFilter) -> dict[str, Any]:
         if value is None:
             continue
         if name == "state":
-            found[name] = int(state_of(value))
+            found[name] = state_filter(value)
         elif name in ("since", "until"):
             found[f"{name}_wall_ms"] = max(wall_ms(value, name), 1)  # 0 means any time
         elif name == "tag":
@@ -138,7 +138,7 @@ def search(
 ) -> Stream[FoundTask]:
     """The tasks that meet all conditions, the newest first, at most `limit`.
 
-    - `queue`, `state`, `name`: only tasks with this one.
+    - `queue`, `state`, `name`: only tasks with this one. `state` may also be "suspended".
     - `tag`: only tasks with this tag, such as "order_id:4711".
     - `since`, `until`: only tasks submitted from this date on, and before that date.
     - `error`, `message`: only dead and retrying tasks of this group of `failures`.

@@ -46,12 +46,14 @@ from taskq.machine.store.task import (
     DID_COMPLETE,
     ENDED_STATES,
     LEASED,
+    SCHEDULED,
     SUSPENDED,
     Task,
     no_task,
 )
 from taskq.machine.store.task_index import Kind, Wanted
 from taskq.results import (
+    ONLY_SUSPENDED,
     Attempt,
     FoundTasks,
     QueuePage,
@@ -182,7 +184,7 @@ def _attempts(state: State, task: Task) -> list[Attempt]:
 
 def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> TaskPage:
     """Tasks in the order of their ids, or with `newest` the greatest id first."""
-    wanted = Wanted(command.state, asked_queue(command.queue, limit), command.name)
+    wanted = Wanted(stored_state(command.state), asked_queue(command.queue, limit), command.name)
     index = state.tasks.index
     if index is None or not index.complete:
         return _look_through(state, command, wanted, limit)
@@ -202,11 +204,22 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
             task = state.tasks.load(task_id)
             assert task is not None, "an index with a task that is not there"
             room, steps = room - task.head_size, steps - _PASSED_COUNT
-            if wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue):
+            if _is_listed(task, command, wanted, limit):
                 page.add(task)
         if page.is_full or room < 0 or steps <= 0:
             return TaskPage(page.tasks, task_id)
     return TaskPage(page.tasks, None)
+
+
+def stored_state(asked: int | None) -> int | None:
+    """The state of the tasks that a filter asks for."""
+    return SCHEDULED if asked == ONLY_SUSPENDED else asked
+
+
+def _is_listed(task: Task, command: ListTasks, wanted: Wanted, limit: Limit | None) -> bool:
+    if command.state == ONLY_SUSPENDED and not task.steps & SUSPENDED:
+        return False
+    return wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue)
 
 
 def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
@@ -247,7 +260,7 @@ def _look_through(
         count = 0
         for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
             after, room, count = task.id, room - size, count + 1
-            if wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue):
+            if _is_listed(task, command, wanted, limit):
                 page.add(task)
                 if page.is_full:
                     return TaskPage(page.tasks, after)

@@ -1,4 +1,4 @@
-"""Actions on selected tasks: cancel, redrive, delete, run now. Each task is done or skipped."""
+"""Actions on selected tasks: cancel, redrive, delete, run now, purge. Each is done or skipped."""
 
 from __future__ import annotations
 
@@ -68,6 +68,8 @@ def not_found(task_id: bytes) -> SkippedTask:
 
 
 def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
+    if command.action == Action.PURGE and task.steps & BEGUN:  # the purge itself may have woken it
+        return is_later(task.submitted_wall, command.as_of_wall_ms, state.wall)
     if command.versions and command.versions[position] != version_of(task.state, task.attempt):
         return True
     # A debounced submit makes a waiting task another one, under the same id.
@@ -143,9 +145,17 @@ def _run_now(state: State, task: Task) -> SkippedTask | None:
     return None
 
 
+def _purge(state: State, task: Task) -> SkippedTask | None:
+    if task.state == LEASED or task.state >= COMPLETED:
+        return _wrong_state(task)
+    cancel_waiting(state, task, "purged")
+    return None
+
+
 _ACTIONS: dict[str, Callable[[State, Task], SkippedTask | None]] = {
     Action.CANCEL: _cancel,
     Action.REDRIVE: _redrive,
     Action.DELETE: _delete,
     Action.RUN_NOW: _run_now,
+    Action.PURGE: _purge,
 }

@@ -9,7 +9,7 @@ from taskq.machine.live.feature import Feature, Limit, Steps
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
-from taskq.machine.steps import hooks, questions, records, rewinding, runs, waking
+from taskq.machine.steps import hooks, questions, records, rewinding, runs, sending, waking
 from taskq.machine.steps.children import store_ends
 from taskq.machine.steps.chores import do_chores, erase
 from taskq.machine.steps.memory import Workflows
@@ -63,6 +63,7 @@ STEPS = Feature(
         steps.PutSteps: runs.put_steps,
         steps.Wait: runs.wait,
         steps.Signal: waking.signal,
+        steps.SendSignal: sending.send_signal,
         steps.Restart: rewinding.restart,
         steps.RedriveFrom: rewinding.redrive_from,
     },
@@ -70,10 +71,16 @@ STEPS = Feature(
         steps.ReadSteps: questions.read_steps,
         steps.LoadSteps: questions.load_steps,
         steps.FindKey: questions.find_key,
+        steps.FindReceiver: sending.find_receiver,
     },
-    scope_rules={steps.PutSteps: _by_run, steps.Wait: _by_run},
+    scope_rules={
+        steps.PutSteps: _by_run,
+        steps.Wait: _by_run,
+        steps.SendSignal: sending.by_both_tasks,
+        steps.FindReceiver: sending.by_both_tasks,
+    },
     memory=Workflows,
-    growing=(steps.Signal, steps.RedriveFrom),
+    growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom),
     next_due=_next_due,
     advance=_advance,
     settle=_settle,

@@ -10,6 +10,7 @@ from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cur
 from cluster.gateway.page.rows import brief
 from cluster.gateway.page.sentences import why_text, why_words
 from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
+from taskq.client.forms import FILTER_WORDS
 from taskq.commands import ExplainTasks, ListTasks
 from taskq.errors import ErrorCode
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX
@@ -19,7 +20,6 @@ from taskq.results import (
     History,
     HistorySeries,
     QueueView,
-    TaskState,
     WaitCode,
 )
 
@@ -69,10 +69,10 @@ async def queue(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
 
 async def _tasks(asker: Asker, name: str, asked: Asked) -> dict[str, Any]:
     word = asked.get("state", "ready")
-    state = TaskState.__members__.get(word.upper())
+    state = next((number for number, one in FILTER_WORDS.items() if one == word.lower()), None)
     if state is None:
         raise Problem(400, ErrorCode.INVALID_REQUEST, f"there is no state {word[:40]!r}")
-    question = ListTasks(name, state.value, cursor_of(asked.get("after")), PAGE_COUNT)
+    question = ListTasks(name, state, cursor_of(asked.get("after")), PAGE_COUNT)
     views, after = await asker.filled(question)
     tasks = [brief(one) for one in views]
     if tasks and state not in FINAL_STATES:

@@ -9,6 +9,7 @@ from taskq.limits import HIDE_ARGS_HEADER, MIB
 from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import due_wall_ms
+from taskq.machine.reads.name_ranges import covers
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.reads.search.walk import Walk, tags_of
 from taskq.machine.store.task import SUSPENDED, Task
@@ -21,6 +22,7 @@ from taskq.messages.search import (
     TaskRow,
     filter_of,
 )
+from taskq.results import ONLY_SUSPENDED
 
 # A page ends with the row that exceeds so many bytes.
 _PAGE_SIZE_MAX = 2 * MIB
@@ -60,7 +62,11 @@ def count_tasks(
     plan, after = walk.plan, command.after or b""
     if not plan.can_follow(command.after):
         return _BAD_CURSOR
-    count = plan.known_count
+    count = (
+        _suspended_count(state, wanted, limit)
+        if wanted.state == ONLY_SUSPENDED
+        else plan.known_count
+    )
     if (
         count is not None
         and not after
@@ -79,6 +85,15 @@ def count_tasks(
 
     walk.run(after, take)
     return CountPage(matched, walk.after, walk.seen, plan.total, walk.partly_searched, state.wall)
+
+
+def _suspended_count(state: State, wanted: Filter, limit: Limit | None) -> int | None:
+    """Queues count their suspended workflows, but not by name."""
+    if wanted.name is not None:
+        return None
+    queues = state.queues.by_name
+    names = queues if wanted.queue is None else [wanted.queue]
+    return sum(queues[name].suspended for name in names if name in queues and covers(limit, name))
 
 
 def _row(state: State, walk: Walk, task: Task, payload_size_max: int) -> TaskRow:

@@ -10,14 +10,15 @@ from taskq.machine.live.state import State
 from taskq.machine.reads.causes import last_error
 from taskq.machine.reads.failures import split_error
 from taskq.machine.reads.name_ranges import covers
-from taskq.machine.reads.queries import ended_attempts, shown_payload
+from taskq.machine.reads.queries import ended_attempts, shown_payload, stored_state
 from taskq.machine.reads.search.plan import Plan
 from taskq.machine.reads.search.text import Needle
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import position_of, submitted_at
-from taskq.machine.store.task import RETRYING, Task
+from taskq.machine.store.task import RETRYING, SUSPENDED, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.messages.search import Filter
+from taskq.results import ONLY_SUSPENDED
 from taskq.terms import read_tags
 from taskq.text.celery_call import CELERY_ID_HEADER
 from taskq.text.tag import has_tag
@@ -35,6 +36,8 @@ class Walk:
     """See the module. `after`, `seen` and `partly_searched` are those of the page."""
 
     def __init__(self, state: State, wanted: Filter, limit: Limit | None) -> None:
+        self._only_suspended = wanted.state == ONLY_SUSPENDED
+        wanted = wanted._replace(state=stored_state(wanted.state))
         self.plan = Plan(state, wanted, limit)
         self.after: bytes | None = None
         self.seen = self.partly_searched = 0
@@ -103,6 +106,7 @@ class Walk:
         wanted = self._wanted
         if not (
             task.state in self.plan.states
+            and (not self._only_suspended or task.steps & SUSPENDED)
             and wanted.queue in (None, task.queue)
             and wanted.name in (None, task.name)
             and self._is_in_time(task.submitted_wall)

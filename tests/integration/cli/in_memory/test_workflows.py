@@ -174,12 +174,38 @@ def test_cancel(shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any) 
     assert taskq("cancel", "--all").stdout == "1 task cancelled; 2 tasks asked to stop.\n"
 
 
-def test_purge(shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any) -> None:
-    order = waiting_order(shop)
-    person.meanwhile = lambda: broker.advance(1)
-    assert "0 tasks cancelled; 1 workflow asked to stop." in taskq("queues", "purge", "shop").stdout
-    assert "1 task cancelled." in taskq("queues", "purge", "shop", "--yes").stdout
-    assert re.search("state +cancelled", taskq("status", order).stdout)
+@pytest.mark.parametrize("flags", [[], ["--yes"]])
+def test_a_purge_runs_no_code(
+    shop: SimpleNamespace, broker: Broker, taskq: Any, person: Any, flags: list[str]
+) -> None:
+    shop.app.workflow(name="parent")(lambda: shop.order.submit(1).result()).submit()
+    woken = waiting_order(shop)
+
+    def meanwhile() -> None:
+        broker.advance(1)
+        shop.app.client.steps.signal(woken, "approved", b'"Ann"')
+
+    person.meanwhile = meanwhile
+    assert taskq("queues", "purge", "shop", *flags).stdout.endswith(" 3 tasks cancelled.\n")
+    assert [one.reason for one in shop.app.client.tasks()] == ["purged"] * 3
+
+
+def test_the_state_suspended_as_a_filter(shop: SimpleNamespace, taskq: Any, person: Any) -> None:
+    orders = {waiting_order(shop, number) for number in range(2)}
+    later = shop.mail.options(delay=60).submit("ann@example.org")
+    only = "--state", "suspended"
+    for words in (["tasks"], ["search"], ["tasks", "--queue", "shop", "--newest"]):
+        assert {
+            one["id"] for one in json.loads(taskq(*words, *only, "--json").stdout)["tasks"]
+        } == orders
+    for flags, count in (
+        *(([], 2), (["--queue", "shop"], 2), (["--queue", "none"], 0), (["--since", "1000d"], 2)),
+        *((["--name", "shop.order"], 2), (["--name", "shop.mail"], 0)),
+    ):
+        assert taskq("tasks", *only, "--count", *flags).stdout == f"{count}\n", flags
+    assert taskq("run-now", *only).exit_code == 2
+    assert "2 tasks asked to stop" in taskq("cancel", *only).stdout
+    assert later.status().state.name == "SCHEDULED"
 
 
 def test_lists_tell_suspended_from_scheduled(shop: SimpleNamespace, taskq: Any) -> None:

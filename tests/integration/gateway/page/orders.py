@@ -133,13 +133,20 @@ def at_work(url: str) -> Iterator[SimpleNamespace]:
     """The shop on a real node, with a worker in a thread."""
     with taskq.App(url, queue="shop") as app:
         shop = orders(app)
-        shop.app, worker = app, app.worker(executor="thread")
-        loop = asyncio.new_event_loop()
-        thread = threading.Thread(target=loop.run_until_complete, args=(worker.serve(),))
-        thread.start()
-        try:
+        shop.app = app
+        with working(app):
             yield shop
-        finally:
-            loop.call_soon_threadsafe(worker.stop)
-            thread.join()
-            loop.close()
+
+
+@contextmanager
+def working(app: taskq.App) -> Iterator[None]:
+    """Meanwhile a worker of the app runs in a thread."""
+    worker, loop = app.worker(executor="thread"), asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_until_complete, args=(worker.serve(),))
+    thread.start()
+    try:
+        yield
+    finally:
+        loop.call_soon_threadsafe(worker.stop)
+        thread.join()
+        loop.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -10,9 +11,10 @@ import grpc
 import httpx
 import pytest
 
+import taskq
 from tests.integration.gateway.grpc_node import GRPC, generate
 from tests.integration.gateway.page.looking import NARROW, WIDE, confirm, looking
-from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album
+from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album, working
 from tests.integration.gateway.page.test_actions import HOSTILE, Office, auth, log_in
 from tests.integration.gateway.rest_node import rest_node
 
@@ -145,3 +147,40 @@ def test_a_generated_client_of_grpc(site: SimpleNamespace, tmp_path: Any) -> Non
         stub.RedriveFrom(pb.RedriveFromRequest(task_id=task_id, step="mails"), **how)
         assert stub.QueryStatus(end, **how).result == b'"parcel-4"'
     assert site.charges.count(4) == 1
+
+
+def test_suspended_workflows_are_listed_and_purged(browser: Browser, site: SimpleNamespace) -> None:
+    client = site.app.client
+    handle = site.order.submit(77)
+    task_id = at_rest(handle, "signal")
+    later = client.submit("shop", name="later", delay=3_600)
+    for path in ("tasks", "search"):
+        found = ask(site, "boss", "GET", f"{path}?state=suspended").json()["tasks"]
+        assert {(one["state"], one["suspended"]) for one in found} == {("scheduled", True)}
+        assert task_id in {one["task_id"] for one in found}
+    with looking(browser, f"{site.office.url}#/tasks?state=suspended") as page:
+        log_in(page, "boss")
+        page.get_by_role("button", name="Cancel all that match").click()
+        page.get_by_text(re.compile(r"^(?!All)\w+ suspended tasks? will be cancelled")).wait_for()
+        page.keyboard.press("Escape")
+        page.goto(f"{site.office.url}#/queues/shop?state=suspended")
+        page.get_by_role("button", name="Purge shop").click()
+        confirm(page, "Purge")
+        page.get_by_text("tasks are cancelled.").wait_for()
+    assert [one.status().reason for one in (handle, later)] == ["purged"] * 2
+
+
+def test_a_workflow_sends_signals_with_a_workers_key(site: SimpleNamespace) -> None:
+    address, go = site.node.served["broker"], taskq.Signal("go")
+    with taskq.App(f"taskq://hand@{address}", queue="relay") as app:
+
+        @app.workflow(name="relay", max_retries=0)
+        def relay(task_id: str) -> list[bool]:
+            return [go.send(task_id, key="1"), go.send("k", key="1", queue="idle")]
+
+        receiver = site.app.client.submit("idle", unique="k")
+        sender = site.app.client.submit(
+            "relay", f'{{"args": ["{receiver.id}"]}}'.encode(), name="relay"
+        )
+        with working(app):
+            assert sender.result(timeout=20) == b"[true,false]"

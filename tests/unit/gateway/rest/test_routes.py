@@ -31,7 +31,14 @@ LEFT_OUT = {
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
     flow.NoteWait: "only clients inside a worker's run send it",
     **dict.fromkeys(
-        (steps.PutSteps, steps.Wait, steps.LoadSteps, steps.Restart),
+        (
+            steps.PutSteps,
+            steps.Wait,
+            steps.LoadSteps,
+            steps.Restart,
+            steps.SendSignal,
+            steps.FindReceiver,
+        ),
         "only the run of a workflow sends it",
     ),
     commands.Ack: "complete without a result",

@@ -66,6 +66,13 @@ def test_an_unknown_action_names_the_known_ones(desk):
     assert desk.do(ActOnIds("retry", [bytes(16)])).code == "INVALID_REQUEST"
 
 
+@pytest.mark.parametrize("state", TABLE)
+def test_a_purge_ends_only_waiting_tasks(desk, state):
+    task_id, waits = desk.one_in(state), state in ("scheduled", "ready", "retrying")
+    assert desk.outcome("purge", task_id) == ((1, []) if waits else (0, [WRONG]))
+    assert desk.state(task_id) == ("cancelled" if waits else state)
+
+
 def test_pages_reach_each_task_once_and_no_other():
     desk = Desk(restart_every=100)
     wanted, other = desk.fill(ACT_COUNT_MAX + 5, name="a"), desk.new_id(name="b")

@@ -199,6 +199,8 @@ STEP_ROWS = {
     "PutSteps": lambda w: steps.PutSteps(*w.workflow(), [["new"]], [["child", w.task("children")]]),
     "Wait": lambda w: steps.Wait(*w.workflow(), 0, 1, timers=[["nap", DAY]]),
     "Signal": lambda w: steps.Signal(w.take("sleeping"), "go", "1"),
+    "SendSignal": lambda w: steps.SendSignal(*w.workflow(), w.take("sleeping"), "go", "1"),
+    "FindReceiver": lambda w: steps.FindReceiver(*w.workflow(), "lanes", w.new_key("lanes")),
     "TaskResult child": lambda w: c.TaskResult(*w.last_child(), True),
     "CancelTask parent": lambda w: c.CancelTask(w.suspended_parent()),
     "Advance cancels children": lambda w: c.Advance(),

@@ -12,11 +12,13 @@ from taskq.messages.steps import (
     SCOPE_HEADER,
     Child,
     FindKey,
+    FindReceiver,
     LoadSteps,
     PutSteps,
     ReadSteps,
     RedriveFrom,
     Restart,
+    SendSignal,
     Signal,
     StepResult,
     Wait,
@@ -75,6 +77,25 @@ def test_a_worker_makes_children_in_its_own_queues(filled):
     assert len(filled.node.ask(worker, LoadSteps(*run)).steps) == 1
     producer = filled.node.peer("mail producer")
     assert code(filled.node.ask(producer, LoadSteps(*run))) == "PERMISSION_DENIED"
+
+
+def test_a_worker_signals_only_under_a_lease_and_in_its_own_queues(filled):
+    worker, run = filled.node.peer("mail worker"), run_of(filled)
+    stale, theirs = (run[0], run[1] + 1_000), run_of(filled, THEIR_LEASED)
+    assert code(filled.ask(Enqueue([NewTask(NEW, OURS, terms={"unique": "k"})]))) is None
+    for command, expected in (
+        (Signal(NEW, "go", "1"), "PERMISSION_DENIED"),
+        (SendSignal(*stale, NEW, "go", "1"), "STALE_TOKEN"),
+        (SendSignal(*theirs, NEW, "go", "1"), "NOT_FOUND"),
+        (SendSignal(*run, theirs[0], "go", "1"), "NOT_FOUND"),
+        (FindReceiver(*stale, OURS, "k"), "STALE_TOKEN"),
+        (FindReceiver(*theirs, OURS, "k"), "NOT_FOUND"),
+        (FindReceiver(*run, THEIRS, "k"), "PERMISSION_DENIED"),
+    ):
+        assert code(filled.node.ask(worker, command)) == expected, command
+    assert filled.node.ask(worker, FindReceiver(*run, OURS, "k")).task_id == NEW
+    sent = [filled.node.ask(worker, SendSignal(*run, NEW, "go", "1")) for _ in range(2)]
+    assert [one.known for one in sent] == [False, True]
 
 
 @pytest.mark.parametrize(

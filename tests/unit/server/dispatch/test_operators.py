@@ -9,7 +9,7 @@ from taskq.errors import STOPPING, ErrorCode, as_exception, refuse
 from taskq.limits import GATEWAY_WORKER_MARK
 from taskq.machine.machine import QUESTIONS
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks, ListTaskNames, StopWorker
-from taskq.messages.steps import LoadSteps
+from taskq.messages.steps import FindReceiver, LoadSteps
 from taskq.registry import MESSAGES, Sort
 from taskq.results import TaskState
 from tests.unit.server.access.test_scope import Alone, Behind, key_of
@@ -159,7 +159,7 @@ def test_a_part_of_a_gateway_cannot_be_stopped():
 def test_a_viewer_may_send_every_question_and_nothing_else(node):
     others = {row.shape for row in MESSAGES.values() if row.sort is Sort.SESSION}
     others |= {commands.GetCluster, commands.GetHistory}
-    questions = {*QUESTIONS} - {LoadSteps}  # it tells a worker hidden values
+    questions = {*QUESTIONS} - {LoadSteps, FindReceiver}  # only for the holder of a lease
     assert {MESSAGES[code].shape for code in codes_of("viewer")} == questions | others
     (task,), viewer = fill(node, 1, "q"), node.peer("viewer")
     assert node.ask(viewer, commands.Ping()).role == "viewer"

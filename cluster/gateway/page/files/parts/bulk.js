@@ -34,6 +34,7 @@ export function conditions({ queue, name, unnamed, tag, since, until, error, mes
 // are retried only if the filter asks for them.
 export function statesOf(action, { state, error, message }) {
   if (action === "redrive" && !state) return ["dead"];
+  if (state === "suspended") return ["cancel", "delete"].includes(action) ? [state] : [];
   const possible = state ? [state] : (error ?? message) !== undefined ? ["dead", "retrying"] : Object.keys(STATES);
   return ACTIONS[action].states.filter((one) => possible.includes(one));
 }
@@ -89,8 +90,9 @@ const BY_GROUP = {
   act: (action, { queue, name = "", error, message }, now, after) => act(action, { group: [name, error, message], queue, until: now, after }),
 };
 
-// Asks whether to act on all tasks that match. `changes` replace parts of the question.
-export function onMatching(page, action, filter, { states = statesOf(action, filter), ...changes } = {}) {
+// Asks whether to act on all tasks that match. `changes` replace parts of the question. A `purge`
+// cancels without asking workflows, and also ends those that it wakes by ending their relatives.
+export function onMatching(page, action, filter, { states = statesOf(action, filter), purge = false, ...changes } = {}) {
   const { yes, will, danger } = ACTIONS[action];
   const way = page.canSearch() ? BY_FILTER : BY_GROUP;
   const parts = states.map((state) => ({ filter: { ...filter, state }, count: 0, after: null }));
@@ -123,11 +125,12 @@ export function onMatching(page, action, filter, { states = statesOf(action, fil
   }
 
   async function run({ tell, stopped }) {
-    for (const part of parts) {
-      while (part.count && !part.finished) {
+    const scheduledFirst = (one, other) => (other.filter.state === "scheduled") - (one.filter.state === "scheduled");
+    for (const part of purge ? [...parts].sort(scheduledFirst) : parts) {
+      while ((part.count || purge) && !part.finished) {
         if (stopped()) return outcome.said(true);
         tell(`${count(outcome.handled)} of ${count(outcome.named)} done.`, outcome.handled, outcome.named);
-        const told = await way.act(action, part.filter, now, part.after).catch(outcome.fail);
+        const told = await way.act(purge ? "purge" : action, part.filter, now, part.after).catch(outcome.fail);
         outcome.add(told);
         Object.assign(part, { after: told.after, finished: !told.after });
       }

@@ -23,7 +23,8 @@ export const least = (value, complete) => `${complete ? "" : "at least "}${count
 export const figure = (value) => (value ? count(value) : h("span", { class: "soft" }, "–"));
 
 // What the page calls the states of a task.
-export const STATES = { ready: "waiting", scheduled: "scheduled", leased: "running", retrying: "retrying", dead: "dead", completed: "completed", cancelled: "cancelled", expired: "expired" };
+// No task has the state "suspended": filters ask by it for those workflows among the scheduled tasks.
+export const STATES = { ready: "waiting", scheduled: "scheduled", suspended: "suspended", leased: "running", retrying: "retrying", dead: "dead", completed: "completed", cancelled: "cancelled", expired: "expired" };
 export const ENDED = ["completed", "dead", "cancelled", "expired"];
 
 export const pill = (state) => h("span", { class: `pill ${state}` }, STATES[state] ?? state);

@@ -9,7 +9,7 @@ import { pauseButton, plots } from "./queues.js";
 
 function purgeButton(page, queue) {
   const purge = () => (page.canSearch()
-    ? onMatching(page, "cancel", { queue }, { states: ["ready", "scheduled", "retrying"], title: `Purge ${queue}?`, yes: "Purge" })
+    ? onMatching(page, "cancel", { queue }, { states: ["ready", "scheduled", "retrying"], purge: true, title: `Purge ${queue}?`, yes: "Purge" })
     : page.confirm({ title: `Purge ${queue}?`, text: `The page can purge a queue from feature level 3 on. Run “taskq cluster upgrade”, or use “taskq queues purge ${queue}”.`, yes: null }));
   return page.may("act") && h("button", { key: "purge", type: "button", class: "danger", "aria-label": `Purge ${queue}`, onclick: purge }, "Purge");
 }
@@ -30,12 +30,12 @@ export const queue = {
     const { queue: one, tasks, after } = page.data;
     const { now } = page.head;
     const { state = "ready" } = page.asked;
-    const counts = { ready: one.waiting, scheduled: one.scheduled, retrying: one.retrying, leased: one.running, dead: one.dead };
+    const counts = { ready: one.waiting, scheduled: one.scheduled, suspended: one.suspended, retrying: one.retrying, leased: one.running, dead: one.dead };
     const inState = (name) => countLink(page, counts[name], { queue: one.name, state: name });
     const figures = [
       ["Waiting", inState("ready")], ["High priority", figure(one.high)], ["Normal", figure(one.normal)], ["Low", figure(one.low)],
       ["Longest wait", one.oldest ? duration(now - one.oldest) : figure(0)], ["Running", inState("leased")],
-      ["Scheduled", [inState("scheduled"), one.suspended > 0 && h("small", {}, `${count(one.suspended)} suspended`)]], ["Retrying", inState("retrying")], ["Dead", inState("dead")],
+      ["Scheduled", [inState("scheduled"), one.suspended > 0 && h("small", {}, inState("suspended"), " suspended")]], ["Retrying", inState("retrying")], ["Dead", inState("dead")],
     ];
     const why = one.waiting > 0 ? one.text.replace(/^It /, "Its next task ") : one.paused && `Queue ${one.name} is paused.`;
     return [
@@ -46,7 +46,7 @@ export const queue = {
         h("h2", {}, "Tasks", h("span", {}, "the oldest first"), h("span", { class: "acts" },
           page.canSearch() && link(at("tasks", { queue: one.name, state }), "Open as a list"),
           page.canSearch() && link(at("names", { queue: one.name }), "By name"), link(at("failures", { queue: one.name }), "Failures"))),
-        h("nav", { class: "tabs", "aria-label": "States" }, Object.entries(STATES).map(([name, text]) =>
+        h("nav", { class: "tabs", "aria-label": "States" }, Object.entries(STATES).filter(([name]) => name !== "suspended" || one.suspended > 0 || name === state).map(([name, text]) =>
           h("a", { href: queueAt(one.name, { state: name }), "aria-current": name === state && "true" }, text, counts[name] ? ` ${count(counts[name])}` : ""))),
         tasks.length
           ? table([["Task"], ["Attempts", "num"], ["Submitted", "num"]], tasks.map((task) => taskRow(task, now)))
