@@ -1,7 +1,8 @@
 """`python -m chaos.live.soak`: half of the peak for half an hour, with faults all the time.
 
 Tasks are submitted at a rate and done at once, retention removes what is finished, random faults
-strike one after the other. At the end everything is accounted for, all nodes hold the same, and
+strike one after the other. Random workflows run beside them (`chaos.live.soak_workflows`).
+At the end everything is accounted for, all nodes hold the same, and
 memory, open files, log and disk of each node have stayed bounded (`chaos.live.bounded`).
 """
 
@@ -42,6 +43,7 @@ from chaos.live.report import REPORTS
 from chaos.live.soak_load import PEAK_SECS, PEAK_START_SECS, Account, SoakLoad
 from chaos.live.soak_record import row_of
 from chaos.live.soak_report import write
+from chaos.live.soak_workflows import SoakWorkflows
 from chaos.live.strikes import Strike, Striker
 from chaos.live.unserved import without_service
 from chaos.page import PLOTS
@@ -93,6 +95,7 @@ class Soak:
     failed: list[Call] = field(default_factory=list)
     states: dict[str, int] = field(default_factory=dict)
     totals: dict[str, int] = field(default_factory=dict)
+    workflows: dict[str, int] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
     started: float = 0.0
     load_secs: float = 0.0
@@ -127,6 +130,7 @@ async def run_soak(
             cluster.equip(soak.seed)
         cluster.start()
         load = SoakLoad(cluster.urls)
+        workflows = SoakWorkflows(cluster.urls, soak.seed, soak.violations)
         recorder = Recorder(history)
         probe = Probe(cluster.url, recorder)
         soak.account = load.account
@@ -142,6 +146,7 @@ async def run_soak(
             on_peak()
             soak.started = time.monotonic()
             probe.start()
+            workflows.start()
             sampling = asyncio.create_task(_sample(soak, cluster))
             try:
                 with _noted(soak):
@@ -154,7 +159,7 @@ async def run_soak(
             # A cluster that did not become whole may serve all the same: what became of the tasks?
             async with asyncio.timeout(STOP_SECS):
                 await probe.stop()
-            await _end(soak, cluster, load, sum(call.ok for call in probe.calls))
+            await _end(soak, cluster, load, workflows, sum(call.ok for call in probe.calls))
     soak.failed = without_service(history)
     for name, each in soak.uses.items():
         for node, use in each.items():
@@ -209,13 +214,19 @@ def _gauges(cluster: LiveCluster) -> dict[str, dict[str, int]]:
     return found
 
 
-async def _end(soak: Soak, cluster: LiveCluster, load: SoakLoad, probes: int) -> None:
+async def _end(
+    soak: Soak, cluster: LiveCluster, load: SoakLoad, workflows: SoakWorkflows, probes: int
+) -> None:
+    with _noted(soak):
+        await workflows.finish()
+    soak.workflows = dict(sorted(workflows.seen.items()))
     with _noted(soak):
         await load.drain(DRAIN_SECS)
     await load.stop()
     with _noted(soak):
         await cluster.whole()
     async with AsyncClient(cluster.url) as client:
+        soak.account.others, soak.account.others_completed = await workflows.take_out(client)
         stats = await client.stats()
     soak.states, soak.totals = dict(stats.states), dict(stats.totals)
     soak.violations += soak.account.broken(soak.totals, soak.states, probes)

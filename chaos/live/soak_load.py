@@ -45,7 +45,8 @@ MOVING = ("ready", "scheduled", "retrying", "leased")
 @dataclass
 class Account:
     """What was heard of each task, by its number. `left_out`: not submitted, as too many requests
-    were open; `refused`: submits by the code of their refusal; `foreign`: probes that were done."""
+    were open; `refused`: submits by the code of their refusal; `foreign`: probes that were done;
+    `others`: tasks of workflows, which have their own check."""
 
     acknowledged: bytearray = field(default_factory=bytearray)
     completions: bytearray = field(default_factory=bytearray)
@@ -55,6 +56,8 @@ class Account:
     left_out: int = 0
     foreign: int = 0
     foreign_maybe: int = 0
+    others: int = 0
+    others_completed: int = 0
 
     def new(self) -> int:
         """The number of one more task."""
@@ -70,11 +73,11 @@ class Account:
             found.append(f"lost: {lost} acknowledged tasks were never completed, and are not there")
         if doubled := self.doubled():
             found.append(f"doubled: {doubled} tasks were completed under two tokens")
-        sure = self.acknowledged.count(1) + probes
+        sure = self.acknowledged.count(1) + probes + self.others
         if not sure <= totals["submitted"] <= sure + self.unknown:
             told = f"{totals['submitted']} were counted, {sure} acknowledged, {self.unknown}"
             found.append(f"submitted: {told} unknown")
-        done = self.done() + self.foreign
+        done = self.done() + self.foreign + self.others_completed
         most = done + self.maybe.count(1) + self.foreign_maybe
         if not done <= totals["completed"] <= most:
             told = f"{totals['completed']} were counted, {done} to {most} heard of"

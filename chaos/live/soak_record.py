@@ -48,6 +48,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "lost": account.lost(soak.states) if soak.states else None,
         "doubled": account.doubled(),
         "failed": len(soak.failed),
+        "workflows": soak.workflows,
         "states": soak.states,
         "totals": soak.totals,
         "uses": {

@@ -25,15 +25,17 @@ DRAIN_SECS = 120.0
 
 class WorkflowLoad:
     """`start`, then `finish`. Broken promises are added to `violations`. `seen` counts what
-    occurred."""
+    occurred. For `are_kept`, see `Load`."""
 
-    def __init__(self, urls: Sequence[str], seed: int, violations: list[str]) -> None:
+    def __init__(
+        self, urls: Sequence[str], seed: int, violations: list[str], *, are_kept: bool = True
+    ) -> None:
         self.seen: Counter[str] = Counter()
         self._urls, self._seed = urls, seed
         self._account = Account(
             lambda text: violations.append(f"workflows: {text}"), lambda it: self.seen.update([it])
         )
-        self._load = Load(self._account, random.Random(f"workflows {seed}"))
+        self._load = Load(self._account, random.Random(f"workflows {seed}"), are_kept=are_kept)
         self._actors: list[asyncio.Task[None]] = []
 
     def start(self) -> None:

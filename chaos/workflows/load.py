@@ -15,6 +15,7 @@ from chaos.workflows.interpreter import Contradiction, interpret
 from chaos.workflows.programs import LEAF, QUEUE, RETRIES
 from chaos.workflows.worker import Ask, Worker
 from taskq.commands import CancelTask, ListTasks, QueryStatus, RedriveDead, SubmitTask
+from taskq.errors import ErrorCode
 from taskq.messages.steps import ReadSteps, RedriveFrom, Signal, Signalled, Step, StepPage, Wait
 from taskq.results import TaskPage, TaskState, TaskView
 
@@ -26,10 +27,12 @@ OUTCOMES = {TaskState.COMPLETED: "ok", TaskState.DEAD: "failed", TaskState.CANCE
 
 class Load:
     """`produce`, `operate` and any number of `work` run side by side, each with its own client.
-    After `stop` they end once all workflows have ended and are judged."""
+    After `stop` they end once all workflows have ended and are judged. Unless they `are_kept`,
+    retention may have removed some by then."""
 
-    def __init__(self, account: Account, chance: random.Random) -> None:
-        self._account = account
+    def __init__(self, account: Account, chance: random.Random, *, are_kept: bool = True) -> None:
+        self._account, self._are_kept = account, are_kept
+        self._cancelled: set[bytes] = set()
         self._app = make_app(account, chance)
         self._is_producing = self._goes_on = True
         self._is_drained = False
@@ -80,6 +83,7 @@ class Load:
         if drawn < (0.15 if parents else 0.04):
             run, force = chance.choice(parents or going), chance.random() < 0.15
             self._forced |= {run.label} if force else set()
+            self._cancelled.add(run.task_id)
             await ask(CancelTask(run.task_id, force))
         elif drawn < 0.25 and failed:
             run = chance.choice(failed)
@@ -109,27 +113,39 @@ class Load:
             run = self._account.runs.get(view.token)
             if run is not None and run.needs_signal and isinstance(run.report, Wait):
                 steps = await self._steps(ask, view.task_id)
-                if sum(step.kind == "signal" for step in steps) <= len(_read_in(steps)):
+                if steps is not None and sum(step.kind == "signal" for step in steps) <= len(
+                    _read_in(steps)
+                ):
                     await self._signal(ask, view.task_id)
         # A child that was made during the listing may be missing from it.
         return bool(self.unfinished) or len(views) != len(await _list(ask))
 
-    async def _steps(self, ask: Ask, task_id: bytes) -> list[Step]:
+    async def _steps(self, ask: Ask, task_id: bytes) -> list[Step] | None:
+        """None if the task was removed."""
         steps: list[Step] = []
         after: int | None = 0
         while after is not None:
             page = await ask(ReadSteps(task_id, after))
+            if self._is_removed(page):
+                return None
             assert isinstance(page, StepPage), page
             self._account.read(task_id, page)
             steps, after = steps + page.steps, page.after
         return steps
+
+    def _is_removed(self, reply: Any) -> bool:
+        return not self._are_kept and getattr(reply, "code", None) == ErrorCode.NOT_FOUND
 
     # --- the judgement ----------------------------------------------------------------------------
 
     async def _judge(self, ask: Ask) -> None:
         account = self._account
         views = {one.task_id: await ask(QueryStatus(one.task_id)) for one in await _list(ask)}
-        for task_id in self._roots.keys() - views.keys():
+        views = {task_id: view for task_id, view in views.items() if not self._is_removed(view)}
+        ended = self._cancelled | {
+            run.task_id for run in account.runs.values() if run.has_ended_task
+        }
+        for task_id in self._roots.keys() - views.keys() - (set() if self._are_kept else ended):
             account.violate(f"lost: the workflow {self._roots[task_id]}")
         labels = {run.task_id: run.label for run in account.runs.values()}
         for label, count in Counter(labels.values()).items():
@@ -138,7 +154,8 @@ class Load:
         for task_id, view in views.items():
             run = account.runs.get(view.token)
             if run is not None and run.name != LEAF:
-                steps = await self._steps(ask, task_id)
+                if (steps := await self._steps(ask, task_id)) is None:
+                    continue
                 for line in (
                     *self._wrong_children(steps, views, labels),
                     *self._wrong_signals(run, steps),
@@ -153,6 +170,8 @@ class Load:
         for step in steps:
             if step.child_id is not None and labels.get(step.child_id) not in self._redriven:
                 child = views.get(step.child_id)
+                if child is None and step.outcome and not self._are_kept:
+                    continue
                 if not child or (step.outcome, step.value) != (OUTCOMES[child.state], child.result):
                     found.append(f"child: {step} has not the end of {child}")
         return found

@@ -37,6 +37,13 @@ def test_an_account_in_which_everything_fits() -> None:
     assert made.broken(totals(5, 5), ENDED, probes=2) == []
 
 
+def test_the_tasks_of_workflows_are_counted_apart() -> None:
+    made = account()
+    made.others, made.others_completed = 4, 2
+    assert made.broken(totals(7, 5), ENDED, probes=0) == []
+    assert len(made.broken(totals(6, 4), ENDED, probes=0)) == 2
+
+
 def test_an_unknown_outcome_may_be_either() -> None:
     made = account()
     made.completions[0], made.maybe[0] = 0, 1
