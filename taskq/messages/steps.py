@@ -59,6 +59,11 @@ GRAPH_NAME: Final = "taskq.graph"
 SCOPE_HEADER: Final = "taskq-scope"
 
 
+def is_name(text: str) -> bool:
+    """Whether clients take a text as the name of a step or signal, or as the key of a signal."""
+    return 0 < len(text) <= NAME_SIZE_MAX and text.isprintable()
+
+
 class StepKind(StrEnum):
     """The kinds that the machine knows. A run may give its results any other, such as `step`."""
 

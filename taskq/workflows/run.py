@@ -37,6 +37,7 @@ from taskq.messages.steps import (
     StepResult,
     StepsStored,
     Wait,
+    is_name,
 )
 from taskq.telemetry.points import waited
 from taskq.typed.shape import Mismatch
@@ -165,7 +166,7 @@ class Run:
         if not isinstance(name, str):
             problem = f"must be a string, not {type(name).__name__}"
             raise self.final(TypeError(f"name: the name of a step {problem}"))
-        if not (0 < len(name) <= NAME_SIZE_MAX and name.isprintable()):
+        if not is_name(name):
             problem = f"must have 1 to {NAME_SIZE_MAX} printable characters, not {name[:250]!r}"
             raise self.final(ValueError(f"name: the name of a step {problem}"))
 

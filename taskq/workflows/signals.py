@@ -20,7 +20,14 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.functions.codec import JSON
 from taskq.functions.context import current_step
-from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, FindReceiver, SendSignal
+from taskq.messages.steps import (
+    NAME_SIZE_MAX,
+    SEPARATOR,
+    VALUE_SIZE_MAX,
+    FindReceiver,
+    SendSignal,
+    is_name,
+)
 from taskq.typed.shape import Mismatch
 from taskq.workflows.apps import app_for, source_of
 from taskq.workflows.blocking import blocking_run, wait
@@ -191,7 +198,7 @@ class Signal(Generic[Value]):
 def _check_text(text: object, argument: str) -> None:
     if not isinstance(text, str):
         raise TypeError(f"{argument}: must be a string, not {type(text).__name__}")
-    if not (text.isprintable() and 0 < len(text) <= NAME_SIZE_MAX):
+    if not is_name(text):
         problem = f"must be 1 to {NAME_SIZE_MAX} printable characters, not {text!r:.250}"
         raise ValueError(f"{argument}: {problem}")
 

@@ -30,6 +30,7 @@ from taskq.fields import (
     record_in,
 )
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.flow import PutLimit
 from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
@@ -170,6 +171,8 @@ def command_of(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) 
     if values.get("task", values.get("name")) == GRAPH_NAME and makes_task(shape):
         codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
         yield from reading(values["payload"], codec, values["queue"])
+        if HIDE_ARGS_HEADER.encode() in values["payload"]:  # a part has it, at any depth
+            values["headers"].setdefault(HIDE_ARGS_HEADER, "yes")
     return shape(**values)
 
 

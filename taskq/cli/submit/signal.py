@@ -17,7 +17,7 @@ from taskq.cli.terminal.output import print_answer
 from taskq.client import Client
 from taskq.errors import OutcomeUnknown
 from taskq.functions.codec import JSON
-from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX
+from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
 
 
 @click.command("signal", cls=Command)
@@ -50,6 +50,8 @@ def signal_command(
     rest = words if unique is not None else words[1:]
     if not 1 <= len(rest) <= 2:
         raise click.UsageError("Specify ID or --unique, the signal's name, and at most one value.")
+    if is_text and not rest[1:]:
+        raise click.UsageError("--text requires a VALUE.")
     name, key = rest[0], uuid4().hex if key is None else key
     _check(name, key)
     value = _value(rest[1], is_text) if rest[1:] else JSON.encode(None)
@@ -72,7 +74,7 @@ def signal_command(
 
 def _check(name: str, key: str) -> None:
     for hint, text in (("NAME", name), ("--key", key)):
-        if not (0 < len(text) <= NAME_SIZE_MAX and text.isprintable()):
+        if not is_name(text):
             problem = f"must have 1 to {NAME_SIZE_MAX} printable characters"
             raise click.BadParameter(problem, param_hint=hint)
     if SEPARATOR in name:

@@ -21,7 +21,7 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest
 from taskq.functions.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.limits import MIB
-from taskq.messages.steps import GRAPH_NAME, NAME_SIZE_MAX, STEP_COUNT_MAX
+from taskq.messages.steps import GRAPH_NAME, NAME_SIZE_MAX, STEP_COUNT_MAX, is_name
 from taskq.text.duration import parse_duration
 from taskq.typed.placeholder import Placeholder
 
@@ -151,10 +151,11 @@ class _Reader:
         self._checked: dict[str, dict[str, Any]] = {}
 
     def add(self, given: dict[str, Any]) -> None:
+        given = {key: one for key, one in given.items() if one is not None}
         name, queue, keys = given.get("name"), given.get("queue", self._queue), given.get("keys")
         if not (isinstance(name, str) and name):
             raise ValueError("name: must be the name of a task")
-        others = {key: one for key, one in given.items() if key not in _FIELDS and one is not None}
+        others = {key: one for key, one in given.items() if key not in _FIELDS}
         options = self._options(name, queue, others)
         codec = codec_of(options.get("headers", {}).get(CONTENT_TYPE_HEADER))
         after = given.get("after", [])
@@ -193,7 +194,7 @@ class _Reader:
         return self._checked[key]
 
     def _body(self, given: dict[str, Any], codec: Codec | None, inputs: dict[int, None]) -> Any:
-        said = {name: given[name] for name in _BODY_FIELDS if given.get(name) is not None}
+        said = {name: given[name] for name in _BODY_FIELDS if name in given}
         if len(said) > 1 and (whole := said.keys() - {"args", "kwargs"}):
             raise ValueError(f"{max(whole)}: cannot be combined with {min(said)}")
         if "payload_base64" in said or not said:
@@ -243,7 +244,7 @@ class _Reader:
 
 def check_step(name: Any, taken: Mapping[str, Any]) -> None:
     """Raises ValueError unless a part may be given this name."""
-    if not (isinstance(name, str) and 0 < len(name) <= NAME_SIZE_MAX and name.isprintable()):
+    if not (isinstance(name, str) and is_name(name)):
         raise ValueError(f"step: must be 1 to {NAME_SIZE_MAX} printable characters")
     if name in taken or name.partition("/")[0] == OUTLINE_STEP:
         raise ValueError(f"step: the name {name!r} is used twice in one graph")

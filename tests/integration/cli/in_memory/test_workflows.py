@@ -93,6 +93,7 @@ def test_a_signal_by_unique_key_and_from_standard_input(shop: SimpleNamespace, t
     [
         (["abcd"], "the signal's name"),
         (["abcd", "go", "Ann"], "for a string, pass --text"),
+        (["abcd", "go", "--text"], "requires a VALUE"),
         (["abcd", "go", "NaN"], "json cannot carry"),
         (["abcd", "a/b"], "must not contain /"),
         (["abcd", "go", "--key", ""], "--key: must have 1 to 200"),
@@ -100,7 +101,7 @@ def test_a_signal_by_unique_key_and_from_standard_input(shop: SimpleNamespace, t
         (["--unique", "k", "go"], "must be given together"),
         (["order", "go"], "not a valid UUID"),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 @pytest.mark.usefixtures("broker")
 def test_a_wrong_signal_is_named(words: list[str], said: str, taskq: Any) -> None:

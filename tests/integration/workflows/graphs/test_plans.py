@@ -55,7 +55,7 @@ def test_a_plan_written_by_hand(app: taskq.App, broker: Broker) -> None:
 
     inner = {"parts": [PART | {"args": [5]}, PART | {"args": [{"$result": 0}]}]}
     parts = [
-        PART | {"args": [1], "timeout": "10s", "delay": "1m"},
+        PART | {"args": [1], "timeout": "10s", "delay": "1m", "queue": None, "after": None},
         PART | {"kwargs": {"a": {"$result": "add"}, "b": {"$result": 0}}, "step": "twice"},
         {"name": "taskq.graph", "kwargs": inner, "after": ["twice"]},
     ]
@@ -81,3 +81,11 @@ def test_an_invalid_plan_is_refused_and_runs_no_part(app: taskq.App, broker: Bro
         assert broker.run(app) == 1
         assert error_of(handle).startswith("The graph is invalid: ")
         assert text in error_of(handle)
+
+
+def test_rest_hides_a_plan_with_hidden_arguments() -> None:
+    hidden = {"parts": [PART | {"args": ["secret"], "headers": {"taskq-hide-args": "yes"}}]}
+    nested = {"parts": [{"name": "taskq.graph", "kwargs": hidden}]}
+    for plan, expected in (({"parts": [PART]}, False), (hidden, True), (nested, True)):
+        task = read_command(NewTask, {"name": "taskq.graph", "kwargs": plan}, {"queue": "default"})
+        assert ("taskq-hide-args" in task.headers) is expected
