@@ -129,6 +129,29 @@ def allow_mingle_and_gossip(driver_type: str) -> None:
             step.compatible_transports = {*step.compatible_transports, driver_type}
 
 
+def skip_repeated_declarations() -> None:
+    """Celery declares the queue of each task that it sends. With retries, kombu copies the queue
+    twice before it finds that it was declared. Producers on taskq look that up first."""
+    declare = kombu.Producer.maybe_declare
+    if hasattr(declare, "knows_taskq"):
+        return
+
+    @wraps(declare)
+    def maybe_declare(producer: Any, entity: Any, *arguments: Any, **options: Any) -> Any:
+        transport = getattr(producer.channel, "connection", None) if entity else None
+        if getattr(transport, "driver_type", "") == "taskq" and _is_declared(entity, transport):
+            return False
+        return declare(producer, entity, *arguments, **options)
+
+    maybe_declare.__dict__["knows_taskq"] = True
+    kombu.Producer.maybe_declare = maybe_declare
+
+
+def _is_declared(entity: Any, transport: Any) -> bool:
+    declared = () if transport.client is None else transport.client.declared_entities
+    return bool(entity.can_cache_declaration) and hash(entity) in declared
+
+
 def mask_urls_in_reports() -> None:
     """`celery report` and `inspect conf` hide the password of the backend's URL. Before Celery 5.7
     that fails if the URL has several ports, and no version hides a key without a colon."""
@@ -152,4 +175,5 @@ def _knowing_taskq(sanitize: Any) -> Any:
 
 check()
 mask_urls_in_reports()
+skip_repeated_declarations()
 worker_ready.connect(_note_pool)
