@@ -247,9 +247,11 @@ class Dispatcher:
         command = tag.request.command
         if command.id is None:
             command = command._replace(id=new_task_id())
+        self._waiting.claims.submitted(session, command)
         self.propose(session, tag, command)
 
     def _submit_many(self, session: Requester, tag: Tag) -> None:
+        self._waiting.claims.gathering.end()
         for fields in tag.request.command.tasks:
             if fields[_ID] is None:
                 fields[_ID] = new_task_id()

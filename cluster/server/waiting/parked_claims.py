@@ -21,6 +21,7 @@ from typing import Any
 from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
+from cluster.server.waiting.gathering import Gathering
 from cluster.server.waiting.limit_turns import LimitTurns
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from taskq.commands import SubmitTask, SubmitTasks
@@ -54,6 +55,7 @@ class ParkedClaims:
         self._recheck: set[str] = set()
         self._losers: list[Waiter] = []
         self._turns = LimitTurns(self._room_of, self._wake, self._queues)
+        self.gathering = Gathering(clock.loop, self._wake)
         self.count = 0
         replica.on_packing(self.anticipate)
 
@@ -84,7 +86,8 @@ class ParkedClaims:
             self._propose(waiter, "")
             return
         for queue in command.queues:
-            if machine.ready_count(queue) > self._expected.get(queue, 0):
+            count = self._unclaimed_count(queue)
+            if count > 0 and not self.gathering.holds(queue, waiter.want, count):
                 self._propose(waiter, queue)
                 return
         if self._clock.full:
@@ -93,11 +96,16 @@ class ParkedClaims:
             return
         self._park(waiter, front=False)
 
+    def _unclaimed_count(self, queue: str) -> int:
+        """Ready tasks, less those that proposed claims ask for."""
+        return self._replica.machine.ready_count(queue) - self._expected.get(queue, 0)
+
     def _propose(self, waiter: Waiter, queue: str, coming_size: int = 0) -> None:
         """`coming_size`: bytes of tasks that it may get and that do not wait yet, at most."""
         waiter.queue = queue
         if queue:
             self._expected[queue] = self._expected.get(queue, 0) + waiter.want
+            self.gathering.claimed(queue)
         # An answer is at most a frame. Except for a repeat, it has only tasks that wait now.
         machine, command = self._replica.machine, waiter.tag.request.command
         size = FRAME_SIZE_MAX
@@ -167,6 +175,10 @@ class ParkedClaims:
 
     # --- waking -----------------------------------------------------------------------------------
 
+    def submitted(self, session: Requester, command: SubmitTask) -> None:
+        """A single submit has arrived, and is not proposed yet."""
+        self.gathering.submitted(session, _queue_filled_by(command))
+
     def anticipate(self, commands: list[Any]) -> None:
         """Puts the first parked claim of a queue right behind submits to it. Their task then starts
         after one write to the log instead of two. If the claim finds none, it is parked again."""
@@ -176,12 +188,16 @@ class ParkedClaims:
             line = self._queues.get(queue)
             if line is not None:
                 waiter = next(iter(line))
-                if not waiter.session.is_full():
+                count = max(self._unclaimed_count(queue), 0) + 1
+                if not (
+                    waiter.session.is_full() or self.gathering.holds(queue, waiter.want, count)
+                ):
                     self._unpark(waiter)
                     self._propose(waiter, queue, FRAME_SIZE_MAX)
 
     def applied(self, applied: Applied) -> None:
         """An entry was applied: parks claims that found no task, wakes claims that have one now."""
+        self.gathering.applied()
         if self._losers:
             losers, self._losers = self._losers, []
             for waiter in reversed(losers):
@@ -205,11 +221,11 @@ class ParkedClaims:
 
     def _wake(self, queue: str) -> int:
         """Proposes the claims of a queue for which there are tasks; returns how many."""
-        machine, expected, count = self._replica.machine, self._expected, 0
+        count = 0
         while (line := self._queues.get(queue)) is not None:
-            if machine.ready_count(queue) <= expected.get(queue, 0):
+            waiter, task_count = next(iter(line)), self._unclaimed_count(queue)
+            if task_count <= 0 or self.gathering.holds(queue, waiter.want, task_count):
                 break
-            waiter = next(iter(line))
             self._unpark(waiter)
             if waiter.session.is_full():
                 # Its peer does not read: other workers get the task.
@@ -306,6 +322,7 @@ class ParkedClaims:
                 if waiter.parked:
                     self._unpark(waiter)
                     self._answer(waiter, refusal)
+        self.gathering.end()
 
 
 def _queue_filled_by(command: Any) -> str:

@@ -42,7 +42,11 @@ class Waiting:
         self.claim = self.claims.claim
         self.deregister = Deregistrations(replica, self.claims).deregister
         self.stop_worker = Stops(replica, self.claims).stop
-        self.query = self.queries.query
+
+    def query(self, session: Requester, tag: Tag) -> bool:
+        """Parks a query if it has to wait. False if it can be answered at once."""
+        self.claims.gathering.end()
+        return self.queries.query(session, tag)
 
     def bind(
         self, answer: Callable[[Requester, Tag], None], read: Callable[[Requester, Tag], None]
