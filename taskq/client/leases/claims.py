@@ -21,6 +21,8 @@ WAIT_SECS = 20.0
 WAITING_MAX = 3
 # Claims under way at once in a backlog.
 CLAIMS_MAX = 48
+# Each full answer in a row allows so many more. Most claims after a short burst would find nothing.
+CLAIMS_STEP = 8
 # Without `hungry`, a claim for less than a full answer is sent if fewer than this are under way.
 SMALL_CLAIMS_MAX = 4
 SIZE_MAX = 1_000
@@ -56,7 +58,7 @@ class Claims:
         self._changed = changed
         self._wait_secs = wait_secs
         self._size = size
-        self._backlog = False
+        self._backlog_claims = 0  # how many may be under way; 0: there is no backlog
         self._is_lively = False  # whether the last claim brought a task
         self._asked = 0
         self._begun = 0
@@ -86,12 +88,12 @@ class Claims:
         if room <= 0:
             return False
         size = self._size()
-        if not self._backlog:
+        if not self._backlog_claims:
             if len(self._open) >= (WAITING_MAX if self._is_lively and room >= size else 1):
                 return False
             self._begin(min(room, 2 * size if self._is_lively else room, SIZE_MAX), self._wait_secs)
             return True
-        if len(self._open) >= CLAIMS_MAX:
+        if len(self._open) >= self._backlog_claims:
             return False
         if room < size and not self._hungry(self._asked):
             return False
@@ -128,7 +130,9 @@ class Claims:
         try:
             tasks = await self._claim(count, wait_secs)
             self._close(own)
-            self._backlog = len(tasks) >= min(count, self._size())
+            is_full = len(tasks) >= min(count, self._size())
+            more = min(self._backlog_claims + CLAIMS_STEP, CLAIMS_MAX)
+            self._backlog_claims = more if is_full else 0
             self._is_lively = bool(tasks)
             if tasks:
                 self._take(tasks)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from taskq.client.leases.claims import CLAIMS_MAX, WAITING_MAX, Claims
+from taskq.client.leases.claims import CLAIMS_MAX, CLAIMS_STEP, WAITING_MAX, Claims
 from taskq.results import ClaimedTask
 
 WAIT_SECS = 20.0
@@ -85,6 +85,16 @@ async def test_a_backlog_has_many_claims_and_none_waits() -> None:
         await queue.answer()
     assert queue.taken + sum(asked for asked, _ in queue.open) <= queue.room
     assert queue.taken > 900
+    task.cancel()
+
+
+async def test_claims_grow_with_the_full_answers() -> None:
+    queue = Queue(1_000, 10, 10_000)
+    task = await claiming(queue)
+    await queue.answer()
+    assert len(queue.open) == CLAIMS_STEP
+    await queue.answer()
+    assert len(queue.open) == CLAIMS_MAX
     task.cancel()
 
 
