@@ -99,6 +99,7 @@ def test_without_a_barrier_and_with_the_buttons_of_the_role(
 
 def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> None:
     task = f"tasks/{at_rest(site.order.options(hide_args=True).submit(3), 'signal')}"
+    assert ask(site, "boss", "GET", task).json()["suspended"] is True
     requests = [("GET", "steps"), ("POST", "signals/other"), ("POST", "redrive-from")]
     expected = {"guest": [200, 403, 403], "mailer": [404, 404, 403], "hand": [403, 403, 403]}
     for key, statuses in {**expected, "boss": [200, 200, 409]}.items():
@@ -106,7 +107,6 @@ def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> Non
     assert ask(site, "mailer", "GET", "queues/shop/holder?unique=x").status_code == 403
     page = ask(site, "boss", "GET", f"{task}/steps").json()
     assert (page["hidden"], {one["value"] for one in page["steps"]}) == (True, {None})
-    assert ask(site, "boss", "GET", task).json()["suspended"] is True
     once = {"json": {"value": 1}, "headers": {"Idempotency-Key": "click"}}
     sent = [ask(site, "boss", "POST", f"{task}/signals/other", **once).json() for _ in range(2)]
     assert [one["known"] for one in sent] == [False, True]
