@@ -395,20 +395,19 @@ class Worker:
 
     def ask(self, command: Any, done: Done) -> None:
         """See `Runs`."""
+        held = self._keeper.held
+        step_requests.ask(self._link, held, command, lambda reply: done(self._for_run(reply)))
 
-        def tell(reply: Any) -> None:
-            is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
-            done(Draining(reply) if is_draining else reply)
+    def ask_directly(self, command: Any) -> Any:
+        """See `Runs`."""
+        if self._given_link is not None:
+            return None
+        reply = step_requests.ask_directly(self._client.channel, self._keeper.held, command)
+        return self._for_run(reply)
 
-        assert self._loop is not None
-        held, loop = self._keeper.held, asyncio._get_running_loop()
-        may_block = loop is None and self._given_link is None
-        if may_block and (reply := step_requests.ask_directly(self._client.channel, held, command)):
-            tell(reply)
-        elif loop is self._loop:
-            step_requests.ask(self._link, held, command, tell)
-        else:
-            self._loop.call_soon_threadsafe(step_requests.ask, self._link, held, command, tell)
+    def _for_run(self, reply: Any) -> Any:
+        is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
+        return Draining(reply) if is_draining else reply
 
     # --- the end ----------------------------------------------------------------------------------
 

@@ -209,6 +209,10 @@ class Batches:
         """See `Runs`."""
         self._runs.ask(command, done)
 
+    def ask_directly(self, command: Any) -> Any:
+        """See `Runs`."""
+        return self._runs.ask_directly(command)
+
     def _tokens(self, token: int) -> list[int]:
         """The tasks that a run stands for."""
         batch = self._by_token.get(token)

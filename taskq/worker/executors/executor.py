@@ -68,8 +68,11 @@ class Runs(Protocol):
         """Asks the cluster for a longer lease; what it granted. Raises TaskqError."""
 
     def ask(self, command: Any, done: Done) -> None:
-        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError. For any
-        thread; one without an event loop may be blocked meanwhile."""
+        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError."""
+
+    def ask_directly(self, command: Any) -> Any:
+        """The same in the run's own thread, which it blocks. Returns the reply, or None if the
+        request is left to `ask`."""
 
 
 class Executor(Protocol):
@@ -115,13 +118,16 @@ def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
     return extend
 
 
-def host_of(runs: Runs) -> Host:
+def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
     """What workflows in this process reach the cluster with, from any thread."""
     process = os.getpid()
 
     def send(command: Any, done: Done) -> None:
         if os.getpid() != process:
             os._exit(0)  # a step has forked; its result is the parent's
-        runs.ask(command, done)
+        if asyncio._get_running_loop() is None and (reply := runs.ask_directly(command)):
+            done(reply)
+        else:
+            loop.call_soon_threadsafe(runs.ask, command, done)
 
     return Host(send)

@@ -41,7 +41,7 @@ class Line:
         self._waits = waits
         self._on_stop = on_stop
         self._extend: Extend = extender(runs, self._loop)
-        self._host = host_of(runs)
+        self._host = host_of(runs, self._loop)
         self._lock = threading.Lock()
         self._waiting: deque[Run] = deque()
         self._running: dict[int, TaskContext] = {}
