@@ -54,6 +54,10 @@ WAKE_SECS = 0.25
 SHORT_ROUNDS_SECS = 0.05
 # How long a command of `propose_with_next` waits for another one. Seconds.
 LINGER_SECS = 0.003
+# While entries are committed within this time, a crowd of callers has one under way. Seconds.
+QUICK_COMMIT_SECS = 0.005
+# So many commands in a small entry come from such a crowd.
+CROWD_COUNT = 3
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
 # At full load on shared cores, a follower is at times two seconds behind anyway.
 LAG_MS_MAX = 3_000
@@ -122,6 +126,8 @@ class Driver:
         self._proposals: list[Proposal] = []
         self._lingering: asyncio.TimerHandle | None = None  # set while all of them may wait
         self._proposed: dict[int, list[Proposal]] = {}
+        self._commit_secs = 0.0  # from the proposal of the last entry to its answers
+        self._awaited_index = 0  # short rounds pack nothing until this entry is applied
         self._round_scheduled = False
         self._is_steady = False  # whether the next round may be a short one
         self._roster_number = 0  # as of the last whole round
@@ -349,7 +355,7 @@ class Driver:
             consensus.outbox.flush()
             self._log_writer.begin()
             return
-        if self._proposals and self._lingering is None and not self._log_writer.busy:
+        if self._may_pack():
             self._replicate(leading)
         if leading.has_new_reads:
             self._confirm(leading)
@@ -359,9 +365,16 @@ class Driver:
             self.raft.doTick(0)
             if self.applier.wants_write:
                 self._state_writer.begin()
-            if self.raft.behind:
+            if self.raft.behind or self._may_pack():
                 self._schedule()
         leading.answer_reads(self._loop.time())
+
+    def _may_pack(self) -> bool:
+        """A small entry costs all nodes more than its commands do. So behind one that several
+        callers share, commands gather until it is applied, unless that takes long."""
+        if not self._proposals or self._lingering is not None or self._log_writer.busy:
+            return False
+        return self._awaited_index not in self._proposed
 
     def _replicate(self, leading: Leading) -> None:
         """A small entry costs a member little more than the sync. So in a row of them, members that
@@ -408,10 +421,14 @@ class Driver:
         size = len(entry)
         self.unlooked_bytes += size
         self._unapplied_bytes += size
+        began = self._loop.time()
+        is_crowd = len(batch) >= CROWD_COUNT and size <= SMALL_SIZE
+        self._awaited_index = index if is_crowd and self._commit_secs <= QUICK_COMMIT_SECS else 0
 
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
             del self._proposed[index]
+            self._commit_secs = self._loop.time() - began
             self._unapplied_bytes -= size
             reply = self.applier.machine.reply
             count = 0

@@ -4,7 +4,13 @@ from itertools import count
 
 import pytest
 
-from cluster.replication.driver import LINGER_SECS, SHORT_ROUNDS_SECS, SMALL_SIZE
+from cluster.replication.driver import (
+    CROWD_COUNT,
+    LINGER_SECS,
+    QUICK_COMMIT_SECS,
+    SHORT_ROUNDS_SECS,
+    SMALL_SIZE,
+)
 from cluster.replication.raft.messages import HeartbeatReply, LeaderHeartbeat, encode
 from taskq.commands import SubmitTask
 
@@ -147,3 +153,34 @@ def test_a_leader_that_is_cut_off_confirms_no_read_of_a_row(group, row):
     answers = read(group, 3)
     group.tick(3, steps=30)
     assert answers == [False] * 3
+
+
+def under_way(group, tags):
+    """Proposes one entry, which only the leader has on disk."""
+    leader = group["n1"]
+    group.slow |= {"n2", "n3"}
+    for tag in tags:
+        leader.driver.propose(SubmitTask(tag.to_bytes(16), "q"), leader, tag)
+    group.flow()
+    return leader.raft.last_index
+
+
+def test_commands_gather_behind_the_entry_of_a_crowd(group, row):
+    last = under_way(group, range(10, 10 + CROWD_COUNT))
+    assert under_way(group, [6]) == under_way(group, [7]) == last
+    group.slow.clear()
+    group.flow()
+    assert {6, 7} <= group["n1"].accepted()
+    assert group["n1"].raft.last_index == last + 1
+
+
+def test_nothing_waits_behind_a_single_command(group, row):
+    assert under_way(group, [6]) + 1 == under_way(group, [7])
+
+
+def test_nothing_waits_behind_a_crowd_if_commits_are_slow(group, row):
+    under_way(group, [6])
+    group.tick(2 * QUICK_COMMIT_SECS)
+    group.slow.clear()
+    group.flow()
+    assert under_way(group, range(10, 10 + CROWD_COUNT)) + 1 == under_way(group, [7])
