@@ -108,6 +108,7 @@ INSIDE = {
     "Worker.run_ended",
     "Worker.run_given_back",
     "Worker.room_made",
+    "Worker.ask_directly",
     "Worker.extend",
     "Worker.ask",
     "AsyncClient.send",
