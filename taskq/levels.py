@@ -25,7 +25,7 @@ FEATURES = {
     3: "a submit joins only a task that will do its work; fair shares for short-lived lanes;"
     " reservations for tasks that need several limits; the schedules of the latest deploy take"
     " precedence; tags, kept arguments, and search in the order of time; actions on many tasks,"
-    " stopping workers, and counts by task name; workflows",
+    " stopping workers, and counts by task name; rates of lanes; workflows",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

@@ -299,6 +299,7 @@ class WaitCode(StrEnum):
     NO_LEADER = "no_leader"  # nobody leads: nothing is handed out
     BLOCKED = "blocked"  # its name or lane is blocked
     LANE_FULL = "lane_full"  # as many tasks of its lane run as may
+    LANE_RATE_USED = "lane_rate_used"  # as many have started in its lane's period as may
     LIMIT_FULL = "limit_full"  # as many tasks of one of its limits run as may
     RATE_USED = "rate_used"  # as many have started in that limit's period as may
     LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
@@ -330,7 +331,7 @@ class Cause(NamedTuple):
     held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
     used: Annotated[Count, "runs of that lane or limit, starts in its period, or open children"] = 0
     allowed: Annotated[Count, "how many are allowed"] = 0
-    period_ms: Annotated[DurationMs, "the period of that limit's rate"] = 0
+    period_ms: Annotated[DurationMs, "the period of that lane's or limit's rate"] = 0
     note: Annotated[Words, "the reason for a block or closed limit; what a workflow waits for"] = ""
     deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
 

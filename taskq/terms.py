@@ -2,7 +2,7 @@
 
 On the wire they are a map of strings, so that a later feature level can add some without a new
 command. Numbers are decimal digits; a flag is 1; lists have commas between their items. In a
-tag, a comma or a backslash has a backslash before it.
+tag, a comma or a backslash has a backslash before it. A rate is stored in its shortest spelling.
 `taskq/client/options.py` says what each one means to a caller.
 """
 
@@ -17,6 +17,7 @@ from taskq import limits
 from taskq.fields import Bool, Duration, Int, ListOf, Text
 from taskq.levels import LEVEL_MAX
 from taskq.results import NAME
+from taskq.text.rate import plain_rate
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 # From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
@@ -46,6 +47,7 @@ class Terms(NamedTuple):
     notify: str = ""
     tags: str = ""
     keep_args: bool = False
+    lane_rate: str = ""
 
 
 class TermRule(NamedTuple):
@@ -63,6 +65,7 @@ class TermRule(NamedTuple):
 
 TAG = Text(limits.TAG_SIZE_MAX, 1)
 TAGS = ListOf(TAG, limits.TAGS_PER_TASK_MAX)
+_RATE = Text(60, 1)
 _DURATION = Duration(1, limits.DURATION_MS_MAX)
 _CONFLICT = Text(10, 1, f"({JOIN}|{REFUSE}|{REPLACE})")
 RULES = {
@@ -77,6 +80,7 @@ RULES = {
     "notify": TermRule(Text(limits.TERM_SIZE_MAX, 1), since=2),
     "tags": TermRule(TAGS, since=3),
     "keep_args": TermRule(Bool(), since=3),
+    "lane_rate": TermRule(_RATE, since=3, needs="lane"),
 }
 assert tuple(RULES) == Terms._fields, "taskq/terms.py: Terms and RULES must list the same terms"
 _LEVELS = [rule.since for rule in RULES.values()]
@@ -236,4 +240,4 @@ def _read(name: str, text: str, level: int) -> Any:
         raise ValueError(f"{name}: must be one of {', '.join(rule.choices)}")
     if len(text) > kind.size_max:
         raise ValueError(f"{name}: must have at most {kind.size_max} characters, not {len(text)}")
-    return text
+    return plain_rate(text, name) if kind is _RATE and text else text

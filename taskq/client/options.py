@@ -12,7 +12,15 @@ from datetime import datetime
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
-from taskq.client.features.terms import as_count, as_flag, as_label, as_names, as_tags, as_text
+from taskq.client.features.terms import (
+    as_count,
+    as_flag,
+    as_label,
+    as_names,
+    as_rate,
+    as_tags,
+    as_text,
+)
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import Option, keywords, option, options_of, unconverted
 from taskq.commands import SubmitTask
@@ -89,6 +97,9 @@ class TaskOptions:
     lane_concurrency: int | None = option(
         "How many tasks of the lane may run at once.",
         default=None, wire="lane_concurrency", convert=as_count)
+    lane_rate: str | float | None = option(
+        "How many tasks of the lane may start in any period, such as 10/s or 500/m.",
+        default=None, wire="lane_rate", convert=as_rate, flag="--lane-rate RATE")
     limits: Sequence[str] | None = option(
         "The rate and concurrency limits that the task counts against.",
         default=None, wire="limits", convert=as_names, flag="--limit NAME")

@@ -12,8 +12,8 @@ _PACKAGES = {
     "taskq.client.network": "connection",
     "taskq.machine": "machine settings",
     "taskq.machine.flow": (
-        "blocks gates hooks limit line memory ranking records reservations rivals shares"
-        " traffic waits"
+        "blocks gates hooks limit line memory ranking rates records reservations rivals"
+        " shares traffic waits"
     ),
     "taskq.machine.flow.submits": "conflicts enqueue joined",
     "taskq.machine.live": "age moves names queue ready state ttl worker",

@@ -242,6 +242,9 @@ class LaneView(NamedTuple):
     running: Annotated[Count, "its running tasks"]
     waiting: Annotated[Count, "its tasks that are ready"]
     holding: Holding
+    rate: Annotated[Count, "starts per period of its tasks' slowest `lane_rate`; 0: none"] = 0
+    period_ms: Annotated[DurationMs, "length of that period"] = 0
+    started: Annotated[Count, "runs with that rate that started in the last period"] = 0
 
 
 class LanePage(NamedTuple):

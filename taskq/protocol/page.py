@@ -60,6 +60,8 @@ _WAIT_MEANINGS = {
     WaitCode.NO_LEADER: "there is no leader, so no task is handed out (only with `stale`)",
     WaitCode.BLOCKED: "`held_by` is blocked, with `note`, until `until_wall_ms` (0: until lifted)",
     WaitCode.LANE_FULL: "`used` tasks of its lane `held_by` run, and `allowed` may",
+    WaitCode.LANE_RATE_USED: "`used` runs of that lane started within `period_ms`, and `allowed` "
+    "may; the next can at `until_wall_ms`",
     WaitCode.LIMIT_FULL: "`used` tasks of its limit `held_by` run, and `allowed` may",
     WaitCode.RATE_USED: "`used` runs of that limit started within `period_ms`, and `allowed` may",
     WaitCode.LIMIT_CLOSED: "that limit is closed, with `note`, until `until_wall_ms`",

@@ -74,9 +74,10 @@ def _held_text(cause: Cause, until: str) -> str:
             return f"It is waiting for its lane {by} ({used} running)."
         case WaitCode.LIMIT_FULL:
             return f"It is waiting for its limit {by} ({used} running)."
-        case WaitCode.RATE_USED:
+        case WaitCode.RATE_USED | WaitCode.LANE_RATE_USED:
+            its = f"limit {by}" if cause.code == WaitCode.RATE_USED else f"lane {by}"
             started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
-            return f"It is waiting for its limit {by} ({started}); the next task can start {until}."
+            return f"It is waiting for its {its} ({started}); the next task can start {until}."
         case WaitCode.LIMIT_CLOSED:
             return f"Its limit {by} is closed{note}, and opens {until}."
         case WaitCode.KEY_HELD:

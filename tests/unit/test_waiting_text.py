@@ -82,6 +82,12 @@ SENTENCES = [
         "lane full: acme",
     ),
     (
+        HELD._replace(code="lane_rate_used"),
+        "It is waiting for its lane acme (2 of 2 started within 1 min); the next task can start"
+        " in 3 s.",
+        "lane rate used: acme",
+    ),
+    (
         HELD._replace(code="limit_full"),
         "It is waiting for its limit acme (2 of 2 running).",
         "limit full: acme",

@@ -37,13 +37,14 @@ def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bo
                 one.lane,
                 one.queue or "",
                 count_text(one.weight),
+                f"{one.started:,} of {one.rate}" if one.rate else "",
                 f"{one.running:,}" + (f" of {one.concurrency:,}" if one.concurrency else ""),
                 count_text(one.waiting),
                 one.holding.replace("_", " "),
             )
             for one in lanes
         ]
-        numbers = ("weight", "running", "waiting")
+        numbers = ("weight", "started", "running", "waiting")
         show(table("Lanes", ("lane", "queue", *numbers, "held back"), rows, numbers=numbers))
     if more:
         note("There are more lanes. Without --limit all are shown.")

@@ -66,6 +66,7 @@ def _reading(read: Callable[[Any], Any], **more: Any) -> dict[str, Any]:
 _BY_TYPE: dict[str, dict[str, Any]] = {
     "str": {},
     "str | int": {},
+    "str | float": {},
     "bool": {},
     "int": {"type": click.IntRange(0)},
     "Duration": {"type": DURATION},

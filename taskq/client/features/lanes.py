@@ -9,6 +9,7 @@ from taskq.client.blocking_methods import blocking
 from taskq.client.features.status import status_of
 from taskq.messages.flow import ListLanes, WeighLane
 from taskq.primitives.exact import exact
+from taskq.text.rate import rate_text
 
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient
@@ -17,7 +18,8 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, slots=True)
 class LaneStatus:
     """A lane of a queue; without `queue`, a lane that only has a weight. `waiting`: its ready
-    tasks. `holding`: if none of them can start, the `code` of a `WaitReason`."""
+    tasks. `holding`: if none of them can start, the `code` of a `WaitReason`. `rate`: the slowest
+    `lane_rate` of its tasks, under which `started` runs began in the last period."""
 
     lane: str
     queue: str | None
@@ -26,6 +28,8 @@ class LaneStatus:
     running: int
     waiting: int
     holding: str
+    rate: str | None = None
+    started: int = 0
 
 
 class AsyncLanes:
@@ -46,6 +50,7 @@ class AsyncLanes:
                 view,
                 queue=view.queue or None,
                 concurrency=view.concurrency or None,
+                rate=rate_text(view.rate, view.period_ms) if view.rate else None,
             )
             async for page in self._client.pages(ListLanes(queue), limit)
             for view in page

@@ -5,11 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from taskq.client.warning import warn_caller
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.messages.flow import NewTask
 from taskq.primitives.exact import exact
 from taskq.terms import read_terms, write_tags
+from taskq.text.duration import duration_warning
+from taskq.text.rate import plain_rate
 
 
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
@@ -76,6 +79,18 @@ def as_flag(value: Any, name: str) -> str:
     if value is not None and type(value) is not bool:
         raise TypeError(f"{name}: must be True or False, not {type(value).__name__}")
     return "1" if value else ""
+
+
+def as_rate(value: Any, name: str) -> str:
+    """A rate such as "10/s", or a number of starts per second."""
+    rate = exact(value)
+    if type(rate) not in (str, int, float):
+        raise TypeError(f'{name}: must be a rate such as "10/s", not {type(value).__name__}')
+    text = str(rate)
+    if "M" in text:
+        warn_caller(duration_warning(text))
+    written: str = plain_rate(text, name)
+    return written
 
 
 def as_count(value: Any, name: str) -> int:

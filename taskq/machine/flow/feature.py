@@ -21,14 +21,14 @@ from taskq.messages import flow
 
 def _next_due(state: State) -> tuple[int, int]:
     memory = state.memory(Flow)
-    elapsed = min(rules.limits_due(state), memory.kept_keys.next())
+    elapsed = min(rules.rates_due(state), memory.kept_keys.next())
     if memory.bands:
         elapsed = min(elapsed, reservations.reservations_due(memory), memory.idle_due())
     return elapsed, memory.block_order.next_end()
 
 
 def _advance(state: State, count_max: int) -> int:
-    count = rules.open_limits(state, count_max)
+    count = rules.open_rates(state, count_max)
     count += rules.end_blocks(state, count_max - count)
     count += drop_kept_keys(state, count_max - count)
     count += reservations.end_overdue(state, count_max - count)
@@ -135,7 +135,7 @@ FLOW = Feature(
         take=traffic.step_out,
         leave=hooks.leave,
         open_due=lambda state, count: (
-            rules.open_limits(state, count) if state.memory(Flow).bands else 0
+            rules.open_rates(state, count) if state.memory(Flow).bands else 0
         ),
         concerns=hooks.concerns,
         next_in_turn=hooks.next_in_turn,

@@ -3,8 +3,9 @@
     queue --- Band (a priority) --- gates (limits) --- Kind (a name) --- Line (a lane) --- tasks
 
 Whatever holds back one task of a line holds back all of them. A line is ranked in its kind only
-while its lane has room. A kind is found only while its name is not blocked and its limits have room
-(`gates.py`). So the first line of that kind may be served, however many tasks are held back.
+while its lane has room, also in its rate. A kind is found only while its name is not blocked and
+its limits have room (`gates.py`). So the first line of that kind may be served, however many tasks
+are held back.
 
 A rank is (time that the lane has worked, place of the line's first task) as one number.
 """
@@ -17,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from taskq.machine.flow.gates import Barrier, Gate
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.ranking import OUT, Ranking
+from taskq.machine.flow.rates import LaneRate, Rate
 from taskq.machine.flow.records import LINE, key_of
 from taskq.machine.flow.shares import Clock, Share
 from taskq.machine.records import keys
@@ -35,6 +37,7 @@ class LineName(NamedTuple):
     concurrency: int
     name: str
     limits: str
+    rate: str = ""  # stored only if there is one
 
 
 class KindName(NamedTuple):
@@ -161,6 +164,7 @@ class Line:
         self.share = band.shares[name.lane]
         self.has_lane = bool(name.lane)
         self.concurrency = name.concurrency
+        self.rate: LaneRate | None = None
         self.is_blocked = False  # by a block that names its lane
         self.tasks = 0  # that have not ended
         self.ready = 0
@@ -182,10 +186,13 @@ class Line:
     def encode(self) -> bytes:
         """Its record."""
         first = self.front[:1]
+        name: Any = self.name
+        if self.rate is None:
+            name = name[:-1]
         if self.is_marked:
             more = (self.overtaken, self.missed, self.lapses, self.reserved_until)
-            return pack(self.name, self.tasks, self.ready, self.running, first, *more)
-        return pack(self.name, self.tasks, self.ready, self.running, first)
+            return pack(name, self.tasks, self.ready, self.running, first, *more)
+        return pack(name, self.tasks, self.ready, self.running, first)
 
     def decode(self, fields: list[Any]) -> None:
         """Takes over the fields of its record."""
@@ -243,6 +250,18 @@ class Line:
         """Whether it was overtaken or had a reservation since its last start."""
         return bool(self.overtaken or self.missed or self.lapses or self.reserved_until)
 
+    @property
+    def is_throttled(self) -> bool:
+        """Whether its `lane_rate` is used up."""
+        return self.rate is not None and self.rate.room() <= 0
+
+    def rates(self) -> list[Rate]:
+        """Its limits, and the rate of its lane."""
+        rates: list[Rate] = [*self.kind.limits]
+        if self.rate is not None:
+            rates.append(self.rate)
+        return rates
+
     def change_kind(self, kind: Kind) -> None:
         """Moves to a kind with the same name and limits."""
         old = self.kind
@@ -259,6 +278,9 @@ class Line:
         room, lane = self.ready, self.lane
         if self.concurrency:
             room = min(room, self.concurrency - lane.running)
+        rate = self.rate
+        if rate is not None:
+            room = min(room, rate.room() if self.kind.name.is_privileged else rate.room_for_all())
         reserver = lane.reserved_by
         if reserver is not None and lane.is_withheld and not self.kind.name.is_privileged:
             room = min(room, reserver.concurrency - 1 - lane.running)

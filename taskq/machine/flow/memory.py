@@ -14,6 +14,7 @@ from taskq.machine.flow.gates import Barrier
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Band, Kind, KindName, Lane, Line, LineName, Named
 from taskq.machine.flow.ranking import OUT, Ranking
+from taskq.machine.flow.rates import LaneRate, LaneRates, Rate
 from taskq.machine.flow.shares import Share
 from taskq.machine.flow.waits import Waits
 from taskq.machine.records.due import NEVER, DueIndex
@@ -23,7 +24,7 @@ from taskq.terms import limit_names
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
 FRONT_TOTAL = 131_072
 FRONT_MAX = 512
-# The rank of a limit or a reservation is the time at which it is due, and then its number.
+# The rank of a rate or a reservation is the time at which it is due, and then its number.
 NUMBER_BITS: Final = 64
 # Idle lanes that keep their sums, about 500 bytes each. Beyond them, those that are due first go.
 IDLE_COUNT_MAX = 20_000
@@ -45,7 +46,8 @@ class Flow:
         self.block_order = BlockOrder(self.blocks)
         self.limits: dict[str, RunLimit] = {}
         self.limit_names: list[str] = []  # of those that were put and not deleted, sorted
-        self.limits_due: Ranking[RunLimit] = Ranking()
+        self.lane_rates = LaneRates(self.records, self.kept_keys)
+        self.rates_due: Ranking[Rate] = Ranking()  # limits and rates of lanes that wait for a time
         # Limits that opened in this entry -> queues in which a search had met them closed. The
         # empty name stands for blocks.
         self.opened: dict[str, list[str]] = {}
@@ -94,6 +96,8 @@ class Flow:
                 self.set_reservation(line, line.reserved_until)
         for limit in self.limits.values():
             self.review(limit)
+        for rate in self.lane_rates.held.values():
+            self.review(rate)
         for line in self.lines.values():
             line.rerank()
         self.opened, self.readied = {}, set()
@@ -122,21 +126,31 @@ class Flow:
         limit = self.limits.get(name)
         return limit if limit is not None and limit.number else None
 
-    def review(self, limit: RunLimit) -> None:
-        """A limit has changed: its gates follow, and so does a reservation on it."""
-        if limit.reserved_by:
-            self.withhold(self.lines[limit.reserved_by])
+    def review(self, rate: Rate) -> None:
+        """A limit or the rate of a lane has changed: what waits for it follows, and so does a
+        reservation on it."""
+        if rate.reserved_by:
+            self.withhold(self.lines[rate.reserved_by])
         else:
-            self._follow(limit)
+            self._follow(rate)
 
-    def _follow(self, limit: RunLimit) -> None:
-        self._set(limit.name, limit.for_privileged, limit.room() > 0)
-        self._set(limit.name, limit.for_all, limit.room_for_all() > 0)
-        due = 0 if limit.for_all.is_open else limit.due()
-        rank = due << NUMBER_BITS | limit.number if due else OUT
-        if rank != limit.rank:
-            self.limits_due.move(limit, limit.rank, rank)
-            limit.rank = rank
+    def _follow(self, rate: Rate) -> None:
+        is_open = rate.room_for_all() > 0
+        if isinstance(rate, RunLimit):
+            self._set(rate.name, rate.for_privileged, rate.room() > 0)
+            self._set(rate.name, rate.for_all, is_open)
+        elif isinstance(rate, LaneRate):
+            self.lane_of(rate).rerank()
+            self.readied.add(rate.name[0])
+        due = 0 if is_open else rate.due()
+        rank = due << NUMBER_BITS | rate.number if due else OUT
+        if rank != rate.rank:
+            self.rates_due.move(rate, rate.rank, rank)
+            rate.rank = rank
+
+    def lane_of(self, rate: LaneRate) -> Lane:
+        """The lane of a rate that is held."""
+        return self.lanes[rate.name[1]][rate.name[0]]
 
     def _set(self, limit: str, barrier: Barrier, is_open: bool) -> None:
         if is_open and not barrier.is_open:
@@ -164,8 +178,8 @@ class Flow:
         rank = (until or line.reserved_until) << NUMBER_BITS | line.number
         self.reservations.move(line, OUT if until else rank, rank if until else OUT)
         line.reserved_until = until
-        for limit in line.kind.limits:
-            limit.reserved_by = line.number if until else 0
+        for rate in line.rates():
+            rate.reserved_by = line.number if until else 0
         if line.concurrency:
             line.lane.reserved_by = line if until else None
         if until:
@@ -191,10 +205,10 @@ class Flow:
         the rest. While it has to wait for one rate, nothing behind that rate is kept free."""
         limits = line.kind.limits
         goes_on = bool(line.reserved_until) and not any(one.closed_until for one in limits)
-        for limit in sorted(limits, key=_shorter_period):
-            limit.is_withheld = goes_on
-            goes_on = goes_on and not 0 < limit.rate <= limit.started
-            self._follow(limit)
+        for rate in sorted(line.rates(), key=_shorter_period):
+            rate.is_withheld = goes_on
+            goes_on = goes_on and not 0 < rate.rate <= rate.started
+            self._follow(rate)
         if line.concurrency and line.lane.is_withheld != goes_on:
             line.lane.is_withheld = goes_on
             line.lane.rerank()
@@ -234,8 +248,12 @@ class Flow:
                 share.kept_until = 0
                 band.clock.catch_up(share)
                 self.records.changed[share.key] = share.encode
+        if name.rate and (name.queue, name.lane, name.rate) not in self.lane_rates.held:
+            self.lane_rates.take_up((name.queue, name.lane, name.rate), now)
         line = self._hold(self.records.next_number(), name)
         self.records.add(line.key, line.encode)
+        if line.rate is not None:
+            self.review(line.rate)
         return line
 
     def _hold(self, number: int, name: LineName) -> Line:
@@ -249,6 +267,9 @@ class Flow:
                 insort(self.lane_names, (name.queue, name.lane))
         line = Line(number, name, band, self._enter_kind(band, name, False), lane)
         line.is_blocked = self.blocks_lane(name.name, name.lane)
+        if name.rate:
+            line.rate = self.lane_rates.held[name.queue, name.lane, name.rate]
+            line.rate.line_count += 1
         lane.lines.append(line)
         self.lines[number] = self.named[name] = line
         self.lines_of.setdefault(name.queue, {})[number] = line
@@ -300,6 +321,8 @@ class Flow:
         self.records.remove(line.key)
         lane.lines.remove(line)
         self._leave_kind(band, line.kind)
+        if line.rate is not None:
+            self._leave_rate(line.rate, now)
         if name.lane and not lane.lines:
             del self.lanes[name.lane][name.queue]
             if not self.lanes[name.lane]:
@@ -311,6 +334,12 @@ class Flow:
             self._rest(band, name.lane, now)
         else:
             self._drop_share(band, name.lane)
+
+    def _leave_rate(self, rate: LaneRate, now: int) -> None:
+        rate.line_count -= 1
+        if not rate.line_count:
+            self.rates_due.move(rate, rate.rank, OUT)
+            self.lane_rates.put_away(rate, now)
 
     def _rest(self, band: Band, lane: str, now: int) -> None:
         share = band.shares[lane]
@@ -358,5 +387,5 @@ def asks(line: Line) -> bool:
     return bool(line.overtaken & (line.overtaken - 1))
 
 
-def _shorter_period(limit: RunLimit) -> int:
-    return -limit.period_ms if limit.rate else 0
+def _shorter_period(rate: Rate) -> int:
+    return -rate.period_ms if rate.rate else 0

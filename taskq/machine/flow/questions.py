@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from itertools import filterfalse, islice
 
 from taskq.limits import WALL_MS_MAX
-from taskq.machine.flow.limit import PLENTY, RunLimit
+from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Lane, Line
 from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.rates import PLENTY, Rate
 from taskq.machine.flow.submits.unique import holder_before
 from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
@@ -26,6 +27,7 @@ from taskq.messages.flow import (
     ListLimits,
 )
 from taskq.results import Cause, WaitCode
+from taskq.text.rate import rate_order
 from taskq.text.waiting_text import block_words
 
 # Lines of a queue that are looked at for its oldest task.
@@ -64,7 +66,20 @@ def _of_line(state: State, line: Line) -> Cause | None:
     if cause is None and 0 < line.concurrency <= line.lane.running:
         used, allowed = line.lane.running, line.concurrency
         return Cause(WaitCode.LANE_FULL.value, held_by=line.name.lane, used=used, allowed=allowed)
+    if cause is None and line.rate is not None and line.is_throttled:
+        return _used_up(state, line.rate, WaitCode.LANE_RATE_USED, line.name.lane)
     return cause or _of_reservation(state, line)
+
+
+def _used_up(state: State, rate: Rate, code: WaitCode, held_by: str) -> Cause:
+    return Cause(
+        code.value,
+        until_wall_ms=_wall_at(state, rate.due()),
+        held_by=held_by,
+        used=rate.started,
+        allowed=rate.rate,
+        period_ms=rate.period_ms,
+    )
 
 
 def _of_reservation(state: State, line: Line) -> Cause | None:
@@ -74,8 +89,11 @@ def _of_reservation(state: State, line: Line) -> Cause | None:
             return _reserved(
                 state, state.memory(Flow).lines[limit.reserved_by], f"limit {limit.name}"
             )
-    if line.lane.reserved_by is not None and not line.lane_room():
-        return _reserved(state, line.lane.reserved_by, f"lane {line.name.lane}")
+    reserver = line.lane.reserved_by
+    if line.rate is not None and line.rate.room_for_all() <= 0:
+        reserver = state.memory(Flow).lines[line.rate.reserved_by]
+    if reserver is not None and not line.lane_room():
+        return _reserved(state, reserver, f"lane {line.name.lane}")
     return None
 
 
@@ -103,18 +121,13 @@ def _of_block(state: State, name: str, lane: str) -> Cause | None:
 def _of_limit(state: State, limit: RunLimit) -> Cause | None:
     if limit.room() > 0:
         return None
-    cause = Cause(WaitCode.LIMIT_FULL.value, held_by=limit.name)
-    if not (limit.closed_until or 0 < limit.rate <= limit.started):
-        return cause._replace(used=limit.running, allowed=limit.concurrency)
-    cause = cause._replace(until_wall_ms=_wall_at(state, limit.due()))
     if limit.closed_until:
-        return cause._replace(code=WaitCode.LIMIT_CLOSED.value, note=limit.note)
-    return cause._replace(
-        code=WaitCode.RATE_USED.value,
-        used=limit.started,
-        allowed=limit.rate,
-        period_ms=limit.period_ms,
-    )
+        code, until = WaitCode.LIMIT_CLOSED.value, _wall_at(state, limit.closed_until)
+        return Cause(code, until_wall_ms=until, held_by=limit.name, note=limit.note)
+    if 0 < limit.rate <= limit.started:
+        return _used_up(state, limit, WaitCode.RATE_USED, limit.name)
+    used, allowed = limit.running, limit.concurrency
+    return Cause(WaitCode.LIMIT_FULL.value, held_by=limit.name, used=used, allowed=allowed)
 
 
 def _text(cursor: bytes | None) -> str:
@@ -138,14 +151,13 @@ def _from(names: list[str], first: int) -> Iterator[str]:
 
 def _limit_view(state: State, limit: RunLimit) -> LimitView:
     cause = _of_limit(state, limit) or Cause("")
-    slots = zip(limit.times, limit.counts, strict=True)
     return LimitView(
         name=limit.name,
         rate=limit.rate,
         period_ms=limit.period_ms,
         concurrency=limit.concurrency,
         running=limit.running,
-        started=sum(count for time, count in slots if time + limit.period_ms >= state.elapsed),
+        started=limit.started_by(state.elapsed),
         waiting=limit.ready,
         holding=cause.code,
         until_wall_ms=cause.until_wall_ms,
@@ -181,6 +193,8 @@ def _lane_views(state: State, question: ListLanes, scope: Limit | None) -> Itera
 
 def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
     causes = [_of_line(state, line) for line in lane.lines if line.ready]
+    rates = [line.rate for line in lane.lines if line.rate is not None]
+    slowest = min(rates, key=lambda one: rate_order(one.rate, one.period_ms), default=None)
     return LaneView(
         lane=name,
         queue=queue,
@@ -189,6 +203,9 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
         running=lane.running,
         waiting=sum(line.ready for line in lane.lines),
         holding=min((cause.code if cause else "" for cause in causes), default=""),
+        rate=slowest.rate if slowest else 0,
+        period_ms=slowest.period_ms if slowest else 0,
+        started=slowest.started_by(state.elapsed) if slowest else 0,
     )
 
 

@@ -5,8 +5,10 @@ F b <name, lane>               block              F c <name>    limit      F w <
 F p <queue, priority>          band               F s <queue, priority, lane>          share
 F l <number>                   line; its ready tasks are `r <queue>/<number> 00 <place>`
 F a <token, task id>           a run waits for a task
+F r <queue, lane, rate>        the recent starts of a lane's tasks with that `lane_rate`
 K <queue> 00 <key>             who has a unique key
-J <due 8> <queue> 00 <key>     when a completed task gives its key up
+K 00 <queue, lane, rate>       as `F r`, while the lane has no such task
+J <due 8> <rest of a K>        when a completed task gives its key up, or those starts are forgotten
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from taskq.machine.store.task import Task
 
 HEAD = b"F"
 BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
-WAIT = b"Fa"
+WAIT, RATE = b"Fa", b"Fr"
 KEY, KEY_DUE = b"K", b"J"
 
 _SCAN_COUNT = 2_000
@@ -38,7 +40,7 @@ class Records:
         self.view = view
         head = view.get(HEAD)
         self._head: list[int] = [0, 0, 0] if head is None else unpack(head)
-        self.number = self._head[0]  # the last that a line or limit got
+        self.number = self._head[0]  # the last that a line, limit or rate got
         self.count = self._head[1]  # records of all three families, without the head
         self.keys_low = self._head[2]  # `low` of the deadlines in family J
         # Ids of submits that joined a task, and are known for longer than the repeat window.
@@ -52,7 +54,7 @@ class Records:
             yield unpack(key[len(prefix) :]), unpack(record)
 
     def next_number(self) -> int:
-        """A number that no line and no limit ever had."""
+        """A number that no line, limit or rate ever had."""
         self.number += 1
         return self.number
 

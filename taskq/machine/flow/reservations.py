@@ -11,6 +11,10 @@ while it waits for room elsewhere. A reservation keeps room for one run free in 
 A line with one limit asks, too, if it keeps missing room that it cannot win by its rank: because
 the others are of another queue, or because its lane is ahead through work outside of that limit.
 
+A line also asks if a later task with the same `lane_rate` took the last start of that rate while
+the line had no room elsewhere. It asks when the rate opens again: while its rate is used up, a line
+is neither marked nor given a reservation, so it keeps no room from other lanes.
+
 Only a claim makes a reservation, and only for a line whose turn it is. So a queue without workers
 holds nothing up. One that is not used in time ends, and the next lasts twice as long: the overtakes
 grow with the logarithm of the longest run. All this came with feature level 3.
@@ -23,10 +27,11 @@ from typing import Final, TypeVar
 from zlib import crc32
 
 from taskq.limits import LIMITS_PER_TASK_MAX
-from taskq.machine.flow.limit import PLENTY, RunLimit
+from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Line, first_line
 from taskq.machine.flow.memory import NUMBER_BITS, Flow, asks
 from taskq.machine.flow.ranking import OUT
+from taskq.machine.flow.rates import PLENTY, LaneRate
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
@@ -46,6 +51,7 @@ _ASKING_COUNT: Final = 8
 # In `Line.overtaken`. The bits below stand for its limits.
 _IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX
 _EVERYWHERE: Final = _IN_LANE | _IN_LANE << 1
+_IN_RATE: Final = _IN_LANE << 2
 
 
 def note_overtakes(state: State, line: Line, task: Task) -> None:
@@ -60,6 +66,25 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
         if limit.room() == 1:
             for number in sample(limit.waiting, _SEEN_COUNT, task.token):
                 _note_missed(state, state.memory(Flow).lines[number], line, limit)
+    rate = line.rate
+    if rate is not None and rate.line_count > 1 and rate.room() == 1:
+        _note_in_rate(state, line, task)
+
+
+def _note_in_rate(state: State, line: Line, task: Task) -> None:
+    """A task of `line` takes the last start of its `lane_rate`."""
+    for other in line.lane.lines:
+        is_rival = other.rate is line.rate and other.ready > 0 and not other.reserved_until
+        if is_rival and _is_before(other, line, task) and not (other.free and _is_open(other)):
+            _unmark(state.memory(Flow), other)
+            other.overtaken = _IN_RATE
+
+
+def ask_in_rate(state: State, rate: LaneRate) -> None:
+    """The rate of a lane has opened. Lines that were overtaken in it ask for a reservation."""
+    for line in state.memory(Flow).lane_of(rate).lines:
+        if line.rate is rate and line.overtaken & _IN_RATE:
+            _mark(state, line, _EVERYWHERE)
 
 
 def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None:
@@ -111,7 +136,7 @@ def sample(items: list[Item], count: int, token: int) -> list[Item]:
 
 def _is_before(other: Line, line: Line, task: Task) -> bool:
     """Whether the first task of `other` has at least the right of `task`, which is of `line`."""
-    if other is line or _is_blocked(other):
+    if other is line or _is_blocked(other) or other.is_throttled:
         return False
     if other.band is not line.band:
         return other.name.priority >= line.name.priority
@@ -152,7 +177,7 @@ def reserve_for(state: State, queue: str, plain: Task | None) -> None:
         line = flow.lines[number]
         _unmark(flow, line)
         rivals = _rivals(flow, line)
-        if _is_blocked(line) or _is_behind(flow, line, plain):
+        if _is_blocked(line) or line.is_throttled or _is_behind(flow, line, plain):
             continue
         if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
@@ -182,8 +207,8 @@ def _is_open(line: Line) -> bool:
 
 
 def _rivals(flow: Flow, line: Line) -> list[Line]:
-    """Lines that have reserved a limit or the lane of `line`."""
-    numbers = {limit.reserved_by for limit in line.kind.limits if limit.reserved_by}
+    """Lines that have reserved a limit, the rate or the lane of `line`."""
+    numbers = {rate.reserved_by for rate in line.rates() if rate.reserved_by}
     in_lane = line.lane.reserved_by
     if line.concurrency and in_lane is not None:
         numbers.add(in_lane.number)

@@ -11,8 +11,9 @@ from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.memory import NUMBER_BITS, Flow
 from taskq.machine.flow.ranking import OUT
+from taskq.machine.flow.rates import LaneRate, Rate
 from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
-from taskq.machine.flow.reservations import start_anew
+from taskq.machine.flow.reservations import ask_in_rate, start_anew
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
@@ -106,25 +107,31 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
     return Done()
 
 
-def limits_due(state: State) -> int:
-    """Cluster time at which a limit opens next."""
-    rank = state.memory(Flow).limits_due.first()
+def rates_due(state: State) -> int:
+    """Cluster time at which a limit or the rate of a lane opens next."""
+    rank = state.memory(Flow).rates_due.first()
     return NEVER if rank == OUT else rank >> NUMBER_BITS
 
 
-def open_limits(state: State, count_max: int) -> int:
-    """Lets time count for limits that wait for it; returns for how many."""
-    due, count = state.memory(Flow).limits_due, 0
-    while count < count_max and limits_due(state) <= state.elapsed:
-        _changed(state, due.at[due.first()])
-        count += 1
-    return count
+def open_rates(state: State, count_max: int) -> int:
+    """Lets time count for limits and rates of lanes that wait for it. Returns the work done: one
+    for each limit, and for each line of a lane."""
+    flow, count = state.memory(Flow), 0
+    while count < count_max and rates_due(state) <= state.elapsed:
+        rate = flow.rates_due.at[flow.rates_due.first()]
+        _changed(state, rate)
+        if isinstance(rate, LaneRate):
+            ask_in_rate(state, rate)
+            count += len(flow.lane_of(rate).lines)
+        else:
+            count += 1
+    return min(count, count_max)
 
 
-def _changed(state: State, limit: RunLimit) -> None:
-    limit.catch_up(state.elapsed)
-    state.memory(Flow).records.changed[limit.key] = limit.encode
-    state.memory(Flow).review(limit)
+def _changed(state: State, rate: Rate) -> None:
+    rate.catch_up(state.elapsed)
+    state.memory(Flow).records.changed[rate.key] = rate.encode
+    state.memory(Flow).review(rate)
 
 
 def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:

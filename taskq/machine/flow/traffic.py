@@ -27,7 +27,8 @@ def line_name(task: Task) -> Any:
     """The line in which a task waits, as a plain tuple. That finds a `LineName` in a dictionary,
     and is made in a fraction of the time."""
     terms = task.terms or NO_TERMS
-    return task.queue, task.priority, terms.lane, terms.lane_concurrency, task.name, terms.limits
+    lane, concurrency, rate = terms.lane, terms.lane_concurrency, terms.lane_rate
+    return task.queue, task.priority, lane, concurrency, task.name, terms.limits, rate
 
 
 def join_line(state: State, task: Task) -> None:
@@ -106,7 +107,13 @@ def count_run(state: State, task: Task, step: int) -> None:
     line.running += step
     line.lane.running += step
     changed[line.key] = line.encode
-    line.lane.rerank()
+    rate = line.rate
+    if step > 0 and rate is not None:
+        rate.count_start(now)
+        changed[rate.key] = rate.encode
+        flow.review(rate)  # reranks the lane
+    else:
+        line.lane.rerank()
     for limit in line.kind.limits:
         limit.running += step
         if step > 0 and limit.rate:

@@ -31,6 +31,7 @@ from taskq.machine.store.task import (
     shown,
 )
 from taskq.terms import NO_TERMS, Terms, add_tags, limit_names, terms_size
+from taskq.text.rate import parse_rate, rate_order
 
 # A clock, and a time of it.
 Due = tuple[int, int]
@@ -92,7 +93,9 @@ def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
     terms = own._replace(limits=",".join(names)) if len(names) <= LIMITS_PER_TASK_MAX else own
     if own.lane in ("", old.lane):
         concurrency = min(filter(None, (old.lane_concurrency, own.lane_concurrency)), default=0)
-        terms = terms._replace(lane=old.lane, lane_concurrency=concurrency)
+        rates = filter(None, (old.lane_rate, own.lane_rate))
+        rate = min(rates, key=lambda text: rate_order(*parse_rate(text)), default="")
+        terms = terms._replace(lane=old.lane, lane_concurrency=concurrency, lane_rate=rate)
     _set_terms(new, terms._replace(notify=notify))
 
 

@@ -169,7 +169,7 @@ def forget_holder(state: State, task: Task) -> None:
 
 
 def drop_kept_keys(state: State, count_max: int) -> int:
-    """Deletes the records of keys whose time is over; returns how many."""
+    """Deletes the records of keys and idle rates whose time is over; returns how many."""
     flow = state.memory(Flow)
     if flow.kept_keys.next() > state.elapsed:
         return 0

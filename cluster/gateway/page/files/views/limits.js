@@ -8,7 +8,7 @@ import { count, duration, figure, least, moment, short } from "../parts/words.js
 
 const HOLDING = {
   blocked: "Blocked", lane_full: "Lane concurrency reached", limit_full: "Concurrency limit reached",
-  rate_used: "Rate limit reached", limit_closed: "The limit is closed",
+  rate_used: "Rate limit reached", lane_rate_used: "Lane rate reached", limit_closed: "The limit is closed",
   reserved: "A slot is reserved for a task that has waited longer",
 };
 const NOTE = { name: "note", label: "Note" };
@@ -46,10 +46,11 @@ const BLOCKS = {
 };
 
 const LANES = {
-  title: "Lanes", none: "No task has a lane.", columns: [["Weight", "wide"], ["Running", ""], ["Waiting", ""]],
-  name: ({ lane, queue }) => [short(lane, 40) || "No lane", queue && h("span", { class: "soft" }, " in ", h("a", { class: "link", href: queueAt(queue) }, short(queue, 30)))],
+  title: "Lanes", none: "No task has a lane.", columns: [["Weight", "wide"], ["Started", "wide"], ["Running", ""], ["Waiting", ""]],
+  name: (one) => [short(one.lane, 40) || "No lane", one.queue && h("span", { class: "soft" }, " in ", h("a", { class: "link", href: queueAt(one.queue) }, short(one.queue, 30))),
+    one.rate > 0 && h("small", { class: "narrow" }, started(one))],
   why: (one) => HOLDING[one.holding] ?? one.holding,
-  cells: (one) => [count(one.weight), used(one.running, one.concurrency), figure(one.waiting)],
+  cells: (one) => [count(one.weight), one.rate ? started(one) : figure(0), used(one.running, one.concurrency), figure(one.waiting)],
   acts: (page, { lane, weight }) => lane && actButton(page,
     { yes: "Set weight", about: own(lane), text: "Its share of worker time, in all queues. The default weight is 1.", fields: [number("weight", "Weight", weight, 1)] },
     "weigh_lane", { lane }, `${own(lane)} has its new weight.`),
