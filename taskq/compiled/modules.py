@@ -7,7 +7,7 @@ the type `Any`: the extension depends on no other source.
 _PACKAGES = {
     "taskq": "limits terms",
     "taskq.client": "identifier",
-    "taskq.client.calls": "batch call deadlines joining outbox",
+    "taskq.client.calls": "batch call deadlines joining unsent",
     "taskq.client.features": "terms",
     "taskq.client.network": "connection",
     "taskq.machine": "machine settings",

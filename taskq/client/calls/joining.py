@@ -1,7 +1,7 @@
 """Sends many single submits or outcomes as one batch, and takes its answer apart again.
 
 A request costs client and leader several times as much as a member of a batch. So calls that wait
-side by side in the outbox share a request. No call waits for others, and their order stays. Each
+side by side to be sent share a request. No call waits for others, and their order stays. Each
 keeps its own future, deadline and repeats; a repeat goes alone.
 """
 

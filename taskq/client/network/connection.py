@@ -3,7 +3,7 @@
     connecting --HelloReply--> open --drain()--> draining --last answer--> closed
          \\______________________ lost (error, silence, end) ______________/
 
-It takes calls from its outbox while the socket accepts bytes and the node accepts requests. It
+It takes unsent calls while the socket accepts bytes and the node accepts requests. It
 knows nothing of other connections or of repeats: `Link` gets unanswered calls back.
 """
 
@@ -15,7 +15,7 @@ from typing import Any, Protocol, cast
 
 from taskq.client.calls.call import Call
 from taskq.client.calls.joining import join, split
-from taskq.client.calls.outbox import Outbox
+from taskq.client.calls.unsent import Unsent
 from taskq.client.network.address import Address
 from taskq.client.network.tls import TLS_ALERT, UNHEARD, WANTS_TLS, TlsRefused, failure
 from taskq.commands import Ping, Withdraw
@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        outbox: Outbox,
+        unsent: Unsent,
         owner: Owner,
         client: str,
         key: str | None,
@@ -87,7 +87,7 @@ class Connection(asyncio.Protocol):
         self.place: Address | None = None  # its IP address and port
         self.productive = False  # true after the first answer to a call
         self._loop = loop
-        self._outbox = outbox
+        self._unsent = unsent
         self._owner = owner
         self._client = client
         self._key = key
@@ -112,13 +112,13 @@ class Connection(asyncio.Protocol):
         return self.hello is not None and not self._draining and not self._ended
 
     def wake(self) -> None:
-        """Called when the outbox has a call. The calls of one round of the loop go into one write,
+        """Called when there is an unsent call. The calls of one round of the loop go into one write,
         unless they are many."""
         if not self.usable:
             return
         if self._pump_handle is None:
             self._pump_handle = self._loop.call_soon(self._pump)
-        elif len(self._outbox.calls) == EARLY_COUNT:
+        elif len(self._unsent.calls) == EARLY_COUNT:
             self._pump_handle.cancel()
             self._pump()
 
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
         except ProtocolError as error:
             self.abort(error)
             return
-        if self._outbox:
+        if self._unsent:
             self.wake()
         if self._draining:
             self._end_if_drained()
@@ -280,7 +280,7 @@ class Connection(asyncio.Protocol):
 
     def _pump(self) -> None:
         self._pump_handle = None
-        for calls in (self._outbox.calls, self._outbox.parking):
+        for calls in (self._unsent.calls, self._unsent.parking):
             while calls and not self._paused and not self._ended:
                 chunks = self._encode(calls)
                 if not chunks:

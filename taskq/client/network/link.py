@@ -4,7 +4,7 @@
                             ^                  |
                             +-- back-off       +-- leader elsewhere: a second connection takes over
 
-It owns the outbox and the deadlines, reconnects, and repeats calls. Each call has one future. The
+It owns the unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future. The
 only task is the one that connects; it ends when the connection is open.
 """
 
@@ -20,7 +20,7 @@ from taskq.client.calls.belief import Earlier
 from taskq.client.calls.call import Call
 from taskq.client.calls.deadlines import Deadlines
 from taskq.client.calls.growth import doubled
-from taskq.client.calls.outbox import Outbox
+from taskq.client.calls.unsent import Unsent
 from taskq.client.network.address import Address, Target
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
@@ -75,12 +75,12 @@ class Link:
         self.loop = loop
         self.closed = False
         self._listeners = listeners
-        self._outbox = Outbox()
+        self._unsent = Unsent()
         self._connection: Connection | None = None
         self._draining: set[Connection] = set()
         self._dialer = Dialer(
             target,
-            lambda: Connection(loop, self._outbox, self, client, key.now()),
+            lambda: Connection(loop, self._unsent, self, client, key.now()),
             tls,
             cluster,
             stays=stays,
@@ -149,7 +149,7 @@ class Link:
             if earlier.unknown:
                 call.lose()
         self._deadlines.add(call, timeout)
-        self._outbox.add(call)
+        self._unsent.add(call)
         connection = self._connection
         if connection is not None and connection.usable:
             connection.wake()
@@ -206,8 +206,8 @@ class Link:
             call.lose()
             if call.deadline < before:
                 self._deadlines.add(call, before - self.loop.time())
-        self._outbox.give_back(calls)
-        if self._outbox:
+        self._unsent.give_back(calls)
+        if self._unsent:
             self._resume()
 
     def _forget(self, connection: Connection) -> None:
@@ -282,7 +282,7 @@ class Link:
 
     def _send_again(self, call: Call) -> None:
         if not call.future.done() and not self.closed:
-            self._outbox.add(call)
+            self._unsent.add(call)
             self._resume()
 
     def _dial(self) -> None:
@@ -301,7 +301,7 @@ class Link:
         finally:
             self._dialing = None
         if not self._wanted():
-            self._outbox.take_all()
+            self._unsent.take_all()
         elif not self.connected:
             self._dial()  # the connection was lost, or a call came, while the last lines ran
 
@@ -330,12 +330,12 @@ class Link:
                 elif connection.hello is not None:
                     self.leader_seen(connection, connection.hello.leader)
                 return
-            self._outbox.prune()
+            self._unsent.prune()
             await asyncio.sleep(_pause(number))
             number += 1
 
     def _wanted(self) -> bool:
-        return any(not call.future.done() for call in self._outbox)
+        return any(not call.future.done() for call in self._unsent)
 
     def _adopt(self, connection: Connection) -> None:
         old, self._connection = self._connection, connection
@@ -347,13 +347,13 @@ class Link:
 
     def _note_refusal(self, error: RequestRefused) -> None:
         refusal = Refusal(str(error.code), error.message, int(error.retry_after * 1000))
-        for call in self._outbox:
+        for call in self._unsent:
             if call.refusal is None:
                 call.refusal = refusal
 
     def _give_up(self, error: TaskqError) -> None:
         """Ends all waiting calls, because no node will take them."""
-        for call in self._outbox.take_all():
+        for call in self._unsent.take_all():
             if call.unknown and call.changes_state:
                 call.fail(OutcomeUnknown(f"{call.row.name}: may have been carried out: {error}"))
             else:

@@ -98,7 +98,7 @@ async def test_calls_without_a_node_leave_nothing_behind(unused_tcp_port):
             await asyncio.gather(*(timed(client.submit("q", timeout=0.01)) for _ in range(10)))
         await pending
         await asyncio.sleep(0)
-        assert len(list(client.channel._link._outbox)) <= 10
+        assert len(list(client.channel._link._unsent)) <= 10
 
 
 async def test_the_node_is_told_how_long_we_wait():
@@ -184,7 +184,7 @@ async def test_a_slow_reader_is_not_flooded():
         connection = client.channel._link._connection
         buffered = connection._transport.get_write_buffer_size()
         assert buffered < 1_000_000  # of 20 MB
-        assert len(client.channel._link._outbox.calls) > 50
+        assert len(client.channel._link._unsent.calls) > 50
         peer.transport.resume_reading()
         await asyncio.gather(*tasks)
         assert len(node.tasks) == 100

@@ -9,7 +9,7 @@ from itertools import chain
 from taskq.client.calls.call import Call
 
 
-class Outbox:
+class Unsent:
     """Calls that wait to be sent. Calls that the node may hold back have a queue of their own."""
 
     def __init__(self) -> None:
