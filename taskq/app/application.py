@@ -53,8 +53,9 @@ from taskq.client.pipeline.block import Pipeline
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
-from taskq.functions.codec import CODECS, Codec
+from taskq.functions.codec import Codec, codec_named
 from taskq.functions.django_setup import prepare_django
+from taskq.functions.encryption import Encrypted
 from taskq.functions.failure import describe
 from taskq.functions.function import raw
 from taskq.functions.hooks.around import is_coroutine
@@ -104,8 +105,9 @@ class App:
 
     `url` is `taskq://KEY@host1:6379,host2:6379`, default `TASKQ_URL`, else
     `taskq://127.0.0.1:6379`. `queue`, `codec` ("json" or "msgpack") are those of tasks that name
-    none. `include` are modules with tasks, which a worker imports. `timeout` is the deadline of
-    each request, repeats included. The variable `TASKQ_APP_URL` overrides `url`.
+    none. With `codec=Encrypted([key])`, all tasks are [encrypted](encryption.md). `include` are
+    modules with tasks, which a worker imports. `timeout` is the deadline of each request, repeats
+    included. The variable `TASKQ_APP_URL` overrides `url`.
 
     The context variables in `carry` have the same values in a run as at its submit. They are part
     of unique keys, except for those in `unique_ignores`, such as a request id. With `strict_types`,
@@ -118,7 +120,7 @@ class App:
         url: str | None = None,
         *,
         queue: str = "default",
-        codec: str = "json",
+        codec: str | Encrypted = "json",
         include: Sequence[str] = (),
         timeout: Duration = TIMEOUT_SECONDS,
         carry: Iterable[ContextVar[Any]] = (),
@@ -131,7 +133,8 @@ class App:
         self._strict_types = strict_types
         self._url = url
         self._queue = queue
-        self._codec = _codec(codec)
+        self.encryption = codec if isinstance(codec, Encrypted) else None
+        self._codec = codec.codec if isinstance(codec, Encrypted) else codec_named(codec)
         self._include = [include] if isinstance(include, str) else list(include)
         self._timeout = timeout
         self._tasks: dict[str, Task[..., Any]] = {}
@@ -269,7 +272,7 @@ class App:
                     raise TypeError(f"name: must be a string, not {type(name).__name__}")
                 given = decorator_options(options, self._queue)
                 rules, settings = run_rules(given), GivenOptions.of_decorator(given)
-                codec = self._codec if given["codec"] is None else _codec(given["codec"])
+                codec = self._codec if given["codec"] is None else codec_named(given["codec"])
             except (TypeError, ValueError) as error:
                 title = name if isinstance(name, str) else _name_of(function)
                 raise type(error)(f"{title}: {error}") from None
@@ -306,7 +309,7 @@ class App:
         types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
             raise TypeError(f"{name}: with batch, the function must take one argument, the list")
-        rules = rules._replace(types=types)
+        rules = rules._replace(types=types, encryption=self.encryption)
         made = kind(self, name, raw(function) if is_raw else function, codec, settings, rules)
         self._tasks[name] = made
         return made
@@ -348,7 +351,7 @@ class App:
             raise TypeError(f"name: must be the name of a task, such as 'shop.add', not {name!r}")
         if name in self._tasks:
             return self._tasks[name]
-        arguments = Arguments(name, _UNKNOWN_TYPES, self._codec)
+        arguments = Arguments(name, _UNKNOWN_TYPES, self._codec, encryption=self.encryption)
         return Submission(self, name, arguments, GivenOptions({"queue": self._queue}))
 
     def submit(self, name: str, /, *args: Any, **kwargs: Any) -> Handle:
@@ -495,12 +498,6 @@ class App:
     def worker_url(self) -> str | None:
         """Where the cluster is, if the app says so."""
         return os.environ.get(APP_URL_VARIABLE) or self._url
-
-
-def _codec(name: str) -> Codec:
-    if name not in CODECS:
-        raise ValueError(f"codec: must be one of {', '.join(CODECS)}, not {name!r}")
-    return CODECS[name]
 
 
 def _name_of(function: Callable[..., Any]) -> str:

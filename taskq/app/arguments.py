@@ -10,6 +10,7 @@ from typing import Any
 
 from taskq.app.open_spec import HasPlaceholders
 from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
+from taskq.functions.encryption import Encrypted
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types, is_plain
@@ -23,11 +24,21 @@ _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 class Arguments:
     """The arguments that a function with these `types` takes, and how `codec` writes them.
 
-    `title` begins the messages. A `raw` function takes one argument, the bytes.
+    `title` begins the messages. A `raw` function takes one argument, the bytes. Payloads and
+    results are in clear here; `encryption` is what the app applies to them.
     """
 
-    def __init__(self, title: str, types: Types, codec: Codec, *, raw: bool = False) -> None:
+    def __init__(
+        self,
+        title: str,
+        types: Types,
+        codec: Codec,
+        *,
+        raw: bool = False,
+        encryption: Encrypted | None = None,
+    ) -> None:
         self.raw = raw
+        self.encryption = encryption
         self.headers: dict[str, str] = {}
         if self.raw:
             self.headers = {CONTENT_TYPE_HEADER: CONTENT_TYPE_BYTES}
@@ -179,7 +190,8 @@ class Arguments:
     @cached_property
     def form(self) -> Form:
         """How a workflow reads the result."""
-        return Form(None) if self.raw else form_of_task(self.codec, self._types)
+        form = Form(None) if self.raw else form_of_task(self.codec, self._types)
+        return form if self.encryption is None else form._replace(encryption=self.encryption)
 
     def result(self, data: bytes) -> Any:
         """What the function has returned."""

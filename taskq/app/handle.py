@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from taskq import sealed
 from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.calls.moment import Duration, seconds_of
@@ -18,7 +19,8 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
 from taskq.client.submission import Result
 from taskq.client.views import CancelStatus, TaskStatus
-from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.functions.codec import codec_of
+from taskq.functions.encryption import opened
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -67,11 +69,17 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         if data is None:
             return lambda: None
         decode = self._decode or self._decoder(await self._client.core.status(self._id))
-        return partial(decode, data)
+        return partial(self._read, decode, data)
+
+    def _read(self, decode: Decode, data: bytes) -> Any:
+        encryption = None if self._app is None else self._app.encryption
+        if encryption is not None or data.startswith(sealed.MARK):
+            data = opened(encryption, data, sealed.RESULT, self._id)
+        return decode(data)
 
     def _decoder(self, status: TaskStatus) -> Decode:
         """What reads the result of a task that was submitted elsewhere."""
-        codec = codec_of(status.headers.get(CONTENT_TYPE_HEADER))
+        codec = codec_of(sealed.clear_type(status.headers))
         if codec is None:
             return bytes
         task = None if self._app is None else self._app.tasks.get(status.name)
@@ -110,11 +118,12 @@ class Handle(_AppHandle[Result]):
         function returned, as its annotation says; None where no result is kept.
 
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
-        TimeoutError, or NotFound.
+        TimeoutError, NotFound, or DecryptionError.
         """
         data = self._client._result_of(self._task, timeout)
-        value: Any = None if data is None else (self._decode or self._decoder(self.status()))(data)
-        return cast("Result", value)
+        if data is None:
+            return cast("Result", None)
+        return cast("Result", self._read(self._decode or self._decoder(self.status()), data))
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""

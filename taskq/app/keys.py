@@ -92,7 +92,8 @@ class Keys:
         self._keywords = kinds.get(Parameter.VAR_KEYWORD, "")
 
     def unique(self, unique: Unique, *, hidden: bool) -> str | None:
-        """The unique key. People can read it, unless it is long or the arguments are `hidden`."""
+        """The unique key. People can read it, unless it is long or the arguments are `hidden` or
+        encrypted. Its hash takes no secret, so that it stays the same through a rotation."""
         if isinstance(unique, str):
             return unique
         if callable(unique):
@@ -106,7 +107,7 @@ class Keys:
             text = _listed(self._all() if unique is True else self._chosen([*map(exact, unique)]))
         carried = _listed([(name, _label(name), one) for name, one in self._carried.items()])
         key = f"{self.name}({text}) with {carried}" if carried else f"{self.name}({text})"
-        if hidden or len(key.encode()) > UNIQUE_SIZE_MAX:
+        if hidden or self._arguments.encryption is not None or len(key.encode()) > UNIQUE_SIZE_MAX:
             whole = json.dumps([text, carried]) + "\0" if carried else text
             return f"{self.name}({hashlib.sha256(whole.encode()).hexdigest()})"
         return key

@@ -30,6 +30,7 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import Result, TaskSpec
 from taskq.functions.codec import Codec
+from taskq.functions.encryption import FIXED_NONCE, seal_spec
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop
@@ -153,15 +154,17 @@ class Submission(Generic[P, Result]):
     def s(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
         """The task with these arguments, for a schedule. No hook sees it, and it carries no context
         variables. Raises TypeError as `submit` does."""
-        return self.bare_spec(args, kwargs)
+        return self.bare_spec(args, kwargs, nonce=FIXED_NONCE)
 
     def bare_spec(
         self,
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
         carried: Mapping[str, str] | None = None,
+        nonce: bytes | None = None,
     ) -> TaskSpec:
-        """`spec` without hooks. `carried` are the headers of the context variables."""
+        """`spec` without hooks. `carried` are the headers of the context variables, and `nonce`
+        replaces the random one of an encrypted task."""
         try:
             payload = self._arguments.pack(args, kwargs)
             spec = self._settings.spec(self._name, payload, self._arguments.headers)
@@ -170,8 +173,11 @@ class Submission(Generic[P, Result]):
         spec._source = self  # type: ignore[attr-defined]
         if carried:
             spec.headers = {**carried, **(spec.headers or {})}
-        if isinstance(spec, OpenSpec) and spec.keys is not None:
-            return spec
+        if isinstance(spec, OpenSpec):
+            if spec.keys is not None:
+                return spec
+        elif self._arguments.encryption is not None:
+            seal_spec(spec, self._arguments.encryption.first, nonce)
         if self._settings.has_keys:
             values = self._app.hooks.carry.in_keys(spec.headers or {})
             self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
@@ -264,7 +270,9 @@ class Task(Submission[P, R]):
         settings: GivenOptions,
         rules: Rules,
     ) -> None:
-        arguments = Arguments(name, rules.types, codec, raw=is_raw(function))
+        arguments = Arguments(
+            name, rules.types, codec, raw=is_raw(function), encryption=rules.encryption
+        )
         settings = settings.of_function(name, arguments)
         settings.check(name, arguments)
         super().__init__(app, name, arguments, settings)

@@ -19,7 +19,7 @@ from typing import Any
 import msgpack
 
 from taskq.typed.placeholder import Placeholder
-from taskq.typed.shape import Mismatch
+from taskq.typed.shape import Mismatch, is_secret
 from taskq.typed.untyped import UNTYPED
 
 CONTENT_TYPE_HEADER = "content-type"
@@ -29,6 +29,7 @@ CONTENT_TYPE_MSGPACK = "application/msgpack"
 DEPTH_MAX = 100
 # Python neither writes nor reads more than 4,300 digits.
 INT_BITS_MAX = 14_000
+_NAME_LENGTH_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +76,16 @@ JSON = Codec("json", CONTENT_TYPE_JSON, (str,), _write_json, json.loads)
 MSGPACK = Codec("msgpack", CONTENT_TYPE_MSGPACK, (str, int, bytes), _write_msgpack, _read_msgpack)
 CODECS = {codec.name: codec for codec in (JSON, MSGPACK)}
 _BY_CONTENT_TYPE = {codec.content_type: codec for codec in (JSON, MSGPACK)}
+
+
+def codec_named(name: object) -> Codec:
+    """The codec that the option `codec` names. Raises ValueError."""
+    if isinstance(name, str) and name in CODECS:
+        return CODECS[name]
+    is_word = isinstance(name, str) and len(name) <= _NAME_LENGTH_MAX  # else it may be a key
+    given = repr(name) if is_word else f"this {type(name).__name__}"
+    advice = "" if is_word else "; to encrypt, write App(codec=taskq.Encrypted([key]))"
+    raise ValueError(f"codec: must be one of {', '.join(CODECS)}, not {given}{advice}")
 
 
 def codec_of(content_type: str | None) -> Codec | None:
@@ -141,12 +152,16 @@ def _flaw_of_many(
     for key, member in value.items():
         if not isinstance(key, codec.key_types) or isinstance(key, bool):
             kind = type(key).__name__
-            return "", f"has the key {key!r:.60} ({kind}), which {codec.name} cannot carry"
+            return "", f"has the key {_shown(key)} ({kind}), which {codec.name} cannot carry"
         if found := _flaw(codec, key, depth):
-            return "", f"has the key {key!r:.60}, which {found[1]}"
+            return "", f"has the key {_shown(key)}, which {found[1]}"
         if found := _flaw(codec, member, depth):
-            return f"[{key!r:.60}]{found[0]}", found[1]
+            return f"[{_shown(key)}]{found[0]}", found[1]
     return None
+
+
+def _shown(key: Any) -> str:
+    return "..." if is_secret.get() else f"{key!r:.60}"
 
 
 def _is_unicode(text: str) -> bool:

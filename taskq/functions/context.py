@@ -26,6 +26,7 @@ from taskq.errors import TaskqError
 from taskq.functions.rules import NoRetry
 
 if TYPE_CHECKING:
+    from taskq.functions.encryption import Key
     from taskq.workflows.host import Host
     from taskq.workflows.run import Run
 
@@ -68,6 +69,7 @@ class TaskContext:
         "_extend",
         "_host",
         "_id",
+        "_key",
         "_waits",
         "args",
         "attempt",
@@ -99,6 +101,8 @@ class TaskContext:
         self._extend = extend
         self._waits = waits
         self._host = host
+        # Encrypts all that the run writes; None if the task is not encrypted.
+        self._key: Key | None = None
         # Why the run should stop; empty as long as it need not.
         self.stop_reason = ""
         # Set by the worker while all its runs wait for other tasks.

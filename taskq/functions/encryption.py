@@ -147,7 +147,7 @@ def _made(keys: Any) -> list[Key] | Exception:
     if isinstance(keys, str | bytes | set | frozenset | Mapping) or not isinstance(keys, Iterable):
         return TypeError(f"keys: must be a list of keys, such as [key], not {type(keys).__name__}")
     made = []
-    for index, given in enumerate(keys):
+    for index, given in enumerate(list(keys)):
         if not isinstance(given, str | bytes):
             return TypeError(f"keys[{index}]: must be a string, not {type(given).__name__}")
         text = given if isinstance(given, str) else given.decode("latin-1")

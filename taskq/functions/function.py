@@ -10,7 +10,7 @@ Payload convention, for functions that are not marked `raw`:
 A function marked with `@raw` takes the payload as `bytes` and returns `bytes` or None. Coroutine
 functions may be either. What cannot work the next time either (a payload outside the convention,
 a result that cannot be written) fails without a retry; an exception of the function is retried,
-unless it is a `NoRetry`.
+unless it is a `NoRetry`. An encrypted task follows the convention once it is decrypted.
 
 Knows neither processes nor the network; the parent and the pool processes both call it.
 """
@@ -23,9 +23,17 @@ from collections.abc import Callable, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
 
+from taskq import sealed
 from taskq.client.current_run import current_run
 from taskq.functions.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
 from taskq.functions.context import TaskContext
+from taskq.functions.encryption import (
+    DecryptionError,
+    check_clear,
+    decrypted,
+    find_key,
+    place_of_payload,
+)
 from taskq.functions.failure import describe
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.django import with_connections
@@ -41,7 +49,7 @@ from taskq.functions.rules import Pause, Retry, Rules
 from taskq.functions.soft_limit import await_within, call_within, soft_limit_ms
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.telemetry.points import running
-from taskq.typed.shape import Mismatch
+from taskq.typed.shape import Mismatch, is_secret
 
 # A larger result fits no frame, whatever the broker's `result_size_max` allows.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -109,7 +117,7 @@ def arguments(
 def _codec(headers: Mapping[str, str]) -> Codec:
     if not headers:
         return JSON
-    codec = codec_of(headers.get(CONTENT_TYPE_HEADER))
+    codec = codec_of(sealed.clear_type(headers))
     if codec is None:
         raise PayloadError(
             f"The payload is {headers[CONTENT_TYPE_HEADER]}, and this function takes JSON or "
@@ -124,7 +132,16 @@ class Call:
     `run` is the task, by default the current one. `failures` is what the hooks are to be told.
     """
 
-    __slots__ = ("_codec", "failures", "function", "headers", "payload", "rules", "run")
+    __slots__ = (
+        "_codec",
+        "_is_encrypted",
+        "failures",
+        "function",
+        "headers",
+        "payload",
+        "rules",
+        "run",
+    )
 
     def __init__(
         self,
@@ -141,13 +158,20 @@ class Call:
         run = run or cast("TaskContext | None", current_run.get(None))
         self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
         self.failures: list[tuple[TaskContext, BaseException]] = []
-        # The headers of a task without a payload may name a type that we never have to read.
-        self._codec = (codec_of(headers.get(CONTENT_TYPE_HEADER)) or JSON) if headers else JSON
+        self._codec, self._is_encrypted = JSON, False
+        if CONTENT_TYPE_HEADER in headers:
+            # A task without a payload may name a type that we never have to read.
+            self._codec = codec_of(sealed.clear_type(headers)) or JSON
+            self._is_encrypted = sealed.is_encrypted(headers)
+        if self._is_encrypted:
+            self.run._key = find_key(rules.encryption, sealed.key_id_of(payload))
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """What the function is called with. Raises PayloadError."""
-        found = arguments(self.function, self.payload, self.headers)
-        if self.payload and not is_raw(self.function):
+        is_plain = self.rules.encryption is None and not self._is_encrypted
+        payload = self.payload if is_plain else self._opened()
+        found = arguments(self.function, payload, self.headers)
+        if payload and not is_raw(self.function):
             try:
                 found = self.rules.types.shape(self._codec.key_types).read(*found)
             except Mismatch as mismatch:
@@ -155,12 +179,24 @@ class Call:
         self.run.args, self.run.kwargs = found
         return found
 
+    def _opened(self) -> bytes:
+        """The header decides, so that no task is decrypted whose result would not be encrypted."""
+        try:
+            if not self._is_encrypted:
+                check_clear(self.rules.encryption, sealed.PAYLOAD)
+                return self.payload
+            place = place_of_payload(self.run.name, self.headers)
+            return decrypted(self.rules.encryption, self.payload, *place)
+        except DecryptionError as error:
+            raise PayloadError(f"taskq.DecryptionError: {error}") from None
+
     def returned(self, value: Any) -> Ended:
         """The outcome of a run that returned `value`. Raises PayloadError."""
+        key = self.run._key
         if not is_raw(self.function):
-            if value is None:
+            if value is None and key is None:
                 return _RETURNED_NONE[self._codec.name]
-            packed = self._write(value)
+            packed = self._codec.encode(None) if value is None else self._write(value)
         elif value is None:
             return Ended(True)
         elif isinstance(value, bytes | bytearray | memoryview):
@@ -168,6 +204,8 @@ class Call:
         else:
             text = f"A raw function must return bytes or None, not {type(value).__name__}."
             return self.raised(PayloadError(text))._replace(retry=True)
+        if key is not None:
+            packed = key.seal(packed, sealed.RESULT, self.run._id)
         if len(packed) > RESULT_SIZE_MAX:
             text = f"The result has {len(packed):,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
             raise PayloadError(text)
@@ -250,6 +288,8 @@ def _call(call: Call, interruption: Interruption | None) -> Any:
 
 def _begin(call: Call) -> int:
     """Heeds the headers of the task; returns its soft time limit."""
+    if call.rules.encryption is not None:
+        is_secret.set(True)  # the cluster can read error texts
     if not call.headers:
         return call.rules.soft_timeout_ms
     call.rules.hooks.carry.restore(call.headers)

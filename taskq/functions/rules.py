@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from taskq.client.calls.moment import Duration, duration_ms, seconds_of
+from taskq.functions.encryption import Encrypted
 from taskq.functions.hooks.hooks import Hooks, ProcessHooks
 from taskq.limits import QUEUE_NAME_PATTERN
 from taskq.primitives.exact import exact
@@ -108,6 +109,8 @@ class Rules(NamedTuple):
     hooks: ProcessHooks = ProcessHooks(Hooks())
     # The `Definition` of a workflow; None for other tasks.
     workflow: Any = None
+    # The keys of the task's app.
+    encryption: Encrypted | None = None
 
     def retries(self, error: BaseException) -> bool:
         """Whether a run that ended with this exception may be tried again."""

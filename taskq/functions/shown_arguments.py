@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from taskq import sealed
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.text.call import written_call
 from taskq.text.celery_call import CELERY_ID_HEADER, celery_call
@@ -16,6 +17,8 @@ _CUT = "..."
 def shown_arguments(payload: bytes, size: int, headers: Mapping[str, str]) -> str:
     """The arguments in a payload of `size` bytes, of which `payload` is the beginning. What is no
     call of a function is shown as it is: text, or else bytes."""
+    if sealed.is_encrypted(headers) and (mark := sealed.shown(payload)):
+        return mark
     if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
         return _cut(call[0], whole=call[1])
     if len(payload) == size:

@@ -75,7 +75,8 @@ class Runner:
         """Runs a task and reports its end. Returns how many runs that were."""
         task = self._workload.accept(claimed)
         if task is None:
-            self._report(claimed, unknown_release(claimed, self._workload.names))
+            known = self._workload.names, self._workload.encryption
+            self._report(claimed, unknown_release(claimed, *known))
             return 0
         found = self._workload.find(task.name)
         assert found is not None, "an accepted task has a function"

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from taskq.typed.placeholder import Placeholder
+
+# While it is set, messages leave out all that may be a part of a value: the keys of dicts, and what
+# a class has said about it.
+is_secret: ContextVar[bool] = ContextVar("taskq_is_secret", default=False)
 
 
 class Mismatch(Exception):
@@ -18,6 +24,9 @@ class Mismatch(Exception):
         self.place = place
 
     def __str__(self) -> str:
+        if is_secret.get():
+            place = re.sub(r"(?s)[.\[].*", "[...]", self.place)
+            return f"{place} {self.problem.partition(': ')[0]}"
         return f"{self.place} {self.problem}"
 
 

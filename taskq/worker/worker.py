@@ -295,7 +295,8 @@ class Worker:
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
         for claimed in tasks:
             if (task := self._workload.accept(claimed, cluster_id)) is None:
-                self._keeper.report(unknown_release(claimed, self._workload.names))
+                known = self._workload.names, self._workload.encryption
+                self._keeper.report(unknown_release(claimed, *known))
                 continue
             if task is not claimed:
                 self._keeper.held[task.token].task = task

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from taskq.app.application import App
     from taskq.app.task import Submission, Task
     from taskq.client.submission import TaskSpec
+    from taskq.functions.encryption import Encrypted
 
 # In the order in which they were made.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()
@@ -35,13 +36,24 @@ def source_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | No
 def app_for(given: App | None) -> App:
     """The app to send with: `given`, that of the running workflow, or one that speaks for all.
     Raises TypeError if the apps use several clusters."""
-    if given is not None:
-        return given
-    scope = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
-    if scope is not None:
-        own: App = scope.definition.app
-        return own
+    if (app := given or _running_app()) is not None:
+        return app
     apps = list(APPS)
     if len({app.worker_url() for app in apps}) != 1:
         raise TypeError("app: pass the app whose cluster has the task, or send to a handle")
     return apps[-1]
+
+
+def encryption_for(given: App | None) -> Encrypted | None:
+    """The keys to send with, from the same app. Raises TypeError if the apps differ in them."""
+    if (app := given or _running_app()) is not None:
+        return app.encryption
+    by_key = {one.encryption and one.encryption.first.id: one.encryption for one in list(APPS)}
+    if len(by_key) > 1:
+        raise TypeError("app: pass the app of the workflow; the apps differ in their encryption")
+    return next(iter(by_key.values()), None)
+
+
+def _running_app() -> App | None:
+    scope = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
+    return None if scope is None else scope.definition.app

@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from uuid import UUID
 from zlib import crc32
 
+from taskq import sealed
 from taskq.client.calls.moment import Duration
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
-from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.functions.codec import codec_of
+from taskq.functions.encryption import find_key, resealed
 from taskq.functions.function import is_raw
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
@@ -38,7 +41,7 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
     """Makes children under these names, which the run has taken. Returns their ids. They are
     submitted with the run's next command."""
     try:
-        commands = [spec.command() for spec in specs.values()]
+        commands = [_repeatable(run, name, spec).command() for name, spec in specs.items()]
     except (TypeError, ValueError, InvalidRequest) as error:
         raise run.final(error) from None
     if run.host.new_id is not new_task_id:
@@ -51,6 +54,16 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
             run.pending.add_child(Child(name, NewTask(*command)))
     run.has_urgent = True
     return [command.id or b"" for command in commands]
+
+
+def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
+    """Gives an encrypted child the same payload in each run, also after a rotation: the cluster
+    redrives a dead child only if a run asks for the same bytes again."""
+    if not (spec.headers and sealed.is_encrypted(spec.headers)):
+        return spec
+    nonce = sha256(run.context._id + name.encode()).digest()[: sealed.NONCE_SIZE]
+    key = run.context._key
+    return resealed(form_of(run, spec).encryption, spec, nonce, "" if key is None else key.id)
 
 
 def id_of(stored: Step) -> bytes:
@@ -93,11 +106,17 @@ def form_of(run: Run, spec: TaskSpec[Any]) -> Form:
     source: Submission[..., Any] | None = getattr(spec, "_source", None)
     if source is not None:
         return source._arguments.form
-    codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
+    codec = codec_of(sealed.clear_type(spec.headers or {}))
     task = find_task(run.definition.app, spec.name)
     if codec is None or task is None or is_raw(task.function):
-        return Form(codec)
-    return form_of_task(codec, task.rules.types)
+        form = Form(codec)
+    else:
+        form = form_of_task(codec, task.rules.types)
+    if not sealed.is_encrypted(spec.headers or {}):
+        return form
+    if task is None or find_key(run.encryption, sealed.key_id_of(spec.payload)):
+        return form._replace(encryption=run.encryption)
+    return form._replace(encryption=task.rules.encryption)
 
 
 # --- gather ---------------------------------------------------------------------------------------

@@ -189,6 +189,5 @@ async def _call_async(
 def _new_arguments(run: Run, function: Callable[..., Any]) -> tuple[Any, Any]:
     assert isinstance(run.report, Restart), "a direct call does not wait"
     headers = {CONTENT_TYPE_HEADER: run.codec.content_type}
-    return Call(
-        function, run.report.payload, headers, run.definition.rules, run.context
-    ).arguments()
+    rules = run.definition.rules._replace(encryption=None)
+    return Call(function, run.report.payload, headers, rules, run.context).arguments()

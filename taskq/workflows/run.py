@@ -13,17 +13,27 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from taskq import sealed
 from taskq.client.leases.link import without_children
 from taskq.commands import Nack
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.codec import Codec
 from taskq.functions.context import TaskContext
+from taskq.functions.encryption import (
+    DecryptionError,
+    decrypted,
+    lacked_key,
+    lacks,
+    opened,
+    place_of_payload,
+)
 from taskq.functions.failure import describe, first_line
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry, Retry, Rules
-from taskq.limits import NOTE_SIZE_MAX
+from taskq.limits import NOTE_SIZE_MAX, UNKNOWN_DELAY_MS_DEFAULT
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
     SEPARATOR,
@@ -42,7 +52,7 @@ from taskq.messages.steps import (
 from taskq.telemetry.points import waited
 from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
-from taskq.workflows.history import CANCEL_POINT, SIGNAL, STEP, UNTYPED_STEP, History
+from taskq.workflows.history import CANCEL_POINT, CHILD, SIGNAL, STEP, UNTYPED_STEP, History
 from taskq.workflows.host import Draining, Host
 from taskq.workflows.pending import Batch, Pending
 from taskq.workflows.values import Form, problem_of
@@ -57,6 +67,7 @@ _log = logging.getLogger("taskq.worker")
 
 Error = TypeVar("Error", bound=BaseException)
 
+_MARKED = sealed.MARK[0]
 _REFUSED = StepOutcome.REFUSED.value
 _ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
 
@@ -92,6 +103,7 @@ class Run:
         self.context = context
         self.definition = definition
         self.codec = codec
+        self.encryption = definition.rules.encryption
         self.host = host
         self.history = history or History()
         self.pending = Pending()
@@ -176,8 +188,11 @@ class Run:
 
     def value(self, stored: Step, form: Form) -> Any:
         """A copy of the value of a stored step."""
+        packed = stored.value
+        if self.encryption or form.encryption or (packed and packed[0] == _MARKED):
+            packed = self.clear_value(stored, form)
         try:
-            return form.read(stored.value, stored.number, self.history.scalars)
+            return form.read(packed, stored.number, self.history.scalars)
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None
@@ -185,6 +200,47 @@ class Run:
     def changed(self, name: str, problem: str) -> Suspended:
         """Kills the task, because its code does not fit a stored step."""
         return self.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
+
+    # --- encryption -------------------------------------------------------------------------------
+
+    def sealed(self, name: str, packed: bytes) -> bytes:
+        """The value of the step `name` as it is stored."""
+        key, task_id = self.context._key, self.context._id
+        return packed if key is None else key.seal(packed, sealed.STEP, task_id, name.encode())
+
+    def clear_value(self, stored: Step, form: Form) -> bytes | None:
+        """The value of a stored step, decrypted. Halts the run if that is not possible."""
+        self.require_key(stored, form)
+        try:
+            return self.opened(stored, form)
+        except DecryptionError as error:
+            text = f"The step {stored.name!r} cannot be read. {error}"
+            raise self.fail(NoRetry(text)) from None
+
+    def require_key(self, stored: Step, form: Form) -> None:
+        """Gives the task back if this worker lacks the key of a value. Another one may have it."""
+        encryption = form.encryption if stored.kind == CHILD else self.encryption
+        if key_id := lacked_key(encryption, stored.value):
+            context, text = self.context, "Task %s %s is released: its %s %r %s."
+            about = stored.kind, stored.name, lacks(encryption, key_id)
+            _log.warning(text, context.name, context.id, *about)
+            self._halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+            raise Suspended
+
+    def opened(self, stored: Step, form: Form) -> bytes | None:
+        """As `clear_value`, but raises DecryptionError."""
+        value, task_id = stored.value, self.context._id
+        if stored.kind == CHILD:
+            place = sealed.RESULT, stored.child_id or b""
+            return None if value is None else opened(form.encryption, value, *place)
+        if stored.kind == SIGNAL:
+            place = sealed.SIGNAL, stored.name.partition(SEPARATOR)[0].encode()
+            with suppress(DecryptionError):
+                return opened(self.encryption, value or b"", *place, task_id)
+            return opened(self.encryption, value or b"", *place, b"")
+        if self.context._key is None:
+            return value
+        return decrypted(self.encryption, value or b"", sealed.STEP, task_id, stored.name.encode())
 
     # --- errors -----------------------------------------------------------------------------------
 
@@ -291,7 +347,10 @@ class Run:
             self.start_again()
 
     def restart(self, payload: bytes) -> Suspended:
-        """Halts the run; the task starts anew without its steps."""
+        """Halts the run; the task starts anew without its steps, and with the newest key."""
+        if self.context._key is not None and self.encryption is not None:
+            place = place_of_payload(self.context.name, self.context.headers)
+            payload = self.encryption.first.seal(payload, *place)
         signals = self.history.signals
         won = {name for kind, name in self.history.winners.values() if kind == SIGNAL}
         read = sorted(signals[name].number for name in (won | self.taken) & signals.keys())

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from uuid import UUID, uuid4
 from zlib import crc32
 
+from taskq import sealed
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.blocking_methods import run_for
@@ -20,6 +21,7 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.functions.codec import JSON
 from taskq.functions.context import current_step
+from taskq.functions.encryption import Encrypted
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
     SEPARATOR,
@@ -29,7 +31,7 @@ from taskq.messages.steps import (
     is_name,
 )
 from taskq.typed.shape import Mismatch
-from taskq.workflows.apps import app_for, source_of
+from taskq.workflows.apps import app_for, encryption_for, source_of
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import H, named
 from taskq.workflows.conductor import conductor_of
@@ -175,13 +177,15 @@ class Signal(Generic[Value]):
             packed = self._form.write(value, is_exact=False)
         except Mismatch as error:
             raise TypeError(f"signal {self.name}: the value{problem_of(error)}") from None
-        if len(packed) > VALUE_SIZE_MAX:
-            size = f"{len(packed):,} bytes, and may have {VALUE_SIZE_MAX:,}"
-            raise ValueError(f"signal {self.name}: the value has {size}")
         if key is not None:
             _check_text(key, "key")
         client, address = _address(to, queue, app)
-        return _Sending(client, address, self.name, packed, key)
+        encryption = encryption_for(app or _app_of(to))
+        size = len(packed) + (0 if encryption is None else sealed.OVERHEAD)
+        if size > VALUE_SIZE_MAX:
+            sizes = f"{size:,} bytes, and may have {VALUE_SIZE_MAX:,}"
+            raise ValueError(f"signal {self.name}: the value has {sizes}")
+        return _Sending(client, address, self.name, packed, key, encryption)
 
     def _step_name(self, to: Target, key: str | None) -> str:
         child = getattr(to, "_child", None)
@@ -228,15 +232,33 @@ def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Addr
     return app.client, to if isinstance(to, UUID) else (queue or app._queue, to)
 
 
+def _app_of(to: Target) -> App | None:
+    """The app that a handle or spec comes from."""
+    return getattr(source_of(None, to) if isinstance(to, TaskSpec) else to, "_app", None)
+
+
 class _Sending:
     """One signal on its way."""
 
     def __init__(
-        self, client: Client | AsyncClient, to: _Address, name: str, value: bytes, key: str | None
+        self,
+        client: Client | AsyncClient,
+        to: _Address,
+        name: str,
+        value: bytes,
+        key: str | None,
+        encryption: Encrypted | None,
     ) -> None:
-        self._client, self._to = client, to
+        self._client, self._to, self._encryption = client, to, encryption
         self._name, self._value, self._key = name, value, key
         self._is_step = current_workflow.get(None) is not None
+
+    def sealed(self, receiver: bytes = b"") -> bytes:
+        """The value as it is sent. Any workflow of the app takes it, unless `receiver` is an id."""
+        if self._encryption is None:
+            return self._value
+        place = sealed.SIGNAL, self._name.encode(), receiver
+        return self._encryption.first.seal(self._value, *place)
 
     def blocking(self) -> bool:
         if isinstance(self._client, AsyncClient):
@@ -254,7 +276,7 @@ class _Sending:
             key = running.key  # the step may run twice
         try:
             to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
-            return await client.steps.signal(to, self._name, self._value, key=key)
+            return await client.steps.signal(to, self._name, self.sealed(to.bytes), key=key)
         except RequestRefused as error:
             is_denied = error.code == ErrorCode.PERMISSION_DENIED
             if not is_denied or running is None or running.run.is_direct:
@@ -268,5 +290,6 @@ class _Sending:
             receiver = to.bytes
         else:
             receiver = (await client.send(FindReceiver(*lease, *to))).task_id
-        sent = await client.send(SendSignal(*lease, receiver, self._name, key, self._value))
+        value = self.sealed(receiver)
+        sent = await client.send(SendSignal(*lease, receiver, self._name, key, value))
         return not sent.known

@@ -238,6 +238,7 @@ class _Attempt:
                 "returns, pass the type as returns=..., or return plain data such as an id"
             )
             raise self._run.final(TypeError(text)) from None
+        packed = self._run.sealed(self._name, packed)
         if len(packed) > VALUE_SIZE_MAX:
             text = f"the result has {len(packed):,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
             return StepResult(self._name, STEP, None, "ValueError", text)
@@ -287,7 +288,7 @@ def _constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
         return found
     run.check_cancel(name)
     value = make()
-    run.store(StepResult(name, STEP, form.write(value)))
+    run.store(StepResult(name, STEP, run.sealed(name, form.write(value))))
     return value
 
 

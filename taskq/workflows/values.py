@@ -8,9 +8,10 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from taskq.functions.codec import Codec
+from taskq.functions.encryption import Encrypted
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import difference
-from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
+from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
 
@@ -33,6 +34,8 @@ class Form(NamedTuple):
 
     codec: Codec | None
     shape: Shape = UNTYPED
+    # For the result of a child, the keys of its app. `read` takes it decrypted.
+    encryption: Encrypted | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
         """Raises Mismatch; if `is_exact` also for a value that would come back as another one."""
@@ -73,7 +76,9 @@ def is_misannotated(form: Form, mismatch: Mismatch) -> bool:
 
 def problem_of(error: Exception) -> str:
     """Why a value cannot be written or read, to follow the words "the value"."""
-    return str(error) if isinstance(error, Mismatch) else f" is invalid: {error}"
+    if isinstance(error, Mismatch):
+        return str(error)
+    return f" is invalid: {type(error).__name__ if is_secret.get() else error}"
 
 
 def form_of_type(codec: Codec, annotation: Any) -> Form:

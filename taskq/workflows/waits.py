@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
+from taskq.functions.encryption import DecryptionError
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
 from taskq.typed.shape import Mismatch
@@ -173,8 +174,11 @@ class Choice(_Timed):
 
     def _problem(self, run: Run, signal: Step) -> str:
         assert self._signal is not None
+        form = self._signal[1]
         try:
-            self._signal[1].read(signal.value, signal.number, run.history.scalars)
+            form.read(run.opened(signal, form), signal.number, run.history.scalars)
+        except DecryptionError as error:
+            return str(error).replace("The signal", "it", 1).removesuffix(".")
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             return f"its value{problem_of(error)}"
         return ""
@@ -195,6 +199,7 @@ class Choice(_Timed):
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
         if winner.kind == SIGNAL:
+            run.require_key(winner, Form(None))
             if problem := self._problem(run, winner):
                 run.store(StepResult(_mark_of(winner), error_type="TypeError", error=problem))
                 text = f"The signal {winner.name!r} cannot be decoded: {problem}."

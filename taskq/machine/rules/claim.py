@@ -17,6 +17,7 @@ from taskq.limits import (
     LEASE_MS_DEFAULT,
     LEASES_PER_WORKER_MAX,
     LIMITS_HEADER,
+    TASK_NAME_SIZE_MAX,
 )
 from taskq.machine.live.moves import move
 from taskq.machine.live.queue import Queue
@@ -29,6 +30,7 @@ from taskq.machine.store.task import BEGUN, LEASED, READY, Task
 from taskq.machine.store.tasks import Upcoming
 from taskq.messages.steps import STEPS_SUFFIX
 from taskq.results import Claimed, ClaimedTask, Done
+from taskq.sealed import NAME_SUFFIX, is_encrypted
 from taskq.terms import Terms
 
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
@@ -195,7 +197,11 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             continue  # taken away within the same entry
         payload = state.tasks.payload_of(task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
-        name = task.name + STEPS_SUFFIX if task.steps & BEGUN else task.name
+        name = task.name
+        if task.steps & BEGUN:
+            name += STEPS_SUFFIX
+        elif "content-type" in headers and is_encrypted(headers):
+            name += NAME_SUFFIX if len((name + NAME_SUFFIX).encode()) <= TASK_NAME_SIZE_MAX else ""
         # fmt: off
         fields = (
             task.id, lease.token, task.queue, name, payload, headers, task.priority,

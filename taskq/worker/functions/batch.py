@@ -64,6 +64,7 @@ class BatchCall(Call):
         if not values:
             raise PayloadError("No task of the batch has a valid payload.")
         self.run.batch = tuple(member.run for member in self._members)
+        self.run._key = next(filter(None, (member.run._key for member in self._members)), None)
         self.run.args = [values]
         return [values], {}
 

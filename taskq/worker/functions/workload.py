@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
+from taskq import sealed
+from taskq.functions.encryption import Encrypted, lacked_key
 from taskq.functions.function import Call, Ended, run, run_coroutine
 from taskq.functions.hooks.around import FindLoop, is_coroutine
 from taskq.functions.hooks.hooks import Hooks, ProcessHooks
@@ -99,6 +101,10 @@ class Workload:
         self._source = thing if isinstance(thing, TaskSource) else None
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
         self.hooks = ProcessHooks(Hooks())
+        # An app has it, and a task has it in its rules.
+        self.encryption: Encrypted | None = getattr(
+            getattr(thing, "rules", thing), "encryption", None
+        )
         if self._source is not None:
             self._source.worker_functions()  # loads the modules that may add hooks
             self.hooks = ProcessHooks(self._source.worker_hooks())
@@ -108,7 +114,8 @@ class Workload:
         elif callable(thing) and getattr(getattr(thing, "rules", None), "workflow", None) is thing:
             raise WorkerError(f"Cannot load {title}: it is a workflow; name its app instead.")
         elif callable(thing):
-            self._only = Runnable(thing, is_coroutine(thing), Rules(types=Types(thing)))
+            rules = Rules(types=Types(thing), encryption=self.encryption)
+            self._only = Runnable(thing, is_coroutine(thing), rules)
         else:
             kind = type(thing).__name__
             raise WorkerError(f"Cannot load {title}: expected a function or an app, not {kind}.")
@@ -158,8 +165,12 @@ class Workload:
         return Runnable(graph.function, False, graph.rules._replace(hooks=self.hooks), WorkflowCall)
 
     def accept(self, task: ClaimedTask, cluster_id: str = "") -> ClaimedTask | None:
-        """A claimed task as its function is to get it; None if there is no such function. Only a
-        workflow runs a task that has steps."""
+        """A claimed task as its function is to get it; None if there is no such function, or
+        its key is missing. Only a workflow runs a task that has steps."""
+        if task.headers and sealed.is_encrypted(task.headers):
+            if lacked_key(self.encryption, task.payload):
+                return None
+            task = task._replace(name=task.name.removesuffix(sealed.NAME_SUFFIX))
         if not task.name.endswith(STEPS_SUFFIX) or task.name in self._by_name:
             return None if self.find(task.name) is None else task
         task = resumed(task, cluster_id)

@@ -38,7 +38,7 @@ _RESULT_KEYS = re.compile(r"\$+result")
 _ALIASES = {"timeout": "run_timeout", "id": "task_id", "at": "run_at"}
 _DURATIONS = {name for name, one in OPTIONS.items() if one.wire.endswith("_ms")} - {"run_at"}
 _BODY_FIELDS = ("args", "kwargs", "payload", "payload_base64")
-_FIELDS = frozenset(("name", "queue", "step", "after", "keys", *_BODY_FIELDS))
+_FIELDS = frozenset(("name", "queue", "step", "after", "keys", "encrypted", *_BODY_FIELDS))
 
 
 class Planned(NamedTuple):
@@ -58,6 +58,8 @@ class Planned(NamedTuple):
     needs: tuple[int, ...]
     # Unless it is None, the task's definition makes unique key, lane and tags, with these options.
     keys: Mapping[str, Any] | None
+    # Whether its payload is encrypted with the key of the graph.
+    is_encrypted: bool
 
 
 class Plan(NamedTuple):
@@ -163,6 +165,8 @@ class _Reader:
             raise TypeError("after: must be an array")
         if not (keys is None or isinstance(keys, dict)):
             raise TypeError("keys: must be an object")
+        if not isinstance(is_encrypted := given.get("encrypted", False), bool):
+            raise TypeError("encrypted: must be true or false")
         inputs: dict[int, None] = {}
         body = self._body(given, codec, inputs)
         for index in inputs:
@@ -171,7 +175,9 @@ class _Reader:
         step = self._step(given.get("step"), name)
         self._indices[step] = len(self.parts)
         self.parts.append(
-            Planned(step, name, queue, options, codec, body, bool(inputs), needs, keys)
+            Planned(
+                step, name, queue, options, codec, body, bool(inputs), needs, keys, is_encrypted
+            )
         )
 
     def _keep_result(self, index: int) -> None:

@@ -11,11 +11,13 @@ from enum import Enum
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+from taskq import sealed
 from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskFailed
-from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of
+from taskq.functions.codec import JSON, MSGPACK, Codec, codec_of
+from taskq.functions.encryption import Key, seal_spec
 from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
@@ -30,6 +32,7 @@ from taskq.workflows.children import error_of, start
 from taskq.workflows.graphs.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
 from taskq.workflows.history import OK
 from taskq.workflows.run import Run
+from taskq.workflows.values import Form
 from taskq.workflows.waits import Need
 
 if TYPE_CHECKING:
@@ -43,14 +46,15 @@ _HELD_SIZE_MAX = 4 * MIB
 def graph_workflow(app: App) -> Workflow[..., Any]:
     """The workflow as a task of an app, whose hooks see its runs."""
     settings = GivenOptions({"queue": app._queue})
-    return Workflow(app, GRAPH_NAME, run_graph, JSON, settings, Rules(types=Types(run_graph)))
+    rules = Rules(types=Types(run_graph), encryption=app.encryption)
+    return Workflow(app, GRAPH_NAME, run_graph, JSON, settings, rules)
 
 
 @raw
 def run_graph(payload: bytes) -> bytes:
     """Runs the parts of a plan. It takes bytes, so that a later run need not decode them again."""
     run = blocking_run("run_graph")
-    codec = codec_of(run.context.headers.get(CONTENT_TYPE_HEADER))
+    codec = codec_of(sealed.clear_type(run.context.headers))
     if run.is_direct and not payload.startswith(b"{"):  # a direct call has no headers
         codec = MSGPACK
     try:
@@ -191,9 +195,18 @@ class _Progress:
             spec.headers = {**self._carried, **(spec.headers or {})}
         if part.keys is not None:
             self._add_keys(spec, part, body)
+        if part.is_encrypted:
+            seal_spec(spec, self._key())
         if part.has_placeholders:
             spec.command()  # it may be too large now
         return spec
+
+    def _key(self) -> Key:
+        run = self._run
+        key = run.encryption.first if run.is_direct and run.encryption else run.context._key
+        if key is None:
+            raise ValueError("only an encrypted graph can have encrypted parts")
+        return key
 
     def _add_keys(self, spec: TaskSpec, part: Planned, body: Any) -> None:
         task = find_task(self._run.definition.app, part.name)
@@ -209,7 +222,9 @@ class _Progress:
 
     def _data(self, part: Planned, codec: Codec | None) -> Any:
         """The result of a part, for a payload or result of this codec."""
-        value = self._run.history.steps[part.step].value
+        run = self._run
+        form = Form(None, encryption=run.encryption if part.is_encrypted else None)
+        value = run.clear_value(run.history.steps[part.step], form)
         if value is None:
             return None
         try:

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from taskq import sealed
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import GivenOptions
 from taskq.app.open_spec import OpenSpec
@@ -16,12 +17,13 @@ from taskq.app.task import Submission
 from taskq.client.identifier import task_id_bytes
 from taskq.client.submission import TaskSpec, options_set_in
 from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
+from taskq.functions.encryption import Encrypted, find_key, opened_spec
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
-from taskq.workflows.apps import APPS, app_for, source_of
+from taskq.workflows.apps import APPS, app_for, encryption_for, source_of
 from taskq.workflows.graphs.plan import RESULT_KEY, check_size, check_step, filled
 from taskq.workflows.values import Form
 
@@ -51,6 +53,8 @@ class Writer:
         self._parts: list[dict[str, Any]] = []
         self._sources: list[Submission[..., Any] | None] = []
         self._codec = JSON
+        # For each encrypted part, the keys of its app.
+        self._encryptions: list[Encrypted] = []
         self._steps: dict[str, None] = {}
         # The indices that later parts need.
         self._needed: set[int] = set()
@@ -70,7 +74,7 @@ class Writer:
                 # The graph passes its own on. So they are not part of its unique key twice.
                 if own := {key: one for key, one in headers.items() if carried.get(key) != one}:
                     part["headers"] = own
-        arguments = _PlanArguments(self._codec, self._reader(self._result))
+        arguments = _PlanArguments(self._codec, self._reader(self._result), app.encryption)
         submission: Submission[..., Any] = Submission(
             app, GRAPH_NAME, arguments, GivenOptions(given)
         )
@@ -83,6 +87,12 @@ class Writer:
         app = self._graph._app or (apps[0] if apps else self._any_app())
         if any(other.worker_url() != app.worker_url() for other in apps):
             raise ValueError(f"{GRAPH_NAME}: its parts must be tasks of one cluster")
+        key_id = "" if app.encryption is None else app.encryption.first.id
+        if not all(find_key(one, key_id) for one in self._encryptions):
+            raise ValueError(
+                f"{GRAPH_NAME}: its encrypted parts must have the first key of the graph's app; "
+                "add them to app.graph() of their own app"
+            )
         return app
 
     def _any_app(self) -> App:
@@ -154,6 +164,13 @@ class Writer:
     def _add_spec(self, spec: TaskSpec[Any], name: str | None, after: list[int]) -> None:
         source = source_of(self._graph._app, spec)
         part: dict[str, Any] = {"name": spec.name, "queue": spec.queue}
+        encryption = None if source is None else source._arguments.encryption
+        if sealed.is_encrypted(spec.headers or {}):  # the plan is encrypted as a whole
+            encryption = encryption or encryption_for(self._graph._app)
+            spec = opened_spec(encryption, spec)
+        if encryption is not None:
+            part["encrypted"] = True
+            self._encryptions.append(encryption)
         if name is None and source is not None:
             name = source._step
         if name is not None:
@@ -226,19 +243,22 @@ class _Results(Shape):
 class _PlanArguments(Arguments):
     """The arguments of one graph. Its result has the types of the parts that it is made of."""
 
-    def __init__(self, codec: Codec, read: Callable[[Any], Any]) -> None:
-        super().__init__(GRAPH_NAME, _PLAN_TYPES, codec)
+    def __init__(
+        self, codec: Codec, read: Callable[[Any], Any], encryption: Encrypted | None
+    ) -> None:
+        super().__init__(GRAPH_NAME, _PLAN_TYPES, codec, encryption=encryption)
         self._read = read
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The parts have been checked one by one."""
         payload = self.codec.encode({"kwargs": kwargs})
-        check_size(len(payload), len(kwargs["parts"]))
+        overhead = 0 if self.encryption is None else sealed.OVERHEAD
+        check_size(len(payload) + overhead, len(kwargs["parts"]))
         return payload
 
     @cached_property
     def form(self) -> Form:
-        return Form(self.codec, _Results(self.result_of))
+        return Form(self.codec, _Results(self.result_of), self.encryption)
 
     def result_of(self, data: Any) -> Any:
         try:
