@@ -1,7 +1,8 @@
 """What lanes and limits cost on three nodes: `python -m bench.flow [--held 100000]`.
 
-Three queues take turns in one run. One has plain tasks. In the second each task has one of 20 lanes
+Four queues take turns in one run. One has plain tasks. In the second each task has one of 20 lanes
 and a limit that is never reached. The third is as the second, behind tasks whose limit is closed.
+In the fourth, the lanes have a `lane_rate` that is never reached, in place of the limit.
 A turn submits tasks one by one, 200 under way, and then claims them in tens and completes them.
 """
 
@@ -21,12 +22,14 @@ from taskq import AsyncClient, TaskSpec
 
 PAYLOAD = bytes(100)
 LANE_COUNT = 20
-QUEUES = ("plain", "lanes", "behind")
+QUEUES = ("plain", "lanes", "behind", "rated")
 
 
 def _terms(queue: str, number: int) -> dict[str, Any]:
     if queue == "plain":
         return {}
+    if queue == "rated":
+        return {"lane": number % LANE_COUNT, "lane_rate": "1000000/s"}
     return {"lane": number % LANE_COUNT, "lane_concurrency": 1_000, "limits": ["open"]}
 
 
@@ -69,6 +72,7 @@ async def measure(url: str, held: int, count: int, round_count: int) -> dict[str
         "held": held,
         "plain_rate": round(median(count / sum(one["plain"]) for one in rounds)),
         "lanes_ratio": round(median(sum(one["plain"]) / sum(one["lanes"]) for one in rounds), 2),
+        "rated_ratio": round(median(sum(one["plain"]) / sum(one["rated"]) for one in rounds), 2),
         "held_cost": round(median(one["behind"][1] / one["lanes"][1] for one in rounds), 2),
     }
 

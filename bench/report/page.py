@@ -218,6 +218,8 @@ def _flow(row: Row) -> list[str]:
     ratio, cost = row["lanes_ratio"], row["held_cost"]
     lanes = f"tasks in lanes have {ratio:.2f} x the rate of plain ones ({row['plain_rate']:,.0f}/s)"
     held = f"beside {row['held']:,} tasks that are held back, others cost {cost:.2f} x as much"
+    if rated := row.get("rated_ratio"):
+        lanes += f"; with a `lane_rate`, {rated:.2f} x"
     command, commit = "`python -m bench.flow`", row["commit"]
     return [
         line(command, lanes, goal(f"{LANES_GOAL} x", ratio >= LANES_GOAL), commit),

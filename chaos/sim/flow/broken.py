@@ -16,6 +16,7 @@ from chaos.sim.seed import FLOW
 from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.line import Line
 from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.rates import LaneRates
 from taskq.machine.flow.submits import enqueue, unique
 from taskq.machine.machine import HANDLERS
 from taskq.machine.maps import changes
@@ -86,6 +87,15 @@ def _no_pause(stack: ExitStack) -> None:
 @build("a lane without its concurrency", "lane:")
 def _wide_lane(stack: ExitStack) -> None:
     _after(stack, Line, "__init__", lambda line, *_: setattr(line, "concurrency", 0))
+
+
+@build("a lane that forgets its starts with its last task", "lane rate:")
+def _idle_lane_forgets(stack: ExitStack) -> None:
+    def forget(rates: LaneRates, name: Any, _: int) -> None:
+        rate = rates.held[name]
+        rate.times, rate.counts, rate.started = [], [], 0
+
+    _after(stack, LaneRates, "take_up", forget)
 
 
 @build("a block that overlooks lanes", "block:")

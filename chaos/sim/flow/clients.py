@@ -105,6 +105,8 @@ class FlowActors(Crowd):
         terms = dict(chance.choice(KEYS)) if chance.random() < 0.5 else {}
         if chance.random() < 0.6:
             terms |= {"lane": chance.choice(LANES), "lane_concurrency": chance.choice("0112")}
+            if terms.get("unique") != "latest":  # the checkers do not follow what a debounce merges
+                terms["lane_rate"] = chance.choice(("", "", "1/2s", "1/2s", "3/4s"))
         if chance.random() < 0.6:
             terms["limits"] = chance.choice((*LIMITS, ",".join(LIMITS)))
         task = flow.NewTask(*new_task(chance, WALL_START_SECS + self._world.now), terms)

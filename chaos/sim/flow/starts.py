@@ -16,6 +16,7 @@ from taskq.messages.flow import (
     PutLimit,
     UnblockTasks,
 )
+from taskq.text.rate import parse_rate
 
 
 class Starts:
@@ -25,6 +26,7 @@ class Starts:
         self._world = world
         self._limits: dict[str, PutLimit] = {}
         self._started: dict[str, list[int]] = defaultdict(list)
+        self._started_in_lane: dict[tuple[str, str, str], list[int]] = defaultdict(list)
         self._closed_until: dict[str, int] = defaultdict(int)
         self._paused_by: set[int] = set()  # tokens: a repeat closes nothing
         self._blocks: dict[tuple[str, str], int] = {}  # name and lane -> wall time of its end
@@ -60,16 +62,24 @@ class Starts:
                 self._world.violate(f"block: {task.id.hex()} starts under that of {name, lane}")
         in_lane = sum((one.queue, one.lane) == (task.queue, task.lane) for one in running)
         self._at_most("lane", task.lane, in_lane + 1, int(task.terms.get("lane_concurrency", 0)))
+        if rate := task.terms.get("lane_rate"):
+            started = self._started_in_lane[task.queue, task.lane, rate]
+            self._count_start("lane rate", task.lane, started, now, parse_rate(rate))
         for name in filter(self._limits.__contains__, task.limits):
             limit = self._limits[name]
             if now < self._closed_until[name]:
                 self._world.violate(f"pause: {task.id.hex()} starts while {name} is closed")
             others = sum(name in one.limits for one in running)
             self._at_most("concurrency", name, others + 1, limit.concurrency)
-            # The fullest windows are those that end with a start.
-            self._started[name].append(now)
-            in_window = sum(now - limit.period_ms <= then for then in self._started[name])
-            self._at_most("rate", name, in_window, limit.rate)
+            self._count_start("rate", name, self._started[name], now, (limit.rate, limit.period_ms))
+
+    def _count_start(
+        self, rule: str, name: str, started: list[int], now: int, rate: tuple[int, int]
+    ) -> None:
+        """The fullest windows are those that end with a start."""
+        allowed, period_ms = rate
+        started.append(now)
+        self._at_most(rule, name, sum(now - period_ms <= then for then in started), allowed)
 
     def _at_most(self, rule: str, name: str, count: int, allowed: int) -> None:
         self._world.counts[f"{rule} used up"] += count == allowed

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from taskq import AsyncClient, Client, TaskSpec
+from taskq import App, AsyncClient, Client, TaskSpec
 from taskq.cli.main import run
 from tests.integration.serving import whole_cluster
 from tests.unit.cli.documented import check
@@ -72,6 +72,39 @@ async def test_three_workers_keep_a_limit_while_the_leader_dies(cluster):
     await cluster.whole()
 
 
+async def test_a_worker_keeps_the_rates_of_lanes_while_the_leader_dies(cluster):
+    leader, runs = await cluster.leader(), []
+    with App(cluster.url, queue="tenants") as app:
+
+        @app.task(lane="tenant", lane_rate="3/400ms")
+        def call(tenant):
+            runs.append((tenant, time.monotonic()))
+
+        rare = call.options(lane_rate="1/h")
+        worker = app.worker(executor="thread", concurrency=4)
+        serving = asyncio.create_task(worker.serve())
+        try:
+            await (await rare.submit_async("rare"))
+            began = time.monotonic()
+            lanes = [await app.submit_many_async([call.spec(one)] * 12) for one in ("a", "b")]
+            await lanes[0][3]
+            cluster.kill(leader)
+            await asyncio.gather(*lanes[0], *lanes[1])
+            again = await rare.submit_async("rare")
+            await (await rare.submit_async("other"))
+        finally:
+            worker.stop()
+            await serving
+        assert (await again.status()).waits.code == "lane_rate_used"
+    # A busy machine makes runs later, never earlier.
+    for lane in ("a", "b"):
+        times = sorted(at - began for tenant, at in runs if tenant == lane)
+        assert len(times) == 12
+        assert all(at >= number // 3 * 0.4 for number, at in enumerate(times))
+    cluster.start([leader])
+    await cluster.whole()
+
+
 def test_the_commands_print_what_their_page_says(cluster, capsys):
     def taskq(command, rest=""):
         words = [*command.split(), *rest.split(), "--url", cluster.url]
@@ -84,7 +117,8 @@ def test_the_commands_print_what_their_page_says(cluster, capsys):
     taskq("limits put", "db --rate 5/MIN")
     taskq("limits close", "db --for 1h")
     taskq("lanes weight", "acme 3")
-    task = taskq("submit", "cli charge --limit db --lane acme --lane-concurrency 1 --unique k")
+    lane = "--lane acme --lane-concurrency 1 --lane-rate 60/min"
+    task = taskq("submit", f"cli charge --limit db {lane} --unique k")
     assert run(["submit", "cli", "--unique", "k", "--json", "--url", cluster.url]) == 0
     assert json.loads(capsys.readouterr().out) == {"id": task["id"], "joined": True}
     assert taskq("status", task["id"])["waits"]["held_by"] == "db"
@@ -95,7 +129,8 @@ def test_the_commands_print_what_their_page_says(cluster, capsys):
     taskq("limits open", "db")
     taskq("block", "charge --for 1h")
     assert taskq("blocks")["blocks"][0]["waiting"] == 1
-    assert taskq("lanes list", "--queue cli")["lanes"][0]["holding"] == "blocked"
+    (lane,) = taskq("lanes list", "--queue cli")["lanes"]
+    assert (lane["holding"], lane["rate"], lane["started"]) == ("blocked", "60/m", 0)
     taskq("unblock", "charge")
     taskq("limits delete", "db")
     assert taskq("status", task["id"])["waits"]["code"] == "no_worker"

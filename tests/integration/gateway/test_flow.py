@@ -56,6 +56,8 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
         ({"debounce": 5}, "debounce: requires unique"),
         ({"timeout": 1, "run_timeout": 1}, "run_timeout: is another name for timeout"),
         ({"limits": "openai"}, "limits: must be an array"),
+        ({"lane_rate": "1/s"}, "lane_rate: requires lane"),
+        ({"lane": "a", "lane_rate": "soon"}, "lane_rate: 'soon' is not a rate"),
         ({"unique": ""}, "unique: must be a string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),
         ({"delay": 10**400}, "delay: must be a number of seconds"),
@@ -81,6 +83,14 @@ def test_a_limit_holds_tasks_back(ask: Door) -> None:
     assert ask(f"POST claims/{task['claim']}/retry", error="busy", delay=60)["state"] == "retrying"
     ask("DELETE limits/openai", 204)
     assert not ask("GET limits")["limits"]
+
+
+def test_a_lane_has_a_rate(ask: Door) -> None:
+    ask("POST queues/rated/tasks", tasks=[{"lane": "acme", "lane_rate": "2 per hour"}] * 3)
+    first, _ = ask("POST queues/rated/claims", max_tasks=3)["tasks"]
+    assert ask(f"GET tasks/{first['task_id']}/details")["terms"]["lane_rate"] == "2/h"
+    (lane,) = ask("GET lanes?queue=rated")["lanes"]
+    assert (lane["rate"], lane["period"], lane["holding"]) == (2, 3600, "lane_rate_used")
 
 
 def test_a_lane_is_weighed_and_blocked(ask: Door) -> None:

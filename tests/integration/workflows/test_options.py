@@ -27,6 +27,37 @@ def test_a_suspended_workflow_keeps_its_key_but_neither_lane_nor_ttl(app, broker
     assert handle.result(0) == ["packed", 1]
 
 
+def test_a_wake_counts_against_the_rate_of_the_lane(app, broker):
+    @app.workflow(lane="tenant", lane_rate="1/m")
+    def order(tenant):
+        return go.wait()
+
+    handle = order.submit("north")
+    broker.run(app)
+    go.send(handle, 1)
+    broker.run(app)
+    assert handle.status().waits.code == "lane_rate_used"
+    broker.advance(61)
+    broker.run(app)
+    assert handle.result(0) == 1
+
+
+def test_children_parts_of_graphs_and_schedules_share_the_rate_of_their_lane(app, broker):
+    started = []
+
+    @app.task(lane="tenant", lane_rate="1/m")
+    def call(tenant):
+        started.append(broker.elapsed // 60)
+
+    app.workflow(name="parent")(lambda: call.submit("north").result()).submit()
+    taskq.group(call.spec("north"), call.spec("north")).submit()
+    app.schedules.put("daily", call.spec("north"), cron="@daily").trigger()
+    for _ in range(4):
+        broker.run(app)
+        broker.advance(61)
+    assert started == [0, 1, 2, 3]
+
+
 def test_hidden_values_reach_the_run(app, broker, work):
     @app.workflow(hide_args=True)
     def secret(word):

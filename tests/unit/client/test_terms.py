@@ -39,6 +39,7 @@ def test_an_invalid_term_is_named():
         ("lane", "x" * 201),
         ("lane_concurrency", 0),
         ("lane_concurrency", 1),
+        *[("lane_rate", one) for one in ("1/s", "", "often", 0, -1, True, (1, 2), "1/month")],
         ("limits", ["open ai"]),
         ("on_conflict", "ignore"),
         ("debounce", 5),
@@ -46,6 +47,16 @@ def test_an_invalid_term_is_named():
     ]:
         with pytest.raises((TypeError, ValueError), match=f"^{name}: "):
             TaskSpec(queue="q", **{name: value}).command()
+
+
+@pytest.mark.parametrize("rate", ["10/s", "10 per second", " 10 / SEC", "10/1000ms", 10, 10.0])
+def test_a_rate_has_one_spelling_on_the_wire(rate):
+    assert TaskSpec(queue="q", lane="a", lane_rate=rate).command().terms["lane_rate"] == "10/s"
+
+
+def test_a_rate_warns_of_what_looks_like_months():
+    with pytest.warns(UserWarning, match="M means minutes"):
+        TaskSpec(queue="q", lane="a", lane_rate="10/M").command()
 
 
 def test_a_debounce_of_zero_still_replaces_the_arguments():

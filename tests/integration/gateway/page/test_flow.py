@@ -48,7 +48,9 @@ def test_a_schedule_is_paused_and_run(browser: Browser, ask: Door) -> None:
 
 def test_work_is_held_back_and_let_go(browser: Browser, ask: Door) -> None:
     ask("PUT limits/openai", 204, rate="500/m")
-    ask("POST queues/texts/tasks", 201, name="sum", limits=["openai"], lane=HOSTILE)
+    ask(
+        "POST queues/texts/tasks", 201, name="sum", limits=["openai"], lane=HOSTILE, lane_rate="7/h"
+    )
     with looking(browser, f"{ask.client.base_url}/#/limits") as page:
 
         def act(button: str, about: str, *typed: tuple[str, str]) -> None:
@@ -62,6 +64,7 @@ def test_work_is_held_back_and_let_go(browser: Browser, ask: Door) -> None:
         act("Close", "openai", ("Note", "quota"))
         page.get_by_text(": quota").wait_for()
         act("Open", "openai")
+        page.get_by_role("cell", name="0 of 7 in 1 h").wait_for()
         act("Set weight", HOSTILE, ("Weight", "3"))
         act("Block tasks", "", ("Task name", "sum"), ("Until", "2999-01-01T12:00"))
         page.get_by_role("rowheader", name="sum Blocked until").wait_for()

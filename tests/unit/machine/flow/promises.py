@@ -15,6 +15,7 @@ from taskq.results import TaskState
 from tests.unit.machine.flow.twins import WALL, Twins
 
 LIMITS = {"x": 1, "y": 2}
+RATE_MS = 300  # from feature level 3 on, lane b has one start in this time
 WAITING = (TaskState.SCHEDULED, TaskState.READY, TaskState.RETRYING)
 CONFLICTS = [
     *({}, {"unique_for_ms": 900}, {"on_conflict": "refuse"}, {"on_conflict": "replace"}),
@@ -67,6 +68,7 @@ class Life:
         self.planner = Planner()
         self.submits, self.works, self.dead, self.runs = [], {}, {}, {}
         self.blocks, self.closed, self.seen = set(), set(), set()
+        self.rate_used_until = -1
         terms = self.pick({}, {"on_conflict": "refuse"}) | {"unique": "s"}
         self.timed = flow.NewTask(None, "q", "m", b"timed", terms=terms)
         put = schedules.PutSchedule("s", "q", "m", "", 500, overlap="cancel", payload=b"timed")
@@ -105,6 +107,8 @@ class Life:
         fields |= pick({}, {}, {"lane": pick("a", "b"), "lane_concurrency": pick(0, 1)})
         fields |= pick({}, {}, {"limits": pick("x", "y", "x,y")})
         fields |= pick({}, {}, {"ttl_ms": pick(100, 700)}) | {"backoff_ms": pick(10, 5_000)}
+        if fields.get("lane") == "b" and twins.level >= 3:
+            fields["lane_rate"] = f"1/{RATE_MS}ms"
         if "debounce_ms" not in conflict:
             fields |= pick({}, {}, {"delay_ms": 600}, {"run_at_wall_ms": WALL + twins.now + 900})
         task = twins.new(**fields)
@@ -195,6 +199,9 @@ class Life:
             blocks = {(owner.task.name, ""), ("", owner.term("lane"))}
             assert not self.blocks & blocks, "it passed a block"
             assert owner.term("lane") in ("", run.headers.get("taskq-lane"))
+            if run.headers.get("taskq-lane") == "b" and self.twins.level >= 3:
+                assert self.rate_used_until < now, "it passed a rate"
+                self.rate_used_until = now + RATE_MS
             for submit in (owner, *work.absorbed):
                 assert submit.date <= now, "it passed a date"
                 assert not submit.limits & self.closed, "it passed a closed limit"

@@ -20,7 +20,7 @@ def test_each_submit_is_honoured(seed):
 
 
 def test_the_lives_meet_every_case():
-    life = Life(100, level=3)
+    life = Life(101, level=3)
     life.twins.restart_every = 1_000
     life.live(1_200)
     assert life.seen == {

@@ -16,6 +16,8 @@ from tests.unit.machine.test_never_raises import check_legal
 from tests.unit.machine.whole import tasks_of
 
 KEYS = [{}, {"unique_for_ms": 900}, {"on_conflict": "replace"}, {"debounce_ms": 200}]
+# The starts that each allows in a period. Time moves so that no slot of a rate is cut by its end.
+RATES, PERIOD_MS = {"1/400ms": 1, "2/400ms": 2}, 400
 
 
 class Life:
@@ -23,6 +25,7 @@ class Life:
         self.random = random.Random(seed)
         self.twins = Twins(restart_every=1 + seed % 7, level=level)
         self.limits, self.blocks, self.runs, self.ids = {}, set(), [], [bytes(16)]
+        self.starts = []  # of tasks with a rate: time, queue, lane and rate
 
     def pick(self, *values):
         return self.random.choice(values)
@@ -36,6 +39,7 @@ class Life:
         fields |= pick({}, {}, {}, {"delay_ms": 300}, {"ttl_ms": 700}, {"timeout_ms": 400})
         if self.twins.level > 2:
             fields |= pick({}, {"keep_args": 1})
+            fields |= {"lane_rate": pick("", *RATES)} if "lane" in fields else {}
         tasks = [self.twins.new(b"x" * pick(1, 2_000), **fields) for _ in range(pick(1, 1, 4))]
         self.twins.do(flow.Enqueue(tasks, pick(True, False)))
         self.ids += [task.id for task in tasks]
@@ -44,9 +48,14 @@ class Life:
         terms = task.terms or NO_TERMS
         others = [(one.queue, one.terms or NO_TERMS) for one in running]
         in_lane = sum((queue, of.lane) == (task.queue, terms.lane) for queue, of in others)
+        own = (task.queue, terms.lane, terms.lane_rate)
+        started = sum(
+            one[1:] == own and one[0] + PERIOD_MS >= self.twins.now for one in self.starts
+        )
         return not (
             self.blocks & {(task.name, ""), ("", terms.lane), (task.name, terms.lane)}
             or 0 < terms.lane_concurrency <= in_lane
+            or 0 < RATES.get(terms.lane_rate, 0) <= started
             or any(
                 0 < self.limits.get(name, 0) <= sum(name in of.limits for _, of in others)
                 for name in limit_names(terms.limits)
@@ -81,6 +90,8 @@ class Life:
             best = max(one.priority for one in free)
             assert not is_plain or (task.priority, task.place) == (best, first)
             running.append(task)
+            if task.terms and task.terms.lane_rate:
+                self.starts.append((twins.now, queue, lane, task.terms.lane_rate))
         if len(runs) < count:
             free = [one.id for one in ready.values() if self.may_start(one, running)]
             assert all("is reserved" in twins.why(task_id, queue) for task_id in free)
@@ -138,3 +149,4 @@ def test_a_life(seed, level, monkeypatch):
     left = twins.machine.state.memory(Flow)
     assert not any([left.limits, left.bands, left.lanes, left.lines, left.named, left.lines_of])
     assert not any([left.task_names, left.lane_names, left.idle, left.asking, left.waits.count])
+    assert not any([left.lane_rates.held, left.rates_due.at])

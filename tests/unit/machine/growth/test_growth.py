@@ -16,6 +16,7 @@ from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
 from taskq.messages import actions, flow, maps, schedules, search, steps
 from taskq.results import TaskState
+from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
 from tests.unit.machine.growth.workflows import WorkflowWorld
 
@@ -209,6 +210,21 @@ STEP_ROWS = {
     "DeleteDead workflow": lambda w: c.DeleteDead([w.dead_workflow()]),
     "Advance deletes steps": lambda w: c.Advance(),
 }
+# The same for lanes with a rate.
+RATE_ROWS = {
+    "ListLanes throttled": lambda w: flow.ListLanes("throttled", limit=5),
+    "ExplainTasks throttled": lambda w: c.ExplainTasks([w.one("throttled")]),
+    "ExplainQueues throttled": lambda w: c.ExplainQueues(["throttled"]),
+    "ClaimTask throttled": lambda w: w.claim("throttled"),
+    "Enqueue idle lane": lambda w: flow.Enqueue(w.in_each_lane("idle", "1/h")[-1:]),
+    "TaskResult lane gets idle": lambda w: c.TaskResult(
+        *w.lease("extra", {"lane": w.new_name(), "lane_rate": "1/h"}), True
+    ),
+    "Advance all lanes recover": lambda w: w.all_recover(),
+    "ClaimTask while they do": lambda w: w.claim("throttled"),
+    "Advance forgets idle lanes": lambda w: w.all_are_forgotten(),
+}
+ROWS_OF = {World: ROWS, WorkflowWorld: STEP_ROWS, RateWorld: RATE_ROWS}
 
 # Constants of the machine that bound a piece of work.
 PIECES = {
@@ -232,6 +248,7 @@ PIECES = {
     "WORK_MAX": 8,
     "LOAD_COUNT": 8,
     "_PARTS_SEEN": 8,
+    "_OPENED_MAX": 4,
 }
 # Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
 # seven sets that it reads. They end at a sample, so their lengths vary by chance.
@@ -250,7 +267,7 @@ def make_pieces_small(patch):
 def costs(world):
     """Row -> its cost."""
     found = {}
-    for name, row in (STEP_ROWS if isinstance(world, WorkflowWorld) else ROWS).items():
+    for name, row in ROWS_OF[type(world)].items():
         if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
             continue
         made = row(world)
@@ -306,6 +323,11 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
 @pytest.mark.parametrize("make_id", [uuid7, uuid4])
 def test_no_request_grows_with_steps_or_sleepers(make_id, monkeypatch):
     assert growing(make_id, LEVEL_MAX, monkeypatch, WorkflowWorld) == {}
+
+
+@pytest.mark.slow
+def test_no_request_grows_with_throttled_or_idle_lanes(monkeypatch):
+    assert growing(uuid7, LEVEL_MAX, monkeypatch, RateWorld) == {}
 
 
 def test_every_command_and_question_has_a_row():

@@ -1,0 +1,41 @@
+"""A state in which only the lanes with a rate differ in number: throttled ones and idle ones."""
+
+from taskq import commands as c
+from taskq.machine.flow.rules import rates_due
+from tests.unit.machine.growth.states import LEFT_COUNT, World
+
+MINUTE, HOUR = 60_000, 3_600_000
+
+
+class RateWorld(World):
+    def _fill(self, count):
+        self._count = count
+        self.things["throttled"] = []
+
+    def delete_most(self):
+        self._count = LEFT_COUNT
+
+    def settle(self):
+        """The lanes of earlier rows go. Each new one has used its rate."""
+        self.do(*map(c.CancelTask, self.things["throttled"]))
+        self._elapsed += 2 * HOUR
+        while self.machine.next_due()[0] <= self._elapsed:
+            self.do(c.Advance())
+        self.things["lane"] = [self.new_name() for _ in range(self._count)]
+        for queue, rate in (("idle", "1/h"), ("throttled", "1/m")):
+            self._submit(queue, self.in_each_lane(queue, rate))
+            self._run(queue, ok=True)
+        self._submit("throttled", self.in_each_lane("throttled", "1/m"))
+
+    def in_each_lane(self, queue, rate):
+        return [self.task(queue, {"lane": one, "lane_rate": rate}) for one in self.things["lane"]]
+
+    def all_recover(self):
+        self._elapsed += MINUTE
+        return c.Advance(5)
+
+    def all_are_forgotten(self):
+        while rates_due(self.machine.state) <= self._elapsed:
+            self.do(c.Advance())
+        self._elapsed += 2 * HOUR
+        return c.Advance(5)
