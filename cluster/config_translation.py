@@ -44,6 +44,7 @@ def settings_of(config: Config) -> Settings:
         dedup_window_ms=round(persistence.dedup_window_secs * 1000),
         suspended_max=broker.suspended_max,
         steps_size_max=broker.steps_max_bytes,
+        output_size_max=broker.output_max_bytes,
     )
 
 

@@ -38,6 +38,10 @@ broker:
   # ended. Further submits of workflows are refused with QUEUE_FULL. Allowed: a size from
   # 64KiB to 1024TiB, such as 1048576 or 1MiB.
   #steps_max_bytes: 2GiB
+  # Maximum total size of the output and kept logs of tasks that have not ended. Above it, a
+  # task's output stops growing at 16 KiB, and new pieces replace its oldest. Allowed: a
+  # size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  #output_max_bytes: 1GiB
   # Default lease duration, used if neither the queue nor the claim sets one. Allowed: a
   # number from 1 to 86400 (seconds).
   #worker_lease_timeout_secs: 30

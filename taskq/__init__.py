@@ -31,6 +31,8 @@ from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.operations.actions import ActionResult, Actions, AsyncActions
 from taskq.client.operations.search import FoundTask, TaskCount
 from taskq.client.operations.task_names import TaskNames, TaskNameStatus
+from taskq.client.output.items import Again, Gap, LogLine, Piece, Progress, TaskLog
+from taskq.client.output.stream import AsyncOutputStream, OutputStream
 from taskq.client.pipeline.block import Pipeline, PipelineFailed
 from taskq.client.pipeline.sender import FailedSubmit
 from taskq.client.submission import TaskSpec
@@ -80,6 +82,7 @@ from taskq.workflows.steps import now, restart, sleep, sleep_async, step, step_a
 __all__ = [
     "ActionResult",
     "Actions",
+    "Again",
     "App",
     "AsyncActions",
     "AsyncBlocks",
@@ -89,6 +92,7 @@ __all__ = [
     "AsyncLimits",
     "AsyncMap",
     "AsyncMaps",
+    "AsyncOutputStream",
     "AsyncSchedule",
     "AsyncSchedules",
     "AsyncTaskHandle",
@@ -105,6 +109,7 @@ __all__ = [
     "Failure",
     "Failures",
     "FoundTask",
+    "Gap",
     "Graph",
     "Handle",
     "HeartbeatReply",
@@ -113,19 +118,23 @@ __all__ = [
     "Lanes",
     "LimitStatus",
     "Limits",
+    "LogLine",
     "Map",
     "MapView",
     "Maps",
     "NoRetry",
     "NotFound",
     "OutcomeUnknown",
+    "OutputStream",
     "Pair",
     "Part",
     "Pause",
     "PendingSubmit",
     "PermissionDenied",
+    "Piece",
     "Pipeline",
     "PipelineFailed",
+    "Progress",
     "ProtocolError",
     "QueueFull",
     "QueueStatus",
@@ -153,6 +162,7 @@ __all__ = [
     "TaskExpired",
     "TaskFailed",
     "TaskHandle",
+    "TaskLog",
     "TaskNameStatus",
     "TaskNames",
     "TaskSpec",

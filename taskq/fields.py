@@ -73,6 +73,20 @@ class PriorityNumber(Int):
 
 
 @dataclass(frozen=True)
+class Real(Kind):
+    """An integer or a float from `low` to `high`, both included; never a boolean or NaN."""
+
+    low: int
+    high: int
+
+    def expression(self, value: str, names: Names) -> str:
+        return f"type({value}) in (int, float) and {self.low} <= {value} <= {self.high}"
+
+    def allowed(self) -> str:
+        return f"a number from {self.low} to {self.high}"
+
+
+@dataclass(frozen=True)
 class Bool(Kind):
     """true or false."""
 

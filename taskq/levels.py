@@ -25,7 +25,8 @@ FEATURES = {
     3: "a submit joins only a task that will do its work; fair shares for short-lived lanes;"
     " reservations for tasks that need several limits; the schedules of the latest deploy take"
     " precedence; tags, kept arguments, and search in the order of time; actions on many tasks,"
-    " stopping workers, and counts by task name; rates of lanes; workflows",
+    " stopping workers, and counts by task name; rates of lanes; workflows; output, progress and"
+    " kept logs",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

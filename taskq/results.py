@@ -24,6 +24,7 @@ from taskq.fields import (
     NodeAddress,
     Position,
     PriorityNumber,
+    Real,
     Record,
     StateFilter,
     StateNumber,
@@ -92,6 +93,9 @@ TermMap = Annotated[
     TermTexts(Text(40, 1), Text(TERM_SIZE_MAX), TERM_COUNT_MAX),
     "unique key, lane, limits and more: see `Enqueue`",
 ]
+_AMOUNT = Maybe(Real(0, U63))
+ProgressDone = Annotated[float | None, _AMOUNT, "how much the task has done; nil: it has not said"]
+ProgressOf = Annotated[float | None, _AMOUNT, "how much there is to do in all; nil: unknown"]
 NEXT_PAGE = "cursor: nil for the first page, else `after` of the page before; nil after the last"
 Cursor = Annotated[bytes | None, Maybe(Position(1024)), NEXT_PAGE]
 NodeId = Annotated[Short, "id of the node that answers"]
@@ -280,6 +284,8 @@ class TaskView(NamedTuple):
     result: Annotated[MaybeData, "result of the task; nil: it has none, or it was not requested"]
     attempts: Annotated[list[Attempt], ListOf(Record(Attempt), 100), "the last runs, oldest first"]
     suspended: Suspended = False
+    progress: ProgressDone = None
+    progress_of: ProgressOf = None
 
 
 class WaitCode(StrEnum):
@@ -355,6 +361,8 @@ class TaskDetails(NamedTuple):
     terms: TermMap = {}
     parent: Annotated[bytes | None, Maybe(Id()), "id of the task's parent; nil: none"] = None
     has_steps: Annotated[Flag, "true: it has steps or signals"] = False
+    has_output: Annotated[Flag, "true: it has written output"] = False
+    has_log: Annotated[Flag, "true: lines of its log are kept"] = False
 
 
 class FoundTasks(NamedTuple):

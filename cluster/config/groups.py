@@ -134,6 +134,13 @@ class Broker(Group):
         64 * KIB,
         1024 * TIB,
     )
+    output_max_bytes: Size = size(
+        GIB,
+        "Maximum total size of the output and kept logs of tasks that have not ended. Above it, a"
+        " task's output stops growing at 16 KiB, and new pieces replace its oldest.",
+        64 * KIB,
+        1024 * TIB,
+    )
     worker_lease_timeout_secs: Number = span(
         30,
         "Default lease duration, used if neither the queue nor the claim sets one.",

@@ -12,6 +12,10 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.handle import BaseHandle
+from taskq.client.output.follower import Follower, plain_text
+from taskq.client.output.items import After, TaskLog
+from taskq.client.output.log import log_of, log_of_async
+from taskq.client.output.stream import OutputStream
 from taskq.client.pipeline.block import wait_for_pipeline_async
 from taskq.client.pipeline.sender import Pipelined
 from taskq.client.read_ahead import Ticket
@@ -99,6 +103,30 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), stall)
         return read()
 
+    def stream(
+        self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
+    ) -> OutputStream:
+        """What the task writes, as it is written, for `for` or `async for`. Each piece is a `str`.
+        `Again` says that a step or the task has run again, and `Gap` that pieces are missing.
+
+        - `after`: where to go on: an item of an earlier stream, its `cursor`, or its `number`.
+        - `progress`: the stream also has each new `Progress`.
+        - `timeout`: how long the task may take to end (default: as long as it takes).
+
+        The stream ends after the last piece, however the task has ended; `result` says how. It
+        raises TimeoutError, NotFound, or RequestRefused if `after` is no place in this stream.
+        """
+        follower = Follower(self._id, after, progress, self._text)
+        return OutputStream(self._client.core, follower, timeout)
+
+    def _text(self, data: bytes, content_type: str) -> str:
+        """The text of a piece."""
+        return plain_text(data, content_type)
+
+    def _line(self, data: bytes, content_type: str) -> str:
+        """The text of a line of the log."""
+        return plain_text(data, content_type)
+
     def __await__(self) -> Generator[Any, None, Result]:
         return self._result(None).__await__()
 
@@ -134,6 +162,10 @@ class Handle(_AppHandle[Result]):
         for its worker. Raises NotFound."""
         return self._client.cancel(self._id, force=force)
 
+    def logs(self, attempt: int | None = None) -> TaskLog:
+        """The lines that are kept of the task's log: of one attempt, or of all. Raises NotFound."""
+        return log_of(self, self._id, attempt, self._line)
+
 
 class AsyncHandle(_AppHandle[Result]):
     """A task that was submitted, for asyncio code. `await handle` waits for the result."""
@@ -151,3 +183,8 @@ class AsyncHandle(_AppHandle[Result]):
     async def cancel(self, force: bool = False) -> CancelStatus:
         """See `Handle.cancel`."""
         return await on_client_loop(self._client, self._client.core.cancel(self._id, force=force))
+
+    async def logs(self, attempt: int | None = None) -> TaskLog:
+        """See `Handle.logs`."""
+        reading = log_of_async(self._client.core, self._id, attempt, self._line)
+        return await on_client_loop(self._client, reading)

@@ -60,6 +60,7 @@ a task with any of these options, except for `delay`, `run_at` and `task_id`. Th
 CHAPTERS = {
     "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle"],
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
+    "Output": ["OutputStream", "Piece", "Again", "Gap", "Progress", "TaskLog", "LogLine"],
     "Workflows": [
         *("step", "step_async", "now", "uuid", "sleep", "sleep_async", "Signal"),
         *("gather", "gather_async", "first", "first_async", "restart"),

@@ -7,6 +7,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
+from taskq.client.output.follower import Follower
+from taskq.client.output.items import After, TaskLog
+from taskq.client.output.log import log_of, log_of_async
+from taskq.client.output.stream import AsyncOutputStream, OutputStream
 from taskq.client.read_ahead import Ticket
 from taskq.client.views import CancelStatus, TaskStatus
 
@@ -75,6 +79,16 @@ class AsyncTaskHandle(BaseHandle["AsyncClient"]):
         """Cancels the task; see `Client.cancel`."""
         return await self._client.cancel(self._id, force=force)
 
+    def stream(
+        self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
+    ) -> AsyncOutputStream:
+        """What the task writes, for `async for`; see `Handle.stream`."""
+        return AsyncOutputStream(self._client, Follower(self._id, after, progress), timeout)
+
+    async def logs(self, attempt: int | None = None) -> TaskLog:
+        """See `Handle.logs`."""
+        return await log_of_async(self, self._id, attempt)
+
     def __await__(self) -> Generator[Any, None, bytes | None]:
         return self.result().__await__()
 
@@ -100,3 +114,13 @@ class TaskHandle(BaseHandle["Client"]):
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""
         return self._client.cancel(self._id, force=force)
+
+    def stream(
+        self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
+    ) -> OutputStream:
+        """What the task writes; see `Handle.stream`."""
+        return OutputStream(self._client.core, Follower(self._id, after, progress), timeout)
+
+    def logs(self, attempt: int | None = None) -> TaskLog:
+        """See `Handle.logs`."""
+        return log_of(self, self._id, attempt)

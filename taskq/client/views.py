@@ -8,6 +8,7 @@ from datetime import datetime
 from uuid import UUID
 
 from taskq.client.forms import FILTER_WORDS, PYTHON, converted
+from taskq.client.output.items import Progress
 from taskq.client.waiting import WaitReason, wait_reason
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
 from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
@@ -43,6 +44,9 @@ class TaskStatus:
     - `parent`: the workflow whose child it is. None in listings.
     - `has_steps`: it has steps or signals (`Client.steps`). False in listings.
     - `suspended`: it is a workflow that waits for a result. Its state is SCHEDULED.
+    - `progress`: what its run has last reported, or None. A retry resets it when it starts; a
+      workflow keeps it until it restarts or is redriven from a step.
+    - `has_output`, `has_log`: `stream` or `logs` of its handle has something. False in listings.
     """
 
     id: UUID
@@ -74,6 +78,9 @@ class TaskStatus:
     parent: UUID | None = None
     has_steps: bool = False
     suspended: bool = False
+    progress: Progress | None = None
+    has_output: bool = False
+    has_log: bool = False
 
     @property
     def args(self) -> str | None:
@@ -181,7 +188,10 @@ def state_filter(state: TaskState | str) -> int:
 def task_status(view: TaskView) -> TaskStatus:
     """The public view of a task."""
     attempts = tuple(TaskAttempt(**converted(one, PYTHON)) for one in view.attempts)
-    return TaskStatus(**converted(view, PYTHON) | {"attempts": attempts})
+    found = converted(view, PYTHON)
+    of = found.pop("progress_of")
+    progress = None if view.progress is None else Progress(view.progress, of)
+    return TaskStatus(**found | {"attempts": attempts, "progress": progress})
 
 
 def task_details(details: TaskDetails) -> TaskStatus:
@@ -195,6 +205,8 @@ def task_details(details: TaskDetails) -> TaskStatus:
         terms=details.terms,
         parent=None if details.parent is None else UUID(bytes=details.parent),
         has_steps=details.has_steps,
+        has_output=details.has_output,
+        has_log=details.has_log,
     )
 
 

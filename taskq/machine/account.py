@@ -150,7 +150,7 @@ class Account:
         self.states[state] += 1
         if self._named_to is None or task_id <= self._named_to:
             self._named[state] += 1
-        if task.line or task.terms is not None or task.steps:
+        if task.line or task.terms is not None or task.steps or task.has_output:
             for _, tally in self._tallies:
                 tally.take_task(task)
             left[keys.TAGGED] += sum(hash(key + value) for key, value in tag_records(task))

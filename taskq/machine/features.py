@@ -2,9 +2,10 @@
 
 from taskq.machine.flow.feature import FLOW
 from taskq.machine.maps.feature import MAPS
+from taskq.machine.output.feature import OUTPUT
 from taskq.machine.schedules.feature import SCHEDULES
 from taskq.machine.steps.feature import STEPS
 
-# Steps end tasks at the end of an entry, so they are first. Flow control is last: it has to hear of
-# the tasks that the others submit or end.
-FEATURES = (STEPS, SCHEDULES, MAPS, FLOW)
+# Steps end tasks at the end of an entry, so they are first. Flow control has to hear of the tasks
+# that those before it submit or end. Output submits and ends none, and counts all ends.
+FEATURES = (STEPS, SCHEDULES, MAPS, FLOW, OUTPUT)

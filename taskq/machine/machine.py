@@ -100,6 +100,8 @@ SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {
     actions.StopWorker: by_own_worker
 }
 
+_AWAITED = {shape: awaited for one in FEATURES for shape, awaited in one.awaited.items()}
+
 
 def _watching(handler: Handler) -> Handler:
     """After this command its feature may have to hear of all tasks."""
@@ -123,8 +125,8 @@ class Applied(NamedTuple):
 
     `readied`: queues in which tasks became ready; `ended`: ids of tasks that reached a final state;
     `cancels`: running tasks that should stop; `lost`: leases that ended without an outcome;
-    `written`: what changed in maps, for questions that wait; `opened`: limits that have opened,
-    each with the queues in which this node had found it closed.
+    `written`: what changed in maps and output, for questions that wait; `opened`: limits that have
+    opened, each with the queues in which this node had found it closed.
     """
 
     results: list[Any]
@@ -172,6 +174,13 @@ class Machine:
     def ask(self, question: Any, limit: Limit | None = None) -> Any:
         """Answers a READ message from the applied state; `limit`: what the asker may know of."""
         return QUESTIONS[type(question)](self._state, question, limit)
+
+    def awaited(self, question: Any) -> list[bytes]:
+        """For a question with `wait_ms`: what must come up in `ended` or `written` of an entry
+        before it has an answer. Empty if it has one now."""
+        if type(question) is commands.QueryStatus:
+            return [question.task_id] if self.is_final(question.task_id) is False else []
+        return _AWAITED[type(question)](self._state, question)
 
     def out_of_scope(self, message: Any, limit: Limit) -> Refusal | None:
         """Why a limited key may not send a message of `SCOPE_RULES`, or None."""

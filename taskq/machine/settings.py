@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _DAY_MS = 86_400_000
 # Settings that came with feature level 3. Below it they keep their defaults.
-_OF_LEVEL_3 = ("suspended_max", "steps_size_max")
+_OF_LEVEL_3 = ("suspended_max", "steps_size_max", "output_size_max")
 
 
 @dataclass(frozen=True)
@@ -41,6 +41,7 @@ class Settings:
     dedup_window_ms: int = limits.DEDUP_WINDOW_MS_DEFAULT
     suspended_max: int = 2_000_000
     steps_size_max: int = 2 * limits.KIB * limits.MIB
+    output_size_max: int = limits.KIB * limits.MIB
 
     def as_map(self) -> dict[str, int]:
         """For `Configure`."""

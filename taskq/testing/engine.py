@@ -18,7 +18,6 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
 from taskq.machine.live.state import CancelWanted
 from taskq.machine.machine import Applied, Machine
-from taskq.machine.maps.questions import awaited
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules.claim import why_no_claim
@@ -28,7 +27,6 @@ from taskq.machine.schedules.planner import Planner
 from taskq.machine.selection import Selection
 from taskq.machine.settings import Settings
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
-from taskq.messages.maps import GetKeys, ListKeys
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
     Claimed,
@@ -102,7 +100,7 @@ class Engine:
         shape = type(command)
         if shape is commands.ClaimTask:
             return self._claim(command, timeout_ms, answer)
-        if shape in (commands.QueryStatus, GetKeys, ListKeys):
+        if MESSAGE_OF[shape].may_wait:
             return self._query(command, timeout_ms, answer)
         if shape is commands.GetCluster:
             answer(self._status())
@@ -203,9 +201,7 @@ class Engine:
         return self._wait(self._queries, command, timeout_ms, answer)
 
     def _has_answer(self, question: Any) -> bool:
-        if type(question) is commands.QueryStatus:
-            return self.machine.is_final(question.task_id) is not False
-        return not awaited(self.machine.state, question)
+        return not self.machine.awaited(question)
 
     def _wait(
         self,
@@ -295,7 +291,7 @@ class Engine:
                 if type(value) is Refusal or value.tasks:
                     self.drop(waiting)
                     waiting.answer(value)
-                if more.ended or more.readied or more.opened:
+                if more.ended or more.readied or more.opened or more.written:
                     done.append(more)
 
     # --- time -------------------------------------------------------------------------------------

@@ -53,6 +53,7 @@ DEFAULTS = {
     "broker.queue_bytes_threshold": 2**30,
     "broker.suspended_max": 2_000_000,
     "broker.steps_max_bytes": 2**31,
+    "broker.output_max_bytes": 2**30,
     "broker.worker_lease_timeout_secs": 30,
     "broker.max_batch_claim": 10,
     "broker.max_lease_expiries": 5,

@@ -62,7 +62,7 @@ WORKER_USERS = (
 FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")
 
 # The folders of the machine's features. Of the rest of the machine only `features.py` knows them.
-FEATURES = ("steps", "schedules", "maps", "flow")
+FEATURES = ("output", "steps", "schedules", "maps", "flow")
 # Keys of records that are not there at all times, or tell only a part of a task.
 STORE_KEYS = {f"keys.{name}" for name in ("TASK", "BUNDLE", "CLAIM", "PAYLOAD", "RESULT")}
 # The modules that others may import of the store. The rest know where a task is.

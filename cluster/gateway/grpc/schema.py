@@ -221,6 +221,8 @@ def _type_of(kind: Kind) -> tuple[str, str]:
             return STATE, ""
         case kinds.Int():
             return ("int32" if kind.low >= -INT32_MAX and kind.high <= INT32_MAX else "int64"), ""
+        case kinds.Real():
+            return "double", ""
         case kinds.Bool():
             return "bool", ""
         case kinds.Text() | kinds.Id():

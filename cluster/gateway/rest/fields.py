@@ -96,6 +96,8 @@ def reader_of(kind: Kind) -> Reader:
             return _map(kind)
         case kinds.Int():
             return _number(kind)
+        case kinds.Real(low, high):
+            return Reader({"type": "number", "minimum": low, "maximum": high}, kind.allowed())
         case kinds.Bool():
             return Reader({"type": "boolean"}, kind.allowed())
         case Text():

@@ -35,10 +35,13 @@ from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
 from taskq.machine.machine import HANDLERS, QUESTIONS, Applied
+from taskq.machine.output.questions import continues
+from taskq.machine.output.writing import without_content
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.actions import LEVEL, ActOnTasks, StopWorker
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
+from taskq.messages.output import ReadOutput, WriteOutput
 from taskq.messages.steps import LoadSteps, PutSteps, Wait
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
@@ -114,6 +117,7 @@ class Dispatcher:
         with_terms = {Enqueue: self._enqueue, PutSteps: self._put_steps, Wait: self._put_steps}
         self.handlers |= _by_code({**cluster, **with_terms})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
+        self.handlers |= _by_code({WriteOutput: self._write_output})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
@@ -276,6 +280,12 @@ class Dispatcher:
                 child[2:] = refusal.message if refusal else "", self._tenants.why_denied(fields)
         self._command(session, tag)
 
+    def _write_output(self, session: Requester, tag: Tag) -> None:
+        command = tag.request.command
+        if self.replica.is_leader() and self.replica.growth_refused() is not None:
+            command = without_content(command)
+        self.propose(session, tag, command)
+
     def _schedule(self, session: Requester, tag: Tag) -> None:
         """The leader checks, because its tables of time zones are those that count."""
         replica, command = self.replica, tag.request.command
@@ -369,10 +379,13 @@ class Dispatcher:
         session.deliver(tag, reply)
 
     def _read(self, session: Requester, tag: Tag) -> None:
-        if tag.request.command.stale:
+        command = tag.request.command
+        if command.stale:
             self.answer(session, tag)
         elif not self.replica.is_leader():
             self._elsewhere(session, tag)
+        elif type(command) is ReadOutput and continues(self.replica.machine.state, command):
+            self.answer(session, tag)
         elif not self._parks_at_once(session, tag):
             self.replica.read_barrier(self._after_barrier, (session, tag))
 

@@ -1,19 +1,16 @@
-"""Queries that wait for their task to end, or for a key of a map. If the wait ends first, they are
-answered with the state as it is then."""
+"""Queries that wait for their task to end, for its output, or for a key of a map. If the wait ends
+first, they are answered with the state as it is then."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
-from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied
-from taskq.machine.maps.questions import awaited as awaited_in_maps
 
 # Answers a read of a session.
 Answer = Callable[[Requester, Tag], None]
@@ -29,8 +26,8 @@ class ParkedQueries:
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
-        # By what they wait for: the id of a task, or a place in a map. If one is ever taken for the
-        # other, a query is looked at once too often.
+        # By what they wait for: the id of a task, or a key of the state. If one is ever taken for
+        # the other, a query is looked at once too often.
         self._waiters: dict[bytes, dict[Waiter, None]] = {}
         self._awaited: dict[Waiter, list[bytes]] = {}
         self._due: deque[Waiter] = deque()  # their answers are there; they are still parked
@@ -46,7 +43,7 @@ class ParkedQueries:
         """Parks a query if it has to wait. False if it can be answered at once."""
         arrival, request = tag
         command = request.command
-        awaited = self._awaited_by(command)
+        awaited = self._replica.machine.awaited(command)
         if not awaited:
             return False
         wait_ms = min(command.wait_ms, request.deadline_ms or command.wait_ms)
@@ -69,12 +66,6 @@ class ParkedQueries:
     def awaits(self, task_id: bytes) -> bool:
         """Whether a query waits for this task."""
         return task_id in self._waiters
-
-    def _awaited_by(self, question: Any) -> list[bytes]:
-        machine = self._replica.machine
-        if type(question) is QueryStatus:
-            return [question.task_id] if machine.is_final(question.task_id) is False else []
-        return awaited_in_maps(machine.state, question)
 
     def applied(self, applied: Applied) -> None:
         """An entry was applied: answers the queries of tasks that it ended and keys it wrote."""

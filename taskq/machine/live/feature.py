@@ -1,9 +1,9 @@
-"""What a feature adds to the machine: flow control, schedules, maps and steps each have a folder,
-whose `feature.py` fills in this form. `features.py` lists them, and the core imports none."""
+"""What a feature adds to the machine: flow control, schedules, maps, steps and output each have a
+folder, whose `feature.py` fills in this form. `features.py` lists them; the core imports none."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from taskq.errors import Refusal
@@ -57,7 +57,7 @@ class Tally(Protocol):
         """The next record of one of the feature's families; keys ascend."""
 
     def take_task(self, task: Task) -> None:
-        """A task that has terms, a line or steps."""
+        """A task that has terms, a line, steps or output."""
 
     def mistakes(self) -> Iterator[str]:
         """What does not add up, when all records were taken."""
@@ -106,6 +106,31 @@ class Steps(NamedTuple):
     is_workflow: Callable[[State, Task], bool]
 
 
+class Told(NamedTuple):
+    """What the status of a task says about its output."""
+
+    progress: float | None = None
+    progress_of: float | None = None
+    has_output: bool = False
+    has_log: bool = False
+
+
+class Output(NamedTuple):
+    """Keeps the output of tasks. One feature fills it in, and is called only if
+    `Task.has_output`."""
+
+    # A run begins, which has the task's token.
+    started: Callable[[State, Task], None]
+    # The run has stored the result of a step.
+    step_ended: Callable[[State, Task, str], None]
+    # A workflow is to run again from the top or from a step.
+    rewound: Callable[[State, Task], None]
+    # The task is about to be in this state.
+    moved: Callable[[State, Task, int], None]
+    removed: Callable[[State, Task], None]
+    told: Callable[[State, Task], Told]
+
+
 class Feature(NamedTuple):
     """A feature writes nothing until one of its commands was applied: at feature level 1 the state
     must stay as older nodes make it."""
@@ -119,6 +144,9 @@ class Feature(NamedTuple):
     scope_rules: dict[type, Callable[[State, Any, Limit], Refusal | None]]
     # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
     memory: Callable[[View], object]
+    # Question with `wait_ms` -> what must come up in `State.written` or `State.ended` before it has
+    # an answer. Empty if it has one now.
+    awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
     # Commands that are refused while the disk is nearly full.
     growing: tuple[type, ...] = ()
     # Questions that read many records: a round of the loop answers one.
@@ -163,3 +191,4 @@ class Feature(NamedTuple):
     deadlocked: Callable[[State, list[Task]], set[bytes]] | None = None
     lines: Lines | None = None
     steps: Steps | None = None
+    output: Output | None = None

@@ -92,6 +92,8 @@ def move(state: State, task: Task, to: int) -> Queue:
             task.moved_wall = state.wall if _WAITING_BITS >> to & 1 else 0
     if task.steps:
         state.steps.moved(state, task, origin, to)
+    if task.has_output:
+        state.output.moved(state, task, to)
     task.state = to
     queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from taskq.machine.live import age
-from taskq.machine.live.feature import Asked, Feature, Lines, Move, Steps
+from taskq.machine.live.feature import Asked, Feature, Lines, Move, Output, Steps
 from taskq.machine.live.level import load_level
 from taskq.machine.live.names import SINCE_LEVEL, TaskNames
 from taskq.machine.live.queue import Queues
@@ -20,7 +20,7 @@ from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.settings import load_settings
-from taskq.machine.store.counters import Counters, StepCounts
+from taskq.machine.store.counters import Counters, OutputCounts, StepCounts
 from taskq.machine.store.finished import Finished
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
@@ -62,9 +62,9 @@ class State:
 
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
-        *("wall_moved", "settings", "counters", "step_counts"),
+        *("wall_moved", "settings", "counters", "step_counts", "output_counts"),
         *("queues", "leases", "workers", "indices", "finished", "tasks", "names"),
-        *("_memories", "hooks", "lines", "steps", "watches_all"),
+        *("_memories", "hooks", "lines", "steps", "output", "watches_all"),
         *("readied", "ended", "cancels", "lost", "written", "opened"),
     )
 
@@ -85,6 +85,7 @@ class State:
         self.settings = load_settings(view.get(keys.SETTINGS))
         self.counters = Counters(view.get(keys.COUNTERS))
         self.step_counts = StepCounts(view.get(keys.STEP_COUNTS))
+        self.output_counts = OutputCounts(view.get(keys.OUTPUT_COUNTS))
         self.queues = Queues(view)
         self.workers = Workers(view)
         self.tasks = TaskStore(view, self.workers, self.indices[keys.FORGET_DUE])
@@ -97,6 +98,7 @@ class State:
         }
         self.lines: Lines = self.hooks["lines"][0]
         self.steps: Steps = self.hooks["steps"][0]
+        self.output: Output = self.hooks["output"][0]
         self.watches_all = self._is_watched()  # whether the moves of all tasks are told
         self.names: TaskNames | None = None
         self.follow_level()

@@ -9,7 +9,7 @@ from taskq.machine.live.feature import Feature, Limit
 from taskq.machine.live.state import State
 from taskq.machine.maps.changes import add_to_key, clear_map, delete_key, once, set_key
 from taskq.machine.maps.memory import DUE, DUE_EVICTABLE, HEAD, PAIR, Maps
-from taskq.machine.maps.questions import get_keys, list_keys, list_maps
+from taskq.machine.maps.questions import awaited, get_keys, list_keys, list_maps
 from taskq.machine.maps.tally import MapTally
 from taskq.machine.records.due import NEVER
 from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys, ListMaps, SetKey
@@ -35,6 +35,7 @@ MAPS = Feature(
         ListMaps: lambda _state, _message, _limit: None,  # the answer leaves the others out
     },
     memory=Maps,
+    awaited={GetKeys: awaited, ListKeys: awaited},
     growing=(SetKey, AddToKey),
     listings=(ListKeys, ListMaps),
     next_due=lambda state: (state.memory(Maps).next_deadline(), NEVER),

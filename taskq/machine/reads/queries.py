@@ -31,7 +31,7 @@ from taskq.limits import (
     WORKER_QUEUES_SHOWN,
     WORKER_TASKS_SHOWN,
 )
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.feature import Limit, Told
 from taskq.machine.live.state import State
 from taskq.machine.live.worker import Worker
 from taskq.machine.reads.causes import causes_of, due_wall_ms
@@ -83,6 +83,7 @@ _FIND_SCAN_COUNT, _FOUND_COUNT_MAX = 100, 10
 _VIEW_SIZE = 5_000
 # Tasks that are counted before a ready one, for a question about one task: programs repeat it.
 _AHEAD_COUNT_MAX = 100
+_NOTHING_TOLD = Told()
 
 
 def query_status(
@@ -111,7 +112,8 @@ def describe_task(
     if hidden and terms.unique:  # it may be made of the arguments
         terms = terms._replace(unique="(hidden)")
     view = _view(state, task, None)
-    links = task.parent or None, task.steps > 0
+    told = state.output.told(state, task) if task.has_output else _NOTHING_TOLD
+    links = task.parent or None, task.steps > 0, told.has_output, told.has_log
     return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms), *links)
 
 
@@ -124,6 +126,7 @@ def shown_payload(state: State, task: Task) -> bytes | None:
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:
     due = due_wall_ms(state, task)
+    told = state.output.told(state, task) if task.has_output else _NOTHING_TOLD
     # In the order of `TaskView`: with keywords a read costs a third more.
     return TaskView(
         task.id,
@@ -149,6 +152,8 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         result,
         _attempts(state, task),
         bool(task.steps & SUSPENDED),
+        told.progress,
+        told.progress_of,
     )
 
 

@@ -29,7 +29,7 @@ B                                  up to which id older tasks are in those count
 e                                  who votes: written and read by the replication alone
 
 Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`,
-and C, D, H, V to Y to `steps/`.
+C, D, H, V to Y to `steps/`, and E, Q, R to `output/`.
 """
 
 from __future__ import annotations
@@ -70,6 +70,7 @@ TAGGED: Final = b"G"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
 STEP_COUNTS: Final = b"X"
+OUTPUT_COUNTS: Final = b"E"
 
 FORMAT: Final = 3  # first element of every record
 

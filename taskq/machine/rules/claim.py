@@ -186,6 +186,8 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
         claim.plain = False
     state.leases.begin(Lease(claim, state.token, task.id, lease_ms, deadline, run_deadline), task)
     state.tell("started", task)
+    if task.has_output:
+        state.output.started(state, task)
 
 
 def with_payloads(state: State, granted: Granted) -> Claimed:

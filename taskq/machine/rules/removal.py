@@ -8,7 +8,7 @@ from taskq.commands import Retain
 from taskq.machine.live import age
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, RECORD_SIZE, Task
+from taskq.machine.store.task import BURIED, CANCELLED, COMPLETED, DEAD, FINISHED, RECORD_SIZE, Task
 from taskq.results import Done
 
 
@@ -57,16 +57,20 @@ def _count_out(state: State, task: Task) -> None:
     state.tell("removed", task)
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
+    if task.has_output:
+        state.output.removed(state, task)
 
 
 def finished_size(state: State) -> int:
-    """Bytes of completed, cancelled and expired tasks, with their steps."""
-    return state.counters.finished_size + state.step_counts.finished_size
+    """Bytes of completed, cancelled and expired tasks, with their steps and output."""
+    output = state.output_counts.sizes[FINISHED]
+    return state.counters.finished_size + state.step_counts.finished_size + output
 
 
 def dead_size(state: State) -> int:
-    """Bytes of dead tasks, with their steps."""
-    return state.counters.dead_size + state.step_counts.dead_size
+    """Bytes of dead tasks, with their steps and output."""
+    output = state.output_counts.sizes[BURIED]
+    return state.counters.dead_size + state.step_counts.dead_size + output
 
 
 def retain(state: State, command: Retain) -> Done:

@@ -10,7 +10,7 @@ from taskq.machine.records.due import NEVER
 from taskq.machine.rules.cancel import BY_FORCE_REASON
 from taskq.machine.steps.children import note_end
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import ALL, BY_FORCE, ERASED, phase_of, workflow_key
+from taskq.machine.steps.records import ALL, BY_FORCE, ERASED, workflow_key
 from taskq.machine.store.task import (
     BEGUN,
     CANCELLED,
@@ -21,6 +21,7 @@ from taskq.machine.store.task import (
     SUSPENDED,
     WAITING_STATES,
     Task,
+    phase_of,
     shown,
 )
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, COMPLETED, DEAD, NO_DUE
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, OPEN
 from taskq.messages.steps import StepKind, StepOutcome
 from taskq.primitives.hints import mypyc_attr
 
@@ -35,10 +35,7 @@ OK: Final[str] = StepOutcome.OK.value
 # What a step costs beside its texts and its value. For limits in bytes.
 STEP_SIZE: Final = 100
 
-# `Head.phase`, as `StepCounts.add_size` takes it. ERASED: the task is gone.
-OPEN: Final = 0
-FINISHED: Final = 1
-BURIED: Final = 2
+# `Head.phase` is that of its task (`phase_of`), or this if the task is gone.
 ERASED: Final = 3
 
 # `Head.sweep`: which open children are to be cancelled. SPARING: not those after the cancel point.
@@ -139,11 +136,6 @@ class Head:
     def is_dropped(self, step: Stored) -> bool:
         """Whether a step is only kept to be shown."""
         return step.marked_by in self.fatal_runs
-
-
-def phase_of(task_state: int) -> int:
-    """The phase of the steps of a task in this state."""
-    return OPEN if task_state < COMPLETED else BURIED if task_state == DEAD else FINISHED
 
 
 def step_key(task_id: bytes, position: int) -> bytes:

@@ -111,5 +111,7 @@ def _begin_drop(state: State, task: Task, head: Head, first: int) -> None:
     head.wanted_told, head.until, head.note = 0, 0, "its old steps to be dropped"
     head.waited_wall = 0
     state.memory(Workflows).add_chore(state, head)
+    if task.has_output:
+        state.output.rewound(state, task)
     task.place = b""  # a workflow that restarts again and again must not keep others waiting
     suspend(state, task)

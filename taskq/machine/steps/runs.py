@@ -250,6 +250,8 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
         memory.remove(state, head, position, step)
     for result in wanted.results:
         wanted.numbers[result.name] = _add_result(state, head, result)
+        if task.has_output:
+            state.output.step_ended(state, task, result.name)
     dropped = {step.name: step for _, step in wanted.replaced}
     for child in wanted.children:
         if not (child.name in dropped and redrive_child(state, head, child, dropped[child.name])):

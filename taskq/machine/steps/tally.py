@@ -21,12 +21,11 @@ from taskq.machine.steps.records import (
     Stored,
     child_key,
     name_key,
-    phase_of,
     size_of,
     timer_rest,
 )
 from taskq.machine.store.counters import StepCounts
-from taskq.machine.store.task import BEGUN, CANCEL_STORED, SUSPENDED, WAITING_STATES, Task
+from taskq.machine.store.task import BEGUN, CANCEL_STORED, SUSPENDED, WAITING_STATES, Task, phase_of
 
 
 class StepTally:

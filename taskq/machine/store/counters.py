@@ -7,6 +7,7 @@ Part of the replicated state, so that they survive restarts and failover; writte
 from __future__ import annotations
 
 from bisect import bisect_left
+from typing import Any
 
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine.records import keys
@@ -163,3 +164,28 @@ class StepCounts:
         totals = [self.steps, self.suspensions, self.signals]
         view.put(keys.STEP_COUNTS, pack(self.present, totals, self.lows))
         self.is_used, self.is_changed = True, False
+
+
+class OutputCounts:
+    """Counts of output. `output/` keeps and saves them; retention and metrics read them.
+
+    `sizes`: bytes of output and logs, by the phase of their task. The totals are of `pieces` and
+    `lines` that were written, and of `losses`: places at which pieces could not be stored.
+    """
+
+    __slots__ = ("is_changed", "lines", "losses", "low", "pieces", "sizes")
+
+    def __init__(self, record: bytes | None) -> None:
+        fields: list[Any] = [[0, 0, 0], 0, 0, 0, 0] if record is None else unpack(record)
+        self.sizes: list[int] = fields[0]
+        self.pieces: int = fields[1]
+        self.lines: int = fields[2]
+        self.losses: int = fields[3]
+        self.low: int = fields[4]  # of the feature's deadlines
+        self.is_changed = False
+
+    def save(self, view: View) -> None:
+        """Writes the record."""
+        record = pack(self.sizes, self.pieces, self.lines, self.losses, self.low)
+        view.put(keys.OUTPUT_COUNTS, record)
+        self.is_changed = False

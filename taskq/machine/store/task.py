@@ -60,6 +60,11 @@ BEGUN: Final = 2  # it has put a step or waited
 SUSPENDED: Final = 4
 CANCEL_STORED: Final = 8
 
+# Towards which limit the bytes of a task's steps and output count (`phase_of`).
+OPEN: Final = 0
+FINISHED: Final = 1
+BURIED: Final = 2
+
 # Which clock `due_ms` belongs to.
 NO_DUE: Final = 0
 BY_ELAPSED: Final = 1
@@ -95,7 +100,7 @@ class Task:
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
         *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
-        *("steps", "parent"),
+        *("steps", "parent", "has_output"),
     )
 
     state: int
@@ -139,6 +144,7 @@ class Task:
     moved_wall: int  # when it entered its waiting state; 0: at its submit, or before level 3
     steps: int  # bits, see `HAS_STEPS`; 0: `steps/` has no records of it
     parent: bytes  # empty unless it is a child
+    has_output: bool  # whether `output/` has records of it
 
     def __init__(self, task_id: bytes) -> None:
         """In no state, with default options. Compiled code need not test attributes set here."""
@@ -146,7 +152,7 @@ class Task:
         self.state, self.terms, self.line, self.headers = NEW, None, 0, _NO_HEADERS
         self.queue = self.name = self.reason = ""
         self.content = self.place = self.worker = self.parent = b""
-        self.keep_result, self.cancel_requested = True, False
+        self.keep_result, self.cancel_requested, self.has_output = True, False, False
         self.result_size, self.ttl_left, self.due_clock, self.outcome = -1, NO_TTL, NO_DUE, RUNNING
         self.priority, self.max_retries = PRIORITY_DEFAULT, MAX_RETRIES_DEFAULT
         self.backoff_ms, self.backoff_max_ms = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
@@ -195,8 +201,11 @@ class Task:
         ))
         # fmt: on
         count = 5 if self.steps or self.parent else 3 if self.moved_wall else 2
+        if self.has_output:
+            count = 6
         if count > 2 or self.terms is not None or self.line:
-            more = [self.line, stored_terms(self.terms), self.moved_wall, self.steps, self.parent]
+            terms = stored_terms(self.terms)
+            more = [self.line, terms, self.moved_wall, self.steps, self.parent, self.has_output]
             record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(more[:count])
         return record
 
@@ -211,6 +220,7 @@ class Task:
             task.moved_wall = later[0] if later else 0
             if len(later) > 1:
                 task.steps, task.parent = later[1], later[2]
+                task.has_output = len(later) > 3 and later[3]
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,
@@ -226,6 +236,11 @@ class Task:
         # fmt: on
         assert version == keys.FORMAT, f"task record of format {version}"
         return task
+
+
+def phase_of(task_state: int) -> int:
+    """The phase of a task in this state."""
+    return OPEN if task_state < COMPLETED else BURIED if task_state == DEAD else FINISHED
 
 
 def shown(task_id: bytes) -> str:

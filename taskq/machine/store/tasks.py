@@ -228,7 +228,7 @@ class TaskStore:
             self._young.change_head(task)
 
     def save_progress(self, task: Task) -> None:
-        """Saves what steps change in a running task: `steps`, its counts of failures, its TTL."""
+        """Saves of a running task: `steps`, `has_output`, its counts of failures, its TTL."""
         self._young.change_running_head(task)
 
     def add_place(self, task: Task, prefix: bytes, ready_count: int) -> None:

@@ -63,14 +63,15 @@ class YoungTasks:
             self._view.create(keys.TASK + task.id, task.encode())
 
     def change_running_head(self, task: Task) -> None:
-        """Writes what the steps of a running task change into its head from before the claim."""
+        """Writes what steps and output change in a running task into its head from before the
+        claim."""
         if task.id in self.held:
             return  # `_first_head` has it
         record = self._view.get(keys.TASK + task.id)
         assert record is not None, "a lease without a task"
         head = Task.decode(task.id, record)
         head.steps, head.retries, head.expiries = task.steps, task.retries, task.expiries
-        head.unknown_releases = task.unknown_releases
+        head.unknown_releases, head.has_output = task.unknown_releases, task.has_output
         if task.ttl_left == NO_TTL:
             head.ttl_left, head.ttl_deadline = NO_TTL, 0
         self._writes.put(keys.TASK + task.id, head.encode())

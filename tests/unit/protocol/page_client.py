@@ -49,7 +49,7 @@ def value_for(allowed: str, tables: dict[str, Table]) -> Any:
     """Some legal value, from the words of the column "allowed"."""
     if allowed.startswith("nil or "):
         return value_for(allowed.removeprefix("nil or "), tables)
-    if found := re.fullmatch(r"an integer from (-?\d+) to (\d+)", allowed):
+    if found := re.fullmatch(r"(?:an integer|a number) from (-?\d+) to (\d+)", allowed):
         return int(found[2])
     if allowed == "true or false":
         return True

@@ -18,7 +18,7 @@ I64_MIN = -(1 << 63)
 def sample(kind: Kind) -> Any:
     """A legal value, with a value wherever one may be left out."""
     match kind:
-        case fields.Int():
+        case fields.Int() | fields.Real():
             return kind.low
         case fields.Bool():
             return True
@@ -44,6 +44,8 @@ def extremes(kind: Kind) -> list[Any]:
     match kind:
         case fields.Int():
             return [kind.low, kind.high]
+        case fields.Real():
+            return [kind.low, kind.low + 0.5, kind.high]
         case fields.Bool():
             return [True, False]
         case fields.Text() if kind.pattern is not None:
@@ -75,6 +77,8 @@ def illegal(kind: Kind) -> list[Any]:
         case fields.Int():
             over = [kind.high + 1] if kind.high < U64_MAX else []
             return [*strange, None, True, False, "1", b"1", kind.low - 1, *over, U64_MAX, I64_MIN]
+        case fields.Real():
+            return [*strange[1:], None, True, "1", kind.low - 0.5, kind.high + 1, float("inf")]
         case fields.Bool():
             return [*strange, None, 0, 1, "true"]
         case fields.Text() if kind.pattern is not None:
@@ -115,6 +119,10 @@ def legal(kind: Kind) -> st.SearchStrategy[Any]:
     match kind:
         case fields.Int():
             return st.integers(kind.low, kind.high)
+        case fields.Real():
+            return st.integers(kind.low, min(kind.high, 1 << 53)) | st.floats(
+                kind.low, kind.low + 1
+            )
         case fields.Bool():
             return st.booleans()
         case fields.Text() if kind.pattern is not None:

@@ -1,0 +1,1 @@
+"""Reads what a task tells while it runs: its output, its progress and its log."""

@@ -1,0 +1,1 @@
+"""What runs tell while they run: output, progress and logs (`docs/internals/output.md`)."""

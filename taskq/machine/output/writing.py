@@ -1,0 +1,112 @@
+"""Stores what runs write: once, in order, and only under a valid token."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import KIB
+from taskq.machine.live.state import State
+from taskq.machine.output.marks import begin_again, note_writer
+from taskq.machine.output.memory import HEAD, Head, Outputs
+from taskq.machine.rules.outcome import stale
+from taskq.machine.store.task import OPEN
+from taskq.messages import output
+from taskq.messages.output import LOST, Part, Write, WriteOutput, weight_of
+from taskq.results import BatchReply, Done
+
+# While the cluster has as much output as it may, a ring does not grow beyond this.
+RING_SIZE_MIN: Final = 16 * KIB
+
+
+def write_output(state: State, command: WriteOutput) -> BatchReply | Refusal:
+    """Refused: INVALID_REQUEST. A write: that, NOT_FOUND, STALE_TOKEN, WRONG_STATE."""
+    members: Any = command.writes  # lists, as they came
+    writes = [Write(*fields) for fields in members]
+    weights = [weight_of(write) for write in writes]
+    if sum(weights) > output.COMMAND_WEIGHT_MAX:
+        return _too_heavy("writes", sum(weights), output.COMMAND_WEIGHT_MAX)
+    answers = [
+        _write(state, write)
+        if weight <= output.WRITE_WEIGHT_MAX
+        else _too_heavy("a write", weight, output.WRITE_WEIGHT_MAX)
+        for write, weight in zip(writes, weights, strict=True)
+    ]
+    return BatchReply([[type(answer) is Done, answer] for answer in answers])
+
+
+def _too_heavy(what: str, weight: int, weight_max: int) -> Refusal:
+    text = f"{what} may weigh at most {weight_max} bytes, not {weight}"
+    return refuse(ErrorCode.INVALID_REQUEST, text)
+
+
+def _write(state: State, write: Write) -> Done | Refusal:
+    lease = state.leases.valid(write.task_id, write.token)
+    if lease is None:
+        return stale(state, write.task_id)
+    task, memory, view = state.leases.task_of(lease), state.memory(Outputs), state.view
+    head = memory.head_of(task) if task.has_output else Head(write.token)
+    expected = head.sequence + 1 if head.token == write.token else 1
+    if write.sequence < expected:
+        return Done()
+    if write.sequence > expected:
+        text = f"sequence: the next write of this run is {expected}, not {write.sequence}"
+        return refuse(ErrorCode.WRONG_STATE, text)
+    if not task.has_output:
+        task.has_output = True
+        state.tasks.save_progress(task)
+    if expected == 1:
+        head.token, head.step = write.token, None
+    head.sequence = expected
+    counts, before = state.output_counts, (head.output.last, head.progress_version)
+    output_max, log_max = output.OUTPUT_SIZE_MAX, output.LOG_SIZE_MAX
+    if counts.sizes[OPEN] >= state.settings.output_size_max:
+        output_max = min(max(head.output.size, RING_SIZE_MIN), output_max)
+        log_max = min(max(head.log.size, RING_SIZE_MIN), log_max)
+    for fields in write.parts:
+        _add_part(state, head, Part(*fields))
+    head.log.add(view, task.attempt, write.lines)
+    counts.lines += len(write.lines)
+    head.output.trim(view, output_max)
+    head.log.trim(view, log_max)
+    if write.progress is not None:
+        set_progress(head, write.progress, write.progress_of)
+    memory.save(state, task, head)
+    if before != (head.output.last, head.progress_version):
+        state.written.add(HEAD + task.id)
+    return Done()
+
+
+def _add_part(state: State, head: Head, part: Part) -> None:
+    view = state.view
+    if part.again or part.step != head.step:
+        begin_again(view, head, part.step, 0 if part.again else head.token)
+    if part.pieces and part.step != head.step:
+        note_writer(view, head, part.step, head.token)
+    head.output.add(view, part.step, part.pieces)
+    lost = part.pieces.count(LOST)
+    state.output_counts.pieces += len(part.pieces) - lost
+    state.output_counts.losses += lost
+
+
+def set_progress(head: Head, done: float | None, of: float | None) -> bool:
+    """Returns whether that is a change."""
+    if (done, of) == (head.progress, head.progress_of):
+        return False
+    head.progress, head.progress_of = done, of
+    head.progress_version += 1
+    return True
+
+
+def without_content(command: WriteOutput) -> WriteOutput:
+    """The command for a cluster whose disk is nearly full: its pieces and lines are lost. To refuse
+    it would hold up runs, whose ends make room."""
+    members: Any = command.writes
+    writes: list[Any] = []
+    for write in (Write(*fields) for fields in members):
+        parts: Any = [
+            [step, [LOST] if pieces else [], *more]
+            for step, pieces, *more in [list(part) for part in write.parts]
+        ]
+        writes.append(list(write._replace(parts=parts, lines=[LOST] if write.lines else [])))
+    return WriteOutput(writes)

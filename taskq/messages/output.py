@@ -1,0 +1,175 @@
+"""Messages of what a run tells while it runs: pieces of output, its progress, and lines of its log.
+
+Output and log are two rings of a task, each numbered from 1. The cluster does not read their bytes.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Any, Final, NamedTuple
+
+from taskq import limits
+from taskq.commands import Number, Stale, Wait
+from taskq.fields import Content, Int, ListOf, Maybe, Record, Text
+from taskq.messages.steps import MaybeName
+from taskq.registry import By, Role, Sort, message
+from taskq.results import (
+    U63,
+    BatchReply,
+    Count,
+    Done,
+    Flag,
+    MaybeCount,
+    ProgressDone,
+    ProgressOf,
+    State,
+    TaskId,
+    Token,
+    Words,
+)
+
+# The feature level of everything in this module.
+LEVEL: Final = 3
+# Bytes that a task keeps of its latest output, and of its latest lines.
+OUTPUT_SIZE_MAX: Final = limits.MIB
+LOG_SIZE_MAX: Final = 256 * limits.KIB
+# Bytes of one piece or line.
+PIECE_SIZE_MAX: Final = 64 * limits.KIB
+# In the place of a piece or line: one or more were lost here.
+LOST: Final = b""
+
+# The work of a command is bounded by its weight (`weight_of`). A write is much smaller than the
+# ring, so that a reader can fetch it before it is dropped.
+WRITE_WEIGHT_MAX: Final = 256 * limits.KIB
+COMMAND_WEIGHT_MAX: Final = limits.MIB
+PIECE_WEIGHT: Final = 32
+PART_WEIGHT: Final = limits.KIB
+# Entries or lines in one answer.
+PAGE_COUNT_MAX: Final = 4_000
+
+_PIECE = Content(PIECE_SIZE_MAX)
+Pieces = Annotated[list[bytes], ListOf(_PIECE, WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
+ContentType = Annotated[Words, "the task's header `content-type`; empty: it has none"]
+
+
+class Part(NamedTuple):
+    """Pieces that one step has written in a row."""
+
+    step: Annotated[MaybeName, "name of the step; empty: the task itself"]
+    pieces: Annotated[Pieces, "the pieces; an empty one says that some were lost here"]
+    again: Annotated[Flag, "true: the step began anew before these, within the same run"] = False
+
+
+class Write(NamedTuple):
+    """What a run has told since its last write."""
+
+    task_id: TaskId
+    token: Token
+    sequence: Annotated[Number, "1 for the first write of the run, and one more for each further"]
+    parts: Annotated[
+        list[Part], ListOf(Record(Part), WRITE_WEIGHT_MAX // PART_WEIGHT), "its output"
+    ] = []
+    lines: Annotated[Pieces, "lines of its log; an empty one says that some were lost here"] = []
+    progress: Annotated[ProgressDone, "how much is done; nil: as before"] = None
+    progress_of: ProgressOf = None
+
+
+def weight_of(write: Write) -> int:
+    """The bytes of a write, with `PIECE_WEIGHT` for each piece and line, and `PART_WEIGHT` for each
+    part and for the write itself."""
+    parts: Any = write.parts  # they may be lists, as they came
+    weight = PART_WEIGHT * (1 + len(parts))
+    for pieces in (write.lines, *[part[1] for part in parts]):
+        weight += PIECE_WEIGHT * len(pieces) + sum(map(len, pieces))
+    return weight
+
+
+class EntryKind(StrEnum):
+    """What an entry of a task's output tells a reader."""
+
+    PIECE = "piece"
+    AGAIN = "again"  # discard the pieces of this step that came before
+    GAP = "gap"  # pieces are missing here
+
+
+class Entry(NamedTuple):
+    """A piece of output, or a notice between pieces."""
+
+    number: Annotated[Count, "`after` for what follows it"]
+    kind: Annotated[str, Text(40), "piece; again: discard the step's pieces; gap: some are missing"]
+    step: Annotated[MaybeName, "name of the step; empty: the task itself, or a gap"]
+    data: Annotated[bytes, _PIECE, "the piece; UTF-8, unless the app encrypts it"]
+
+
+class OutputPage(NamedTuple):
+    """Output in the order in which it was written, and what is known of the task now."""
+
+    entries: Annotated[list[Entry], ListOf(Record(Entry), PAGE_COUNT_MAX + 2)]
+    after: Annotated[Count, "`after` for the next request"]
+    origin: Annotated[Count, "`origin` for the next request"]
+    more: Annotated[Flag, "true: further entries are there already"]
+    state: Annotated[State, "state of the task; if it has ended, only `more` entries follow"]
+    progress: ProgressDone = None
+    progress_of: ProgressOf = None
+    progress_version: Annotated[Count, "grows with each change of the progress"] = 0
+    content_type: ContentType = ""
+
+
+class LogLine(NamedTuple):
+    """A line that a run has logged."""
+
+    number: Annotated[Count, "`after` for what follows it"]
+    attempt: Annotated[Count, "number of the run"]
+    data: Annotated[bytes, _PIECE, "UTF-8, unless the app encrypts it; empty: lines were lost"]
+
+
+class LogPage(NamedTuple):
+    """Lines of a task's log, the oldest first."""
+
+    lines: Annotated[list[LogLine], ListOf(Record(LogLine), PAGE_COUNT_MAX)]
+    after: Annotated[int | None, Maybe(Int(0, U63)), "`after` for the next page; nil: no more"]
+    dropped: Annotated[Count, "how many of the task's oldest lines are no longer kept"]
+    hidden: Annotated[Flag, "true: the lines are left out, because of `taskq-hide-args`"]
+    content_type: ContentType = ""
+
+
+@message(
+    0x3F, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=Done, since=LEVEL, scope=By.TASK
+)
+class WriteOutput(NamedTuple):
+    """Writes of running tasks, answered one by one in order. A repeated write changes nothing. One
+    that skips a `sequence` is refused with `WRONG_STATE`.
+
+    A write may weigh 256 KiB, and all together 1 MiB: their bytes, 32 more for each piece and line,
+    and 1 KiB for each write and part.
+    """
+
+    writes: Annotated[
+        list[Write], ListOf(Record(Write), limits.BATCH_COUNT_MAX, 1), "the writes, in order"
+    ]
+
+
+@message(0x4E, Sort.READ, role=Role.PRODUCER, reply=OutputPage, scope=By.TASK)
+class ReadOutput(NamedTuple):
+    """The output and progress of a task. With `wait_ms` the answer waits until there is an entry,
+    or the task has ended. It is refused with `WRONG_STATE` if `after` is beyond the end, or if
+    `origin` is that of an earlier task with this id."""
+
+    task_id: TaskId
+    after: Annotated[Count, "only entries after this number"] = 0
+    origin: Annotated[Count, "`origin` of the answer that had this number; 0: do not check"] = 0
+    wait_ms: Annotated[Wait, "how long to wait for something new"] = 0
+    progress_version: Annotated[
+        MaybeCount, "the wait also ends when the progress has another version; nil: it does not"
+    ] = None
+    stale: Stale = False
+
+
+@message(0x4F, Sort.READ, role=Role.PRODUCER, reply=LogPage, scope=By.TASK, listing=True)
+class ReadLog(NamedTuple):
+    """The lines that are kept of a task's log."""
+
+    task_id: TaskId
+    attempt: Annotated[MaybeCount, "only those of this run; nil: of all"] = None
+    after: Annotated[Count, "only lines after this number"] = 0
+    stale: Stale = False
