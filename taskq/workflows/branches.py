@@ -7,8 +7,9 @@ the coroutines of tasks that are made in the code of a workflow. Other tasks sta
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable, Container, Coroutine, Generator
-from types import FrameType
+from types import AsyncGeneratorType, FrameType
 from typing import Any
 from weakref import WeakSet
 
@@ -22,6 +23,8 @@ _ANYIO = "anyio._backends._asyncio"
 _OF_ANYIO = frozenset(
     {"TaskGroup.__aexit__", "TaskGroup.start", "Lock.acquire", "Semaphore.acquire"}
 )
+# What `async for`, `anext` and `async with` await in an asynchronous generator's place.
+_OF_GENERATORS = frozenset({"async_generator_asend", "async_generator_athrow", "anext_awaitable"})
 
 _watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
@@ -85,10 +88,17 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
 
 def _frames_of(coroutine: Any) -> list[FrameType]:
     frames = []
-    while getattr(coroutine, "cr_frame", None) is not None:
-        frames.append(coroutine.cr_frame)
-        coroutine = coroutine.cr_await
-    return frames
+    while True:
+        if getattr(coroutine, "cr_frame", None) is not None:
+            frames.append(coroutine.cr_frame)
+            coroutine = coroutine.cr_await
+        elif isinstance(coroutine, AsyncGeneratorType) and coroutine.ag_frame is not None:
+            frames.append(coroutine.ag_frame)
+            coroutine = coroutine.ag_await
+        elif type(coroutine).__name__ in _OF_GENERATORS:
+            coroutine = gc.get_referents(coroutine)[0]  # no attribute names it
+        else:
+            return frames
 
 
 def _is_woken_by_task(coroutine: Any) -> bool:

@@ -21,7 +21,7 @@ from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, watch
 from taskq.workflows.errors import Suspended
 from taskq.workflows.run import Run
-from taskq.workflows.waits import Need
+from taskq.workflows.waits import Need, Rest
 
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
 # have settled when none has moved for so many rounds.
@@ -78,6 +78,7 @@ class Conductor:
         run, self.loop = self.run, asyncio.get_running_loop()
         main = asyncio.current_task()
         assert main is not None, "a coroutine runs in a task"
+        self._main = main
         watch(self.loop)
         value, error = None, None
         token = current_workflow.set(run)
@@ -132,6 +133,11 @@ class Conductor:
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
         self._poke()
+
+    @property
+    def is_main(self) -> bool:
+        """Whether the caller is the branch that runs the workflow's function."""
+        return asyncio.current_task() is self._main
 
     @property
     def is_alone(self) -> bool:
@@ -275,7 +281,10 @@ class Conductor:
         run = self.run
         needs = [need for _, need in self._waiting.values()]
         if not self._working_count and self._busy_branch() is None:
-            if not run.forget_cancel_point():
+            if rest := next((need for need in needs if isinstance(need, Rest)), None):
+                rest.is_over = True
+                run.version += 1
+            elif not run.forget_cancel_point():
                 run.suspend(needs)
             return True
         for need in needs:

@@ -71,12 +71,34 @@ def step(
     form = _form(run, function, returns)
     if stored is not None:
         return _result(run, stored, form)
+    _begin(run, name)
+    with _Attempt(run, name, form, returns) as attempt:
+        attempt.value = function(*args, **kwargs)
+    return _end(run, attempt, form)
+
+
+async def step_on_own_loop(name: str, function: Callable[[], Awaitable[Any]]) -> Any:
+    """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
+    That loop stands still while the cluster is asked."""
+    run = blocking_run("step")
+    stored = run.use(name, STEP)
+    form = _form(run, function, UNSET)
+    if stored is not None:
+        return _result(run, stored, form)
+    _begin(run, name)
+    with _Attempt(run, name, form, UNSET) as attempt:
+        attempt.value = await function()
+    return _end(run, attempt, form)
+
+
+def _begin(run: Run, name: str) -> None:
     run.leave_if_draining()
     run.wants_flush = run.has_urgent
     exchange(run)
     run.check_cancel(name)
-    with _Attempt(run, name, form, returns) as attempt:
-        attempt.value = function(*args, **kwargs)
+
+
+def _end(run: Run, attempt: _Attempt, form: Form) -> Any:
     exchange(run)
     attempt.store()
     exchange(run)
@@ -116,8 +138,7 @@ async def step_async(
     if stored is None:
         if not conductor.is_alone:
             await conductor.wait(Turn(name, Turn.LAST))
-        else:
-            run.leave_if_draining()
+        run.leave_if_draining()
         run.wants_flush = run.wants_flush or run.has_urgent
         await conductor.exchange()
         run.check_cancel(name, is_in_turn=True)
@@ -270,16 +291,16 @@ def _type_name(error: BaseException) -> str:
 def now(name: str) -> datetime:
     """The date and time in UTC, as a step: every run gets the same. Coroutines call it, too."""
     run = workflow_run("now")
-    return _constant(run, name, datetime, run.host.now)
+    return constant(run, name, datetime, run.host.now)
 
 
 def uuid(name: str) -> UUID:
     """A random UUID, as a step: every run gets the same. Coroutines call it, too."""
     run = workflow_run("uuid")
-    return _constant(run, name, UUID, run.host.new_uuid)
+    return constant(run, name, UUID, run.host.new_uuid)
 
 
-def _constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
+def constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
     """A step without effects. It is stored with the run's next command, before anything can
     depend on it."""
     stored, form = run.use(name, STEP), form_of_type(run.codec, kind)

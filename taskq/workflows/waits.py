@@ -66,6 +66,21 @@ class Turn(Need):
         return self._number
 
 
+class Rest(Need):
+    """A branch waits until no other one can move."""
+
+    __slots__ = ("is_over",)
+
+    is_stored = True
+
+    def __init__(self) -> None:
+        self.name = self.place = ""
+        self.is_over = False
+
+    def number(self, run: Run) -> int:
+        return Turn.LAST if self.is_over else 0
+
+
 class _Timed(Need):
     """A wait that may have a timer."""
 

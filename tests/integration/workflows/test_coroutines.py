@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 
 import anyio
@@ -373,6 +374,30 @@ def test_on_uvloop_with_a_task_factory_of_the_program(app, broker, monkeypatch):
     broker.run(app)
     assert handle.result(0) == ["Ann", 1]
     assert "Signal.wait_async" in {getattr(one, "__qualname__", "") for one in made}
+
+
+@pytest.mark.parametrize("how", ["for", "anext", "with"])
+def test_a_wait_inside_an_asynchronous_generator_is_suspended(app, broker, work, how):
+    async def naps():
+        nap = asyncio.create_task(taskq.sleep_async("nap", 60))
+        await asyncio.wait([nap])
+        yield "awake"
+
+    @app.workflow
+    async def sleeper():
+        if how == "for":
+            return [word async for word in naps()]
+        if how == "anext":
+            return [await anext(naps(), None)]
+        async with contextlib.asynccontextmanager(naps)() as word:
+            return [word]
+
+    handle = sleeper.submit()
+    work()
+    assert state_of(handle) == "SCHEDULED"
+    broker.advance(61)
+    work()
+    assert handle.result(timeout=0) == ["awake"]
 
 
 def test_a_task_group_of_anyio_is_suspended(app, broker, work):

@@ -79,6 +79,10 @@ async def long_async():
     await taskq.step_async("charge", lambda: note("charge") or charge(30))
     await taskq.step_async("ship", note, "ship")
 
+@app.workflow(name="long branches")
+async def long_branches():
+    await asyncio.create_task(long_async.function())
+
 def fork():
     if os.fork():
         os.wait()
@@ -166,7 +170,10 @@ def test_under_gevent(lab: Lab, executor: str) -> None:  # noqa: F811
     assert lab.result("tree", 1) == 1_200_000
 
 
-@pytest.mark.parametrize(("executor", "name"), [("process", "long"), ("thread", "long async")])
+@pytest.mark.parametrize(
+    ("executor", "name"),
+    [("process", "long"), ("thread", "long async"), ("thread", "long branches")],
+)
 def test_a_worker_that_stops_gives_it_back_between_steps(
     lab: Lab,  # noqa: F811
     executor: str,
