@@ -62,6 +62,7 @@ from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
 from taskq.functions.hooks.forms import around_hook, called_with, plain_hook
 from taskq.functions.hooks.hooks import Hooks
+from taskq.functions.kept_log import kept_level
 from taskq.functions.main_module import import_path, share_main
 from taskq.functions.rules import Rules
 from taskq.functions.target import WorkerError
@@ -112,7 +113,8 @@ class App:
     The context variables in `carry` have the same values in a run as at its submit. They are part
     of unique keys, except for those in `unique_ignores`, such as a request id. With `strict_types`,
     arguments must fit plain annotations such as `int`, too. `name` and `version` tell the cluster
-    whose schedules these are, and which code is newer.
+    whose schedules these are, and which code is newer. `keep_logs` is the default of that
+    [option](output.md#kept-logs) of a task.
     """
 
     def __init__(
@@ -128,9 +130,11 @@ class App:
         strict_types: bool = False,
         name: str | None = None,
         version: str | int | None = None,
+        keep_logs: bool | str | int = False,
     ) -> None:
         self.hooks = Hooks(Carry(carry, unique_ignores))
         self._strict_types = strict_types
+        self._log_level = kept_level(keep_logs)
         self._url = url
         self._queue = queue
         self.encryption = codec if isinstance(codec, Encrypted) else None
@@ -271,7 +275,8 @@ class App:
                 if not isinstance(name, str):
                     raise TypeError(f"name: must be a string, not {type(name).__name__}")
                 given = decorator_options(options, self._queue)
-                rules, settings = run_rules(given), GivenOptions.of_decorator(given)
+                rules = run_rules(given, self._log_level)
+                settings = GivenOptions.of_decorator(given)
                 codec = self._codec if given["codec"] is None else codec_named(given["codec"])
             except (TypeError, ValueError) as error:
                 title = name if isinstance(name, str) else _name_of(function)

@@ -10,6 +10,7 @@ from taskq.app.tags import Tags
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.keywords import keywords, option, options_of, unexpected
 from taskq.client.options import SubmitOptions, TaskOptions, without_aliases
+from taskq.functions.kept_log import kept_level
 from taskq.functions.rules import Rules, exceptions
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.primitives.exact import exact
@@ -84,6 +85,11 @@ class DecoratorOptions(AppOptions):
     give_up_on: type[BaseException] | Sequence[type[BaseException]] = option(
         "These exceptions are never retried.", default=()
     )
+    keep_logs: bool | str | int | None = option(
+        'Keep what a run logs [with the task](output.md#kept-logs). A level such as "WARNING" keeps'
+        " only records from that level on. By default that of the app.",
+        default=None,
+    )
     batch_wait: Duration | None = option(
         f"How long a worker waits for a batch to fill; by default {BATCH_WAIT_SECS} s.",
         default=None,
@@ -113,8 +119,9 @@ def decorator_options(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
     return options | {"queue": queue} if options["queue"] is None else options
 
 
-def run_rules(given: Mapping[str, Any]) -> Rules:
-    """The options that a worker applies. Raises TypeError or ValueError, naming the argument."""
+def run_rules(given: Mapping[str, Any], log_level: int = 0) -> Rules:
+    """The options that a worker applies. `log_level` is the app's. Raises TypeError or ValueError,
+    naming the argument."""
     retry_on, batch, wait = given["retry_on"], exact(given["batch"]), given["batch_wait"]
     if batch is None:
         if wait is not None:
@@ -130,6 +137,7 @@ def run_rules(given: Mapping[str, Any]) -> Rules:
         metered_in=given["queue"] if given["limits"] or given["lane"] is not None else "",
         batch=batch or 0,
         batch_wait_ms=part_ms(wait, "batch_wait", given["run_timeout"]),
+        log_level=log_level if given["keep_logs"] is None else kept_level(given["keep_logs"]),
     )
 
 

@@ -7,6 +7,7 @@ def resize(path):
     for page in pages(path):
         if task.is_cancelled:
             raise Cancelled
+        task.write(f"page {page.number}\\n")
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_run, current_workflow
 from taskq.errors import TaskqError
+from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
 
 if TYPE_CHECKING:
@@ -36,6 +38,11 @@ _log = logging.getLogger("taskq.worker")
 Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
 # Says that the run with this token begins (True) or ends to wait for another task.
 Waits = Callable[[int, bool], None]
+
+_ONLY_IN_STEPS = (
+    "In a workflow, write() works only inside the function of a step, because all other code runs "
+    "again whenever the workflow wakes"
+)
 
 
 class RunningStep(NamedTuple):
@@ -52,6 +59,8 @@ class RunningStep(NamedTuple):
 
 
 current_step: ContextVar[RunningStep | None] = ContextVar("taskq_current_step")
+# A child that a direct call of a workflow runs in place.
+direct_child: ContextVar[TaskContext] = ContextVar("taskq_direct_child")
 
 
 class TaskContext:
@@ -70,6 +79,9 @@ class TaskContext:
         "_host",
         "_id",
         "_key",
+        "_log_level",
+        "_output",
+        "_steps",
         "_waits",
         "args",
         "attempt",
@@ -101,6 +113,11 @@ class TaskContext:
         self._extend = extend
         self._waits = waits
         self._host = host
+        self._output: Output | None = None
+        # The lowest level of log records that are kept; 0: none are.
+        self._log_level = 0
+        # In a workflow, the steps whose functions run now.
+        self._steps: dict[str, RunningStep] | None = None
         # Encrypts all that the run writes; None if the task is not encrypted.
         self._key: Key | None = None
         # Why the run should stop; empty as long as it need not.
@@ -174,6 +191,74 @@ class TaskContext:
         """`extend` for coroutines."""
         return _granted(await asyncio.wrap_future(self._ask(lease)))
 
+    # --- output and progress ----------------------------------------------------------------------
+
+    def write(self, text: str) -> None:
+        """Adds a piece to the task's [output](output.md), which `handle.stream()` reads. It is
+        stored before the outcome of the run, or the result of the step.
+
+        If the cluster is behind, a plain function waits here. A coroutine does not: see
+        `write_async`. Raises TypeError unless `text` is a string, and RuntimeError in a workflow's
+        code outside of its steps.
+        """
+        step = self._writing_step()
+        for output in self._outputs():
+            output.write(step, text)
+
+    async def write_async(self, text: str) -> None:
+        """`write` that waits if the cluster is behind. With `write`, a coroutine that is 16 MiB
+        ahead loses its oldest pieces, and readers get a `Gap`."""
+        step = self._writing_step()
+        for output in self._outputs():
+            await output.write_async(step, text)
+
+    def flush(self) -> None:
+        """Does nothing, as pieces leave by themselves. For `print(..., file=task, flush=True)`."""
+
+    def progress(self, done: float, of: float | None = None) -> None:
+        """Says how much of the work is done, and of how much if that is known. The task keeps the
+        latest values. Raises TypeError or ValueError unless they are finite numbers from 0."""
+        # A woken workflow repeats its earlier values on the way to the present one.
+        may_wait = current_workflow.get(None) is not None
+        for output in self._outputs():
+            output.progress(done, of, may_wait=may_wait)
+
+    def _outputs(self) -> list[Output]:
+        """That of the task, or those of all tasks of the batch."""
+        if self.batch:
+            return [output for member in self.batch for output in member._outputs()]
+        if self._output is None:
+            self._output = Output(self, self._host and self._host.outlet)
+        return [self._output]
+
+    def _writing_step(self) -> str:
+        """The name of the caller's step; empty if the task is no workflow."""
+        if (run := current_workflow.get(None)) is not None:
+            raise run.final(RuntimeError(_ONLY_IN_STEPS))
+        if self._steps is None:
+            return ""
+        step = current_step.get(None)
+        if step is not None and step.run.context is self:
+            if self._steps.get(step.name) is not step:
+                raise RuntimeError(f"write() cannot be called after the step {step.name!r} ended")
+            return step.name
+        names = list(self._steps)  # the caller is a thread without context variables, or a hook
+        if len(names) > 1:
+            raise RuntimeError(
+                "write() cannot tell which of the running steps has started this thread; start it "
+                "with asyncio.to_thread, or run it in contextvars.copy_context()"
+            )
+        if not names:
+            raise RuntimeError(_ONLY_IN_STEPS)
+        return names[0]
+
+    def _begin_again(self, step: str) -> None:
+        """The function of a step, or with "" of the task, is called; perhaps not for the first
+        time in this run."""
+        for run in self.batch or (self,):
+            if run._output is not None:
+                run._output.begin_again(step)
+
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
     def wait_begins(self) -> None:
@@ -228,7 +313,7 @@ def current_task() -> TaskContext:
     if run is not None and run.is_direct:
         return cast("TaskContext", current_run.get(run.context))
     try:
-        return cast("TaskContext", current_run.get())
+        return cast("TaskContext", current_run.get(None) or direct_child.get())
     except LookupError:
         raise LookupError(
             "current_task() works only inside a function that a worker runs"

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 from collections.abc import Callable, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
@@ -44,6 +45,7 @@ from taskq.functions.interruption import (
     Interruption,
     RunStopped,
 )
+from taskq.functions.kept_log import keep_log
 from taskq.functions.returned_coroutine import finish
 from taskq.functions.rules import Pause, Retry, Rules
 from taskq.functions.soft_limit import await_within, call_within, soft_limit_ms
@@ -157,6 +159,8 @@ class Call:
         self.rules = rules
         run = run or cast("TaskContext | None", current_run.get(None))
         self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
+        if rules.log_level:
+            keep_log(self.run, rules.log_level)
         self.failures: list[tuple[TaskContext, BaseException]] = []
         self._codec, self._is_encrypted = JSON, False
         if CONTENT_TYPE_HEADER in headers:
@@ -274,7 +278,11 @@ def _call(call: Call, interruption: Interruption | None) -> Any:
         value = call.function(*args, **kwargs)
         return finish(value, call.run, 0, hooks.loop()) if type(value) is CoroutineType else value
 
+    calls = itertools.count()
+
     def innermost(_: object) -> Any:
+        if next(calls):  # a hook calls the function once more
+            call.run._begin_again("")
         bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
         if limit_ms and interruption is not None:
             value = call_within(limit_ms, bound, interruption)
@@ -324,7 +332,11 @@ def _awaitable(call: Call) -> Any:
     if not (limit_ms or hooks.around_run):
         return _awaited(call.function(*args, **kwargs))
 
+    calls = itertools.count()
+
     def innermost(_: object) -> Any:
+        if next(calls):
+            call.run._begin_again("")
         coroutine = _awaited(call.function(*call.run.args, **call.run.kwargs))
         return await_within(limit_ms, coroutine) if limit_ms else coroutine
 

@@ -109,6 +109,8 @@ class Rules(NamedTuple):
     hooks: ProcessHooks = ProcessHooks(Hooks())
     # The `Definition` of a workflow; None for other tasks.
     workflow: Any = None
+    # The lowest level of log records that are kept with the task; 0: none are.
+    log_level: int = 0
     # The keys of the task's app.
     encryption: Encrypted | None = None
 

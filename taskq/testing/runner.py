@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from taskq.client.leases.held import Holding, Phase
 from taskq.client.leases.holder import Report
 from taskq.client.leases.link import without_children
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import ExtendLease
 from taskq.errors import QueueFull, TaskqError
 from taskq.functions.context import Extend, TaskContext, enter
@@ -22,6 +23,7 @@ from taskq.worker.executors.shared_loop import SharedLoop
 from taskq.worker.functions.batch import as_one, outcomes_of
 from taskq.worker.functions.workload import Runnable, Workload
 from taskq.worker.outcomes import answered, report_of
+from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
 from taskq.workflows.host import Done, Host
 
@@ -37,7 +39,10 @@ class Runner:
         self._broker, self._app = broker, app
         self._client = broker.client()
         self._shared = SharedLoop()
-        self._host = Host(self._send, now=lambda: broker.now)
+        # By token, the id of the task that runs now.
+        self._running: dict[int, bytes] = {}
+        self._output = Sender(loop_thread().loop, self._client.core.send, self._running.get)
+        self._host = Host(self._send, now=lambda: broker.now, outlet=self._output)
         self._workload = Workload(app, repr(app))
         self._workload.start(self._shared.loop)
 
@@ -83,12 +88,27 @@ class Runner:
         one = as_one([task]) if found.rules.batch else task
         context = Run(one, 0.0, None).context(self._extend(task), None, self._host)
         context.is_stuck = True  # no other task runs while this one waits
-        ended = self._workload.clean.run(self._call, found, context, one.payload)
+        self._running[task.token] = task.task_id
+        try:
+            ended = self._workload.clean.run(self._call, found, context, one.payload)
+        finally:
+            loop_thread().run(self._end(task.token))
         if ended.error.startswith(KeyboardInterrupt.__name__):
             raise KeyboardInterrupt
         (ended,) = outcomes_of(ended, 1) if found.rules.batch else [ended]
         self._report(task, report_of(task, ended, 0.0))
         return 1
+
+    async def _end(self, token: int) -> None:
+        stored = self._output.end(token)
+        del self._running[token]
+        if stored is not None:
+            await stored
+
+    async def _flush(self, token: int) -> None:
+        stored = asyncio.Event()
+        self._output.flush(token, stored.set)
+        await stored.wait()
 
     def _call(self, found: Runnable, context: TaskContext, payload: bytes) -> Ended:
         enter(context)
@@ -117,6 +137,8 @@ class Runner:
         return extend
 
     def _send(self, command: Any, done: Done) -> None:
+        if self._output.may_have(command.token):
+            loop_thread().run(self._flush(command.token))
         done(self._ask(command))
 
     def _ask(self, command: Any) -> Any:

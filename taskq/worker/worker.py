@@ -39,7 +39,7 @@ from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
-from taskq.messages.steps import StepsStored
+from taskq.messages.steps import PutSteps, StepsStored
 from taskq.results import ClaimedTask
 from taskq.worker import signals, step_requests
 from taskq.worker.declaration import declare
@@ -54,6 +54,7 @@ from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay
 from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
+from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
 from taskq.workflows.host import Done, Draining
 
@@ -217,6 +218,7 @@ class Worker:
     async def serve(self) -> None:
         """Works until `stop`. See `run`."""
         self._link = self._given_link or self._connect()
+        self.output = Sender(asyncio.get_running_loop(), self._request, self._task_of)
         reaching = asyncio.create_task(self._reach())
         try:
             await self._executor.start(self)
@@ -226,6 +228,7 @@ class Worker:
                 await self._executor.close()
         finally:
             reaching.cancel()
+            self.output.close()
             await self._link.close()
         if self._error is not None:
             raise self._error
@@ -249,7 +252,7 @@ class Worker:
     async def _work(self) -> None:
         usage = Usage()
         holder = Holder(
-            room=self._executor.claimable,
+            room=self._room,
             take=self._take,
             stop=self._stop_run,
             answered=partial(answered, self.counts),
@@ -284,6 +287,9 @@ class Worker:
             await declare(self._client.call, command, began)
 
     # --- claiming and running ---------------------------------------------------------------------
+
+    def _room(self) -> int:
+        return 0 if self.output.is_behind() else self._executor.claimable()
 
     def _is_hungry(self, asked: int) -> bool:
         if not asked and isinstance(self._executor, Batches):
@@ -352,6 +358,7 @@ class Worker:
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
         self._forget_limit(token)
+        stored = self.output.end(token)
         holding = self._keeper.held.get(token)
         if holding is None or holding.phase is Phase.SENDING:
             return  # it outlasted the shutdown, and was released
@@ -364,9 +371,9 @@ class Worker:
             self._keeper.forget(token)
         elif self._is_killing and not holding.cancel_requested:
             self.counts["dropped"] += 1
-            self.run_given_back(token)
+            self._keeper.report(Nack(holding.task.task_id, token), stored)
         else:
-            self._keeper.report(report_of(holding.task, ended, secs))
+            self._keeper.report(report_of(holding.task, ended, secs), stored)
 
     def _tell_death(self, task: ClaimedTask, reason: str) -> None:
         """Tells the hooks in place of a pool process that has died."""
@@ -380,7 +387,7 @@ class Worker:
         """See `Runs`."""
         self._forget_limit(token)
         if (holding := self._keeper.held.get(token)) is not None:
-            self._keeper.report(Nack(holding.task.task_id, token))
+            self._keeper.report(Nack(holding.task.task_id, token), self.output.end(token))
 
     def room_made(self) -> None:
         """See `Runs`."""
@@ -396,12 +403,19 @@ class Worker:
 
     def ask(self, command: Any, done: Done) -> None:
         """See `Runs`."""
-        held = self._keeper.held
-        step_requests.ask(self._link, held, command, lambda reply: done(self._for_run(reply)))
+
+        def send() -> None:
+            held = self._keeper.held
+            step_requests.ask(self._link, held, command, lambda reply: done(self._for_run(reply)))
+
+        if type(command) is PutSteps:
+            self.output.flush(command.token, send)
+        else:
+            send()
 
     def ask_directly(self, command: Any) -> Any:
         """See `Runs`."""
-        if self._given_link is not None:
+        if self._given_link is not None or self.output.may_have(command.token):
             return None
         reply = step_requests.ask_directly(self._client.channel, self._keeper.held, command)
         return self._for_run(reply)
@@ -410,16 +424,27 @@ class Worker:
         is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
         return Draining(reply) if is_draining else reply
 
+    def _request(self, command: Any) -> asyncio.Future[Any]:
+        return self._link.request(command)
+
+    def _task_of(self, token: int) -> bytes | None:
+        holding = self._keeper.held.get(token)
+        return holding.task.task_id if holding and holding.phase is Phase.OPEN else None
+
     # --- the end ----------------------------------------------------------------------------------
 
     async def _shut_down(self) -> None:
         keeper, running = self._keeper, self._keeper.held.unfinished_count
         keeper.claim_from()
         self._executor.give_back()
-        await keeper.until(lambda: self._is_hurried or not running(), self._drain_secs)
+        await keeper.until(
+            lambda: self._is_hurried or not (running() or self.output.has_ended_runs),
+            self._drain_secs,
+        )
         if count := running():
             _log.warning("Releasing %d unfinished task(s).", count)
         self._is_killing = True
+        self.output.hurry()
         self._executor.give_back()
         self._executor.kill()
         await keeper.until(lambda: not running(), QUICK_CLOSE_SECS)

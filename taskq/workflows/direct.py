@@ -20,7 +20,7 @@ from taskq.client.calls.moment import wall_ms
 from taskq.client.current_run import current_workflow
 from taskq.client.identifier import new_task_id
 from taskq.functions.codec import CONTENT_TYPE_HEADER, Codec
-from taskq.functions.context import TaskContext, current_step
+from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Call, Ended, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored
@@ -101,12 +101,15 @@ class DirectRun(Run):
             return failed(LookupError(f"a direct call cannot run {spec.name!r}: no app has it"))
         context = TaskContext(spec.id or b"", 0, spec.queue, spec.name, 1, spec.headers)
         call = Call(task, spec.payload, spec.headers, task.rules, context)
+        token = direct_child.set(context)
         try:
             args, kwargs = call.arguments()
             value = task([*args, *kwargs.values()]) if task.rules.batch else task(*args, **kwargs)
             return _awaited(call, value) if iscoroutine(value) else _returned(call, value)
         except Exception as error:  # noqa: BLE001 - it is the child's outcome
             return failed(error)
+        finally:
+            direct_child.reset(token)
 
     def _ended(self, child: Child, ended: Ended) -> None:
         outcome = OK if ended.ok else "failed"
@@ -136,6 +139,7 @@ def _returned(call: Call, value: Any) -> Ended:
 
 
 async def _awaited(call: Call, coroutine: Any) -> Ended:
+    direct_child.set(call.run)  # in the asyncio task that serves the children
     try:
         return _returned(call, await coroutine)
     except Exception as error:  # noqa: BLE001 - it is the child's outcome

@@ -1,4 +1,4 @@
-"""What the runs of workflows need from the process in which they run."""
+"""What runs, and above all those of workflows, need from the process in which they run."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 from taskq.client.identifier import new_task_id
+from taskq.functions.output import Outlet
 from taskq.messages.steps import STEPS_SUFFIX, StepsStored
 from taskq.results import ClaimedTask
 from taskq.workflows.history import Histories
@@ -28,7 +29,7 @@ class Draining(NamedTuple):
 
 class Host:
     """The way to the cluster, the clock, chance, and the cache of steps. With `replays`, a run
-    ends after each step."""
+    ends after each step. Without an `outlet`, what runs write is discarded."""
 
     def __init__(
         self,
@@ -37,12 +38,14 @@ class Host:
         new_id: Callable[[], bytes] = new_task_id,
         new_uuid: Callable[[], UUID] = uuid4,
         replays: bool = False,
+        outlet: Outlet | None = None,
     ) -> None:
         self.send = send
         self.now = now
         self.new_id = new_id
         self.new_uuid = new_uuid
         self.replays = replays
+        self.outlet = outlet
         self.histories = Histories()
 
 

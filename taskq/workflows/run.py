@@ -21,7 +21,7 @@ from taskq.client.leases.link import without_children
 from taskq.commands import Nack
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.codec import Codec
-from taskq.functions.context import TaskContext
+from taskq.functions.context import RunningStep, TaskContext
 from taskq.functions.encryption import (
     DecryptionError,
     decrypted,
@@ -101,6 +101,9 @@ class Run:
         history: History | None,
     ) -> None:
         self.context = context
+        # The steps whose functions run now.
+        self.running: dict[str, RunningStep] = {}
+        context._steps = self.running
         self.definition = definition
         self.codec = codec
         self.encryption = definition.rules.encryption

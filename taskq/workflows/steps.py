@@ -201,6 +201,9 @@ class _Attempt:
     def __enter__(self) -> _Attempt:
         run = self._run
         running = RunningStep(self._name, run.history.generation, run)
+        run.running[self._name] = running
+        if run.context._output is not None:
+            run.context._begin_again(self._name)
         self._tokens = current_workflow.set(None), current_step.set(running)
         self._observed = stepping(run.context, self._name).__enter__()
         self._began, self._process = time.monotonic(), os.getpid()
@@ -208,6 +211,7 @@ class _Attempt:
 
     def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
         self._duration_ms = round((time.monotonic() - self._began) * 1000)
+        del self._run.running[self._name]
         self._observed.__exit__(None, error, None)
         current_workflow.reset(self._tokens[0])
         current_step.reset(self._tokens[1])

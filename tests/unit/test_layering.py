@@ -95,7 +95,7 @@ ROOMS = {
     "cluster/storage/": ("offline", "", "state", "log", "leveldb", "folder"),
     "taskq/machine/": ("", *FEATURES, "reads", "rules", "live", "settings", "store", "records"),
     "taskq/client/": ("leases", "", "network", "runtime", "calls"),
-    "taskq/worker/": ("", "executors", "functions", "logs"),
+    "taskq/worker/": ("", "executors", "functions", "output", "logs"),
     "taskq/cli/": (
         "top",
         "members",

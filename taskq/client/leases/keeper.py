@@ -214,15 +214,16 @@ class Keeper:
 
     # --- the end of a lease -----------------------------------------------------------------------
 
-    def report(self, report: Report) -> bool:
-        """Ends a lease. The holder's `answered` is called when the cluster has decided.
+    def report(self, report: Report, after: asyncio.Future[None] | None = None) -> bool:
+        """Ends a lease. The holder's `answered` is called when the cluster has decided. The report
+        is not sent before `after` is done.
 
         Returns False, and sends nothing, if the lease is lost, unknown or already reported.
         """
         self.changed.set()
         if self._is_closed or not self.held.ended(report.token):
             return False
-        self._reports.put(report)
+        self._reports.put(report, after)
         return True
 
     def resume(self, token: int) -> None:

@@ -70,7 +70,7 @@ class WorkerLink(Protocol):
         """Extends a lease, by default by its usual length. Returns the milliseconds granted."""
 
     def request(self, command: Any) -> asyncio.Future[Any]:
-        """Sends a request of a workflow's run. Only workers with workflows call it."""
+        """Sends a request of a run. Only workers with workflows or with output call it."""
 
     async def deregister(self) -> None:
         """Removes the worker, which releases the tasks that it still holds."""

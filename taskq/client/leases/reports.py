@@ -52,14 +52,16 @@ class Reports:
         self._outcomes: deque[TaskResult] = deque()
         self._has_outcomes = asyncio.Event()
 
-    def put(self, report: Report) -> None:
-        """Sends the report of a held task."""
-        if isinstance(report, TaskResult):
+    def put(self, report: Report, after: asyncio.Future[None] | None = None) -> None:
+        """Sends the report of a held task, once `after` is done."""
+        if not isinstance(report, TaskResult):
+            self.pause_count += isinstance(report, PauseRun)
+            self._spawn(self._send_alone(report, after))
+        elif after is None:
             self._outcomes.append(report)
             self._has_outcomes.set()
         else:
-            self.pause_count += isinstance(report, PauseRun)
-            self._spawn(self._send_alone(report))
+            after.add_done_callback(lambda _: self.put(report))
 
     async def send_outcomes(self) -> None:
         """Sends outcomes for ever. Raises nothing that the cluster can cause."""
@@ -87,7 +89,11 @@ class Reports:
             answers = [error] * len(batch)
         await self._take_answers(batch, answers)
 
-    async def _send_alone(self, report: RetryAfter | Release) -> None:
+    async def _send_alone(
+        self, report: RetryAfter | Release, after: asyncio.Future[None] | None
+    ) -> None:
+        if after is not None:
+            await after
         answer: Any
         try:
             if isinstance(report, RetryAfter):

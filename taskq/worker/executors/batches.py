@@ -77,6 +77,7 @@ class Batches:
     async def start(self, runs: Runs) -> None:
         """See `Executor`."""
         self._runs = runs
+        self.output = runs.output
         await self._executor.start(self)
 
     def run(self, run: Run) -> None:

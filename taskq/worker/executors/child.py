@@ -24,6 +24,7 @@ import threading
 import time
 from _thread import start_new_thread
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any
@@ -172,6 +173,31 @@ class Parent:
         return []
 
 
+class PipeOutlet:
+    """An `Outlet` that leads to the parent. Nothing is gathered here: no thread could send it while
+    a computation holds the interpreter lock."""
+
+    def __init__(self, parent: Parent) -> None:
+        self.process = os.getpid()
+        self._parent = parent
+        self._numbers = itertools.count()
+        self._marks: dict[int, Callable[[], None]] = {}
+
+    def put(self, token: int, kind: int, step: str, value: Any) -> None:
+        """See `Outlet`."""
+        self._parent.send([pipe.PUT, token, kind, step, value])
+
+    def when_stored(self, token: int, done: Callable[[], None]) -> None:
+        """See `Outlet`."""
+        number = next(self._numbers)
+        self._marks[number] = done
+        self._parent.send([pipe.MARK, token, number])
+
+    def stored(self, number: int) -> None:
+        """The parent has answered."""
+        self._marks.pop(number)()
+
+
 class PoolChild:
     """The loops of a pool process."""
 
@@ -189,7 +215,8 @@ class PoolChild:
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
         self._extensions: dict[int, Future[int]] = {}
-        self._host = Host(self._ask)
+        self._outlet = PipeOutlet(parent)
+        self._host = Host(self._ask, outlet=self._outlet)
         self._numbers = itertools.count()
         self._asked: dict[int, tuple[Any, Done]] = {}  # each with the shape of its reply
         self._shared = shared
@@ -303,6 +330,8 @@ class PoolChild:
             self._tickets.put(True)
         elif verb == pipe.ANSWER:
             self._answered(*command[1:])
+        elif verb == pipe.STORED:
+            self._outlet.stored(command[1])
         elif verb == pipe.RECALL:
             self._give_back()
         elif verb == pipe.CANCEL:

@@ -16,6 +16,7 @@ from taskq.functions.context import Extend, TaskContext, Waits
 from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.results import ClaimedTask
+from taskq.worker.output.sender import Sender
 from taskq.workflows.host import Done, Host
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
@@ -54,6 +55,9 @@ class Run(NamedTuple):
 
 class Runs(Protocol):
     """Hears what became of the runs, on the worker's loop. Each ends or comes back once."""
+
+    # Takes what they write.
+    output: Sender
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """A run has ended; it took so long."""
@@ -119,7 +123,7 @@ def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
 
 
 def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
-    """What workflows in this process reach the cluster with, from any thread."""
+    """What runs in this process reach the cluster with, from any thread."""
     process = os.getpid()
 
     def send(command: Any, done: Done) -> None:
@@ -130,4 +134,4 @@ def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
         else:
             loop.call_soon_threadsafe(runs.ask, command, done)
 
-    return Host(send)
+    return Host(send, outlet=runs.output)

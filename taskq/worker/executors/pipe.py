@@ -8,6 +8,7 @@
                       [RECALL]                               give back what has not been started
                       [EXTENDED, token, lease ms or None, code, text]
                       [ANSWER, number, draining, reply or None, code, text]
+                      [STORED, number]                       the answer to MARK
     child -> parent   [READY, reports] or [BROKEN, text]     the answer to LOAD. `reports`: it tells
                                                              Sentry of failed runs by itself
                       [ENDED, token, secs, stopped, ...]     then the fields of Ended. `stopped`:
@@ -17,6 +18,8 @@
                       [WAITS, token, begins]                 begins or ends to wait for a task
                       [ASK, number, type, fields]            a request of a workflow's run
                       [LOG, fields]                          a log record
+                      [PUT, token, kind, step, value]        output, progress or a kept line
+                      [MARK, token, number]                  asks when that is stored
 
 Runs are sent ahead only while they are short; a child takes them in order. Each outcome is sent
 before the next run starts, so that the first run without an outcome is the one that goes on.
@@ -33,8 +36,8 @@ import msgpack
 
 from taskq.errors import ErrorCode, RequestRefused
 
-LOAD, RUN, CANCEL, RECALL, EXTENDED, STOP, STUCK, ANSWER = range(8)
-READY, BROKEN, ENDED, BACK, EXTEND, WAITS, LOG, ASK = range(8)
+LOAD, RUN, CANCEL, RECALL, EXTENDED, STOP, STUCK, ANSWER, STORED = range(9)
+READY, BROKEN, ENDED, BACK, EXTEND, WAITS, LOG, ASK, PUT, MARK = range(10)
 
 # How much one read takes at most; a busy parent gets many outcomes at once.
 READ_SIZE = 256 * 1024

@@ -48,6 +48,8 @@ class Owner(Protocol):
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
     def extension_wanted(self, process: PoolProcess, token: int, lease_ms: int | None) -> None: ...
     def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None: ...
+    def put(self, token: int, kind: int, step: str, value: Any) -> None: ...
+    def marked(self, process: PoolProcess, token: int, number: int) -> None: ...
     def gone(self, process: PoolProcess) -> None: ...
 
 
@@ -205,6 +207,10 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 self._owner.ended(self, run, secs, Ended(*ended))
             elif kind == pipe.ASK:
                 self._owner.asked(self, *fields)
+            elif kind == pipe.PUT:
+                self._owner.put(*fields)
+            elif kind == pipe.MARK:
+                self._owner.marked(self, *fields)
             elif kind == pipe.BACK:
                 self.recalled = False
                 self._owner.came_back(self, fields[0])

@@ -390,6 +390,19 @@ class ProcessPool:
 
         self._runs.ask(MESSAGES[code].shape(*fields), done)
 
+    def put(self, token: int, kind: int, step: str, value: Any) -> None:
+        """A run has written something."""
+        self._runs.output.add(token, kind, step, value)
+
+    def marked(self, process: PoolProcess, token: int, number: int) -> None:
+        """It wants to know when that is stored."""
+
+        def done() -> None:
+            process.send([pipe.STORED, number])
+            process.flush()
+
+        self._runs.output.mark(token, done)
+
     def gone(self, process: PoolProcess) -> None:
         """It ended: so does the run that it was at; what waited behind goes to others."""
         if process not in self._processes:

@@ -52,6 +52,7 @@ class BatchCall(Call):
         values = []
         for task_id, token, queue, attempt, headers, payload in msgpack.unpackb(self.payload):
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
+            run._host = self.run._host
             member = Call(self.function, payload, headers, self.rules, run)
             member.failures = self.failures
             try:

@@ -1,0 +1,187 @@
+"""What a run tells while it runs: its output, its progress, and the lines of its log.
+
+Each is handed to an `Outlet` at once, so nothing waits here for a computation to end, or is lost
+with a process. The worker gathers and sends them (`taskq/worker/output`).
+
+RunStopped may be raised anywhere in this code, and any thread may call it, so it has no locks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import numbers
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Protocol
+
+from taskq import sealed
+from taskq.limits import KIB, MIB
+from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT
+from taskq.results import U63
+
+if TYPE_CHECKING:
+    from taskq.functions.context import TaskContext
+
+# What `Outlet.put` takes, and its value:
+PIECE = 0  # bytes
+AGAIN = 1  # None; the step begins anew within the run
+LINE = 2  # bytes
+PROGRESS = 3  # (done, of, whether it may wait for a later value)
+
+# Bytes of text in one piece or line.
+TEXT_SIZE_MAX = PIECE_SIZE_MAX - sealed.OVERHEAD
+# A writer waits while so much of its output is not stored, and asks after each part of that.
+AHEAD_MAX = 512 * KIB
+ASK_WEIGHT = AHEAD_MAX // 8
+LOOK_SECS = 0.01
+# The lines of a batch go to each of its tasks. All of those copies may weigh so much.
+BATCH_LOG_WEIGHT_MAX = 4 * MIB
+
+
+class Outlet(Protocol):
+    """The way from the runs of a process to their worker. Any thread may use it."""
+
+    # The id of that process.
+    process: int
+
+    def put(self, token: int, kind: int, step: str, value: Any) -> None:
+        """Takes something that the run with this token tells."""
+
+    def when_stored(self, token: int, done: Callable[[], None]) -> None:
+        """Calls `done`, in any thread, once all that the run has put is stored or given up."""
+
+
+class Output:
+    """The output of one run, from its first use. Without an `outlet` it is discarded."""
+
+    def __init__(self, context: TaskContext, outlet: Outlet | None) -> None:
+        self._context = context
+        self._outlet = outlet
+        # The steps that have pieces; "" is the task itself.
+        self._steps: set[str] = set()
+        # The weight of all pieces: put, asked about, and stored.
+        self._weight = self._asked = self._stored = 0
+        self._progress: tuple[float, float | None] | None = None
+        self._log_weight = 0
+
+    def write(self, step: str, text: str) -> None:
+        """Puts the pieces of a text. Unless an event loop would stop, it waits for room."""
+        for piece in _pieces(text):
+            while self._is_ahead() and not _is_in_coroutine():
+                time.sleep(LOOK_SECS)
+            self._put_piece(step, piece)
+
+    async def write_async(self, step: str, text: str) -> None:
+        """`write` that lets a coroutine wait for room."""
+        for piece in _pieces(text):
+            while self._is_ahead():  # noqa: ASYNC110 - another thread makes room
+                await asyncio.sleep(LOOK_SECS)
+            self._put_piece(step, piece)
+
+    def _is_ahead(self) -> bool:
+        return self._weight - self._stored > AHEAD_MAX and not self._is_forked()
+
+    def _put_piece(self, step: str, piece: bytes) -> None:
+        if (outlet := self._own_outlet()) is None:
+            return
+        self._steps.add(step)
+        token = self._context.token
+        outlet.put(token, PIECE, step, self._sealed(piece, sealed.OUTPUT))
+        self._weight = weight = self._weight + PIECE_WEIGHT + len(piece)
+        if weight - self._asked >= ASK_WEIGHT:
+            outlet.when_stored(token, lambda: self._note_stored(weight))
+            self._asked = weight
+
+    def _note_stored(self, weight: int) -> None:
+        self._stored = max(self._stored, weight)
+
+    def begin_again(self, step: str) -> None:
+        """The function of a step, or of the task, is called. Readers discard what an earlier call
+        in this run has written."""
+        if step in self._steps and (outlet := self._own_outlet()):
+            outlet.put(self._context.token, AGAIN, step, None)
+            self._steps.discard(step)
+
+    def progress(self, done: object, of: object, *, may_wait: bool) -> None:
+        """Puts the progress if it has changed."""
+        progress = _amount(done, "done"), None if of is None else _amount(of, "of")
+        if progress != self._progress and (outlet := self._own_outlet()):
+            outlet.put(self._context.token, PROGRESS, "", (*progress, may_wait))
+            self._progress = progress
+
+    def log(self, text: str, copies: int) -> None:
+        """Puts a line of the log, which so many tasks get. It never waits for room."""
+        if self._outlet is None or self._is_forked() or self._log_weight > BATCH_LOG_WEIGHT_MAX:
+            return
+        line = _shortened(_encoded(text))
+        if copies > 1:
+            self._log_weight += copies * (PIECE_WEIGHT + len(line))
+        is_kept = self._log_weight <= BATCH_LOG_WEIGHT_MAX
+        line = self._sealed(line, sealed.LOG) if is_kept else LOST
+        self._outlet.put(self._context.token, LINE, "", line)
+
+    def _sealed(self, data: bytes, purpose: bytes) -> bytes:
+        """A piece or line as the cluster gets it."""
+        key = self._context._key
+        return data if key is None else key.seal(data, purpose, self._context._id)
+
+    def _is_forked(self) -> bool:
+        return self._outlet is not None and self._outlet.process != os.getpid()
+
+    def _own_outlet(self) -> Outlet | None:
+        if self._is_forked():
+            raise RuntimeError(
+                "write() and progress() work only in the process that runs the task, not in one "
+                "that it has forked"
+            )
+        return self._outlet
+
+
+def _is_in_coroutine() -> bool:
+    """Under gevent, the greenlet of a plain function may see the loop of another one."""
+    loop = asyncio._get_running_loop()
+    return loop is not None and asyncio.current_task(loop) is not None
+
+
+def _encoded(text: str) -> bytes:
+    return str.encode(text, "utf-8", "backslashreplace")
+
+
+def _pieces(text: object) -> Iterator[bytes]:
+    """The text in pieces of whole characters; none if it is empty. Raises TypeError."""
+    if not isinstance(text, str):
+        advice = "; decode it first" if isinstance(text, bytes | bytearray | memoryview) else ""
+        raise TypeError(f"text: must be a string, not {type(text).__name__}{advice}")
+    data, start = _encoded(text), 0
+    while start < len(data):
+        end = _boundary(data, start + TEXT_SIZE_MAX)
+        yield data[start:end]
+        start = end
+
+
+def _shortened(line: bytes) -> bytes:
+    """The line without its middle, if it is too long. A traceback says most at its end."""
+    if len(line) <= TEXT_SIZE_MAX:
+        return line
+    half = TEXT_SIZE_MAX // 2 - 50
+    head, tail = _boundary(line, half), _boundary(line, len(line) - half)
+    return line[:head] + f" [{tail - head:,} bytes left out] ".encode() + line[tail:]
+
+
+def _boundary(data: bytes, index: int) -> int:
+    """The start of the UTF-8 character at `index`."""
+    while index < len(data) and data[index] & 0xC0 == 0x80:
+        index -= 1
+    return index
+
+
+def _amount(value: Any, name: str) -> float:
+    """Raises TypeError or ValueError, naming the argument."""
+    kind = type(value)
+    if kind is bool or not hasattr(kind, "__float__"):
+        raise TypeError(f"{name}: must be a number, not {kind.__name__}")
+    amount = int(value) if isinstance(value, numbers.Integral) else float(value)
+    if not 0 <= amount <= U63:
+        raise ValueError(f"{name}: must be a number from 0 to 2**63 - 1, not {value!r:.50}")
+    return abs(amount)  # -0.0
