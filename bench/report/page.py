@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 
 from bench.peers.tables import PARTS, tables
-from bench.report.markdown import Row, goal, head, line
+from bench.report.markdown import Row, goal, head, line, shown
 from bench.workflows import tables as workflows
 
 # The most memory that a node may take in MiB, by (tasks, bytes of payload).
@@ -23,6 +23,7 @@ LANES_GOAL = 0.7
 HELD_GOAL = 1.2
 BURST_GOAL_SECS = 1
 STALL_GOAL_MS = 250
+OUTPUT_GOAL_MS = 100
 _PEERS_TITLES = {
     "plain": "A plain program, beside Celery",
     "submits": "One submit at a time, beside RabbitMQ and NATS",
@@ -43,6 +44,7 @@ def page(found: Mapping[str, str]) -> str:
         *map(_stalls, rows.get("stalls", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
         *map(_schedules, rows.get("schedules", ())),
+        *map(_output, rows.get("output", ())),
         "",
         "<details><summary>Single loads, long backlogs, and where the time goes</summary>",
         "",
@@ -240,6 +242,18 @@ def _schedules(row: Row) -> str:
         )
         wanted = goal("none", not row["missed"] and not row["doubled"])
     return line(f"`python -m bench.schedules {row['experiment']}`", text, wanted, row["commit"])
+
+
+def _output(row: Row) -> str:
+    alone, beside = ([one["p99_ms"] for one in row[kind]] for kind in ("alone", "beside"))
+    return line(
+        "`python -m bench.output`",
+        f"{row['runs']} runs that each write {row['rate']} pieces/s, on three nodes"
+        f" ({row['build']}). From `write` to the reader at p99: {shown(alone, '.0f')} ms; beside a"
+        f" reader that hangs: {shown(beside, '.0f')} ms",
+        goal(f"{OUTPUT_GOAL_MS} ms", max(alone + beside) <= OUTPUT_GOAL_MS),
+        row["commit"],
+    )
 
 
 def _by_grpc(row: Row) -> str:

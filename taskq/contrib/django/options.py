@@ -16,6 +16,7 @@ from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
+from taskq.functions.kept_log import kept_level
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +30,7 @@ class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's cl
     ttl: Duration | None = None
     enqueue_on_commit: bool | None = None
     keep_args: bool | None = None
+    keep_logs: bool | str | int | None = None
     tags: Tags | None = field(default=None, hash=False)
 
 
@@ -49,6 +51,7 @@ class BackendOptions:
     timeout: Duration | None = None
     ttl: Duration | None = None
     keep_args: bool = False
+    keep_logs: bool | str | int = False
 
     def of(self, task: Task[..., Any] | None, name: str) -> Any:
         """The task's own value of an option, or else the backend's."""
@@ -57,6 +60,7 @@ class BackendOptions:
 
     def spec(self, task: Task[..., Any] | None) -> TaskSpec:
         """A task without its call: where it goes, and how it is retried and limited."""
+        kept_level(self.of(task, "keep_logs"))  # only checked: the worker applies it
         return TaskSpec(
             queue="default" if task is None else task.queue_name,
             name="" if task is None else task.module_path,

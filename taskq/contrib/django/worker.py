@@ -43,7 +43,10 @@ class ProjectApp(App):
         _log_once()
 
     def _add(self, name: str, task: Task[..., Any]) -> None:
-        self.task(name=name, queue=task.queue_name)(runner(self._backend, task))
+        keep_logs = self._backend.configured.of(task, "keep_logs")
+        self.task(name=name, queue=task.queue_name, keep_logs=keep_logs)(
+            runner(self._backend, task)
+        )
 
     def worker_queues(self) -> list[str]:
         """The backend's `QUEUES` in order. If that is empty, the queues that the tasks name."""

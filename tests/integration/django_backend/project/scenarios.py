@@ -236,8 +236,15 @@ def test_other_ids_and_names_have_no_result():
     assert "this" not in sys.modules
 
 
+def test_output_and_kept_logs():
+    for task in tasks.talk, tasks.talk_async:
+        handle = backend.client.handle(task.enqueue().id)
+        assert list(handle.stream(timeout=40)) == ["plain"]
+        assert handle.logs().lines[0].text.endswith("WARNING shop: low on tea")
+
+
 def test_mistakes_are_named():
-    for name, value in {"retries": 1, "timeout": [], "max_retries": -1}.items():
+    for name, value in {"retries": 1, "timeout": [], "max_retries": -1, "keep_logs": "?"}.items():
         with pytest.raises(ImproperlyConfigured, match=name):
             Backend("default", {"OPTIONS": {name: value}})
     with pytest.raises(InvalidTask, match="max_retries"):

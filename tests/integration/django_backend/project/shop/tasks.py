@@ -1,5 +1,6 @@
 import asyncio
 import functools
+import logging
 import os
 import uuid
 from pathlib import Path
@@ -7,6 +8,8 @@ from pathlib import Path
 import django
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
+
+import taskq
 
 if django.VERSION < (6,):
     from django_tasks import signals, task
@@ -85,6 +88,17 @@ async def read_slowly():
     while not await asyncio.to_thread(Path("other-has-ended").exists):  # noqa: ASYNC110
         await asyncio.sleep(0.02)
     return await sync_to_async(cursor.fetchall)()
+
+
+@task(keep_logs="WARNING")
+def talk():
+    taskq.current_task().write("plain")
+    logging.getLogger("shop").warning("low on tea")
+
+
+@task(keep_logs=True)
+async def talk_async():
+    await sync_to_async(talk.func)()
 
 
 @task
