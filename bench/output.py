@@ -1,8 +1,8 @@
 """`python -m bench.output`: how soon what runs write reaches their readers, on three nodes.
 
 One worker runs coroutines that each write 20 pieces a second, and one program follows them all. A
-piece holds the time at which it was written. Every second round has a further reader that hangs: it
-has asked for all those streams, and for 50 MiB of another one, and reads nothing.
+piece holds the time at which it was written. Every second round has a further reader that hangs:
+while the runs write, it asks for all their streams and for 50 MiB of another, and reads nothing.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from statistics import median, quantiles
 from typing import Any
 
@@ -102,9 +103,10 @@ def _round(
     handles: list[Any] = app.submit_many(specs)
     with ExitStack() as stack:
         if large is not None:
-            stack.enter_context(_hanging_reader(cluster.url, handles, large))
+            wanted = [handle.id.bytes for handle in handles + [large] * HANGING_READ_COUNT]
+            stack.enter_context(_hanging_reader(cluster.url, wanted, start + secs / 5))
         before = cpu_secs()
-        delays = asyncio.run(_follow(cluster.url, handles))
+        delays = asyncio.run(_follow(handles))
         used = [
             round(100 * (now - then) / secs) for now, then in zip(cpu_secs(), before, strict=True)
         ]
@@ -118,42 +120,40 @@ def _round(
     }
 
 
-async def _follow(url: str, handles: Sequence[taskq.Handle]) -> list[float]:
+async def _follow(handles: Sequence[taskq.Handle]) -> list[float]:
     """For each piece, the seconds from its `write` to its reader."""
     delays: list[float] = []
 
     async def read(handle: taskq.Handle) -> None:
-        async for piece in client.handle(handle.id).stream():
+        async for piece in handle.stream():
             assert isinstance(piece, str), piece
             delays.append(time.monotonic() - float(piece))
 
-    async with taskq.AsyncClient(url) as client:
-        await asyncio.gather(*map(read, handles))
+    await asyncio.gather(*map(read, handles))
     return delays
 
 
 @contextmanager
-def _hanging_reader(
-    url: str, handles: Sequence[taskq.Handle], large: taskq.Handle
-) -> Iterator[None]:
-    """A client whose event loop stands still once its requests have left."""
+def _hanging_reader(url: str, task_ids: Sequence[bytes], hangs_at: float) -> Iterator[None]:
+    """A client that asks for the output of these tasks, and whose event loop then stands still."""
     client, asked = taskq.AsyncClient(url), []
 
     async def ask() -> None:
-        await client.status(large.id)
-        for handle in [*handles, *[large] * HANGING_READ_COUNT]:
-            asked.append(client.send(ReadOutput(handle.id.bytes, wait_ms=20_000), 60))
+        await client.stats()
+        await asyncio.sleep(hangs_at - time.monotonic())
+        for task_id in task_ids:
+            asked.append(client.send(ReadOutput(task_id, wait_ms=20_000), 600))
         await asyncio.sleep(0)
 
-    async def close() -> None:
-        for future in asked:
-            future.cancel()
-        await client.close()
+    async def wake() -> None:
+        async with client:
+            await asyncio.gather(*asked)
 
-    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        runner.run(ask())
+    with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor(1) as thread:
+        asking = thread.submit(loop.run_until_complete, ask())
         yield
-        runner.run(close())
+        asking.result()
+        loop.run_until_complete(wake())
 
 
 if __name__ == "__main__":

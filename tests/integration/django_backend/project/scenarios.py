@@ -238,7 +238,7 @@ def test_other_ids_and_names_have_no_result():
 
 def test_output_and_kept_logs():
     for task in tasks.talk, tasks.talk_async:
-        handle = backend.client.handle(task.enqueue().id)
+        handle = backend.client.task(task.enqueue().id)
         assert list(handle.stream(timeout=40)) == ["plain"]
         assert handle.logs().lines[0].text.endswith("WARNING shop: low on tea")
 
