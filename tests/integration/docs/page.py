@@ -37,6 +37,7 @@ STAYS = re.compile(
 LEARNT = {
     "id": r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}",
     "trace": r"\b[0-9a-f]{32}\b",
+    "signal": r"\b[a-z]+-[0-9a-f]{8}\b(?!-)",
     "address": r"127\.0\.0\.1:\d+",
     "process": r"\b[A-Za-z][\w.-]*-\d+\b(?=:)",
     "leader": r"\bnode\d\b(?= is (?:now )?the leader| exited|\.log)|(?<=Restarting )node\d\b",

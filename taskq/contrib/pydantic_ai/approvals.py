@@ -1,0 +1,170 @@
+"""Tool calls that wait for a person or another system. Each is answered by a signal of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, Literal
+from uuid import UUID
+
+from pydantic_ai import (
+    DeferredToolRequests,
+    DeferredToolResults,
+    RunContext,
+    ToolApproved,
+    ToolCallPart,
+    ToolDenied,
+    ToolFailed,
+    UserError,
+)
+from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
+from pydantic_ai.tools import AgentDepsT
+from pydantic_core import to_jsonable_python
+
+from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.current_run import current_workflow
+from taskq.contrib.pydantic_ai.durability import TaskqDurability
+from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
+from taskq.contrib.pydantic_ai.steps import Data, step, wait
+from taskq.functions.hooks.around import is_coroutine
+from taskq.workflows.signals import Signal
+
+_TIMED_OUT = "Nobody answered in time."
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """An answer to a request for approval, for which `True` or `False` is not enough.
+
+    The model is told the `reason` of a denial. `by` is kept in the agent's messages, and is not
+    checked. `args` replace the arguments of an approved call.
+    """
+
+    approved: bool
+    reason: str = ""
+    by: str = ""
+    args: dict[str, Any] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PendingCall:
+    """A tool call that waits for a signal.
+
+    - `kind`: `approval`, or `external` or `question` if the signal is to bring the call's result.
+    - `metadata`: what the tool has given to `ApprovalRequired` or `CallDeferred`.
+    - `until`: when the wait ends; None without a time-out.
+    """
+
+    task_id: UUID
+    signal_name: str
+    kind: Literal["approval", "external", "question"]
+    tool: str
+    args: dict[str, Any]
+    metadata: dict[str, Any]
+    until: datetime | None
+
+    @property
+    def signal(self) -> Signal[Any]:
+        """What answers it: `call.signal.send(call.task_id, True)`."""
+        return Signal(self.signal_name, bool | Decision if self.kind == "approval" else Any)
+
+
+def call_of(task_id: UUID, asked: Data) -> PendingCall:
+    """The call that a step has stored."""
+    until = asked["until"] and datetime.fromisoformat(asked["until"])
+    known = {key: asked[key] for key in ("kind", "tool", "args", "metadata")}
+    return PendingCall(task_id, asked["signal"], until=until, **known)
+
+
+@dataclass(kw_only=True)
+class Approvals(AbstractCapability[AgentDepsT]):
+    """Suspends the workflow while tool calls wait for their approval or an external result.
+    The agent also needs `TaskqDurability`. Outside a workflow it does nothing.
+
+    - `timeout`: after this time a call is denied, or fails if it waits for a result.
+    - `notify`: a function or coroutine function that is called with each `PendingCall`, in a step.
+    """
+
+    timeout: Duration | None = None
+    notify: Callable[[PendingCall], object] | None = None
+
+    def __post_init__(self) -> None:
+        if self.timeout is not None:
+            duration_ms(self.timeout, "timeout")
+        notify: object = self.notify
+        if notify is not None and not callable(notify):
+            raise TypeError(f"notify: must be a function, not {type(notify).__name__}")
+
+    @classmethod
+    def get_serialization_name(cls) -> None:
+        return None
+
+    def get_ordering(self) -> CapabilityOrdering:
+        return CapabilityOrdering(position="innermost")  # others may answer without a wait
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        if current_workflow.get(None) is None:
+            return None
+        run, runs = agent_runs()
+        if (durability := TaskqDurability.from_run_context(ctx)) is None:
+            raise run.final(UserError("Approvals needs TaskqDurability among the capabilities"))
+        names, calls = runs.of(durability.name, ctx), {}
+        for part in (*requests.approvals, *requests.calls):
+            place = f"{place_of(ctx, part.tool_call_id)} {part.tool_name}"
+            asking = partial(self._ask, run.host.now, requests, part)
+            call = call_of(run.context.id, await step(names.name(f"ask {place}"), asking))
+            calls[part.tool_call_id] = call
+            if self.notify is not None:
+                await step(names.name(f"notify {place}"), partial(_notify, self.notify, call))
+        results = DeferredToolResults()
+        for call_id, call in calls.items():
+            await _answer(results, call_id, call)
+        return results
+
+    async def _ask(
+        self, now: Callable[[], datetime], requests: DeferredToolRequests, part: ToolCallPart
+    ) -> Data:
+        call_id, until = part.tool_call_id, None
+        if self.timeout is not None:
+            until = now() + timedelta(milliseconds=duration_ms(self.timeout, "timeout"))
+        args = requests.validated_args.get(call_id)
+        asked = {
+            "args": part.args_as_dict() if args is None else args,  # first: rows show the beginning
+            "signal": signal_name(part.tool_name),
+            "kind": requests.kind(call_id),
+            "tool": part.tool_name,
+            "metadata": requests.metadata.get(call_id, {}),
+            "until": until,
+        }
+        return dict(to_jsonable_python(asked, serialize_unknown=True, bytes_mode="base64"))
+
+
+async def _notify(notify: Callable[[PendingCall], object], call: PendingCall) -> Data:
+    result = notify(call) if is_coroutine(notify) else await asyncio.to_thread(notify, call)
+    if inspect.iscoroutine(result):
+        await result
+    return {}
+
+
+async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall) -> None:
+    is_approval = call.kind == "approval"
+    try:
+        answer = await wait(call.signal, call.until)
+    except TimeoutError:
+        answer = Decision(False, _TIMED_OUT) if is_approval else ToolFailed(_TIMED_OUT)
+    if not is_approval:
+        results.calls[call_id] = answer
+        return
+    decision = answer if isinstance(answer, Decision) else Decision(answer)
+    if decision.approved:
+        results.approvals[call_id] = ToolApproved(override_args=decision.args)
+    else:
+        results.approvals[call_id] = ToolDenied(decision.reason) if decision.reason else False
+    if decision.by:
+        results.answered_by[call_id] = decision.by

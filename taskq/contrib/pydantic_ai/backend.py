@@ -1,0 +1,138 @@
+"""Runs each operation of an agent, such as a request or a tool call, as a step."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from dataclasses import replace
+from typing import Any, Literal
+
+from pydantic import ValidationError
+from pydantic_ai import RunContext, RunUsage
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BoundDurableOperation,
+    CapabilityOperationId,
+    DurableOperation,
+    DurableOperationBackend,
+    DurableOperationId,
+    EventStreamHandlerId,
+    JournalOperationNamer,
+    ModelRequestId,
+    ToolsetCallToolId,
+    ToolsetGetToolsId,
+    ToolsetValidateToolArgumentsId,
+    durable_unit_scope,
+    record_durable_unit,
+)
+
+from taskq.client.current_run import current_workflow
+from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
+from taskq.contrib.pydantic_ai.names import agent_runs, place_of
+from taskq.contrib.pydantic_ai.steps import Data, step
+from taskq.functions.context import current_task
+from taskq.workflows.errors import StepFailed
+from taskq.workflows.run import Run
+from taskq.workflows.values import problem_of
+
+# Whether the running step is a request to a model.
+is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=False)
+
+
+class StepBackend(DurableOperationBackend[None]):
+    """The backend of the agent with this name. Steps have no options but those of their task."""
+
+    def __init__(self, agent: str) -> None:
+        self._agent = agent
+
+    def bind(self, operation: DurableOperation[Any, Any, Any]) -> _Operation:
+        return _Operation(self._agent, operation)
+
+    def config_for_tool(
+        self, operation: DurableOperation[Any, Any, Any], *, tool: object | None, tool_name: str
+    ) -> Literal[False] | None:
+        return None
+
+    def registrations(self) -> Sequence[Callable[..., object]]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        return current_task().attempt
+
+
+class _Operation(BoundDurableOperation[Any, Any, Any]):
+    def __init__(self, agent: str, operation: DurableOperation[Any, Any, Any]) -> None:
+        self._agent, self._operation = agent, operation
+
+    @property
+    def operation(self) -> DurableOperation[Any, Any, Any]:
+        return self._operation
+
+    async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        if current_workflow.get(None) is None:  # inside another step, which stores what it needs
+            return await self._operation.handler(params)
+        run, runs = agent_runs()
+        ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
+        name = runs.of(self._agent, ctx).name(_what(self._operation.operation_id, params, ctx))
+        has_run = False
+
+        async def call() -> Data:
+            nonlocal has_run
+            has_run = True
+            return await self._run(run, params)
+
+        try:
+            stored = await step(name, call)
+        except StepFailed as failed:
+            raise rebuilt(run, failed)  # noqa: B904 - it has its cause
+        finally:
+            record_durable_unit(executed=has_run)
+        try:
+            if "usage" in stored:
+                ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
+            return self._operation.result_codec.load(stored["result"])
+        except (ValidationError, KeyError) as error:
+            raise run.changed(name, f"cannot be decoded: its value{problem_of(error)}") from None
+
+    async def _run(self, run: Run, params: Any) -> Data:
+        operation, before = self._operation, None
+        if isinstance(operation.operation_id, ToolsetCallToolId):
+            # An agent inside the tool may add to the usage. Other tools run meanwhile, and later
+            # runs do not call this one, so it counts on a copy, and the difference is stored.
+            before = copy.deepcopy(params.ctx.usage)
+            params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(before)))
+        token = is_in_request.set(isinstance(operation.operation_id, ModelRequestId))
+        try:
+            with durable_unit_scope():
+                stored = {"result": operation.result_codec.dump(await operation.handler(params))}
+        except Exception as error:  # noqa: BLE001 - raised again
+            raise failure_of(run, error)  # noqa: B904 - it is that error, or has it as its cause
+        finally:
+            is_in_request.reset(token)
+        if before is not None and params.ctx.usage != before:
+            stored["usage"] = JSON_CODEC.dump(RunUsage, params.ctx.usage - before)
+        return stored
+
+
+def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> str:
+    """The name of an operation within its run. Models, and the toolsets of tools, are left out:
+    a deploy may change them without repeating a call."""
+    place = place_of(ctx, ctx.tool_call_id)
+    match operation:
+        case ModelRequestId():
+            return f"model {place}"
+        case ToolsetCallToolId():
+            return f"tool {place} {params.name}"
+        case ToolsetValidateToolArgumentsId():
+            return f"validate {place} {params.name}"
+        case ToolsetGetToolsId(toolset_id=toolset):
+            return f"tools {place} {toolset}"
+        case CapabilityOperationId(capability_id=capability, operation=method):
+            return f"{capability}.{method} {place}"
+        case EventStreamHandlerId():
+            event = params.event
+            call_id = getattr(event, "tool_call_id", None)
+            return f"event {place_of(ctx, call_id)} {event.event_kind}"
+        case _:
+            return f"{JournalOperationNamer('').operation_name(operation).lstrip('_')} {place}"

@@ -1,0 +1,87 @@
+"""Errors of Pydantic AI keep their class through a step, because fallbacks and hooks go by it.
+
+A step stores its error as text. A note in that text has the class and its attributes as JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from pydantic_ai import exceptions
+from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
+
+from taskq.functions.codec import JSON
+from taskq.functions.rules import Retry
+from taskq.workflows.errors import StepFailed
+from taskq.workflows.run import Run
+
+# The hooks of capabilities answer with these.
+_ANSWERS = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)
+_KEPT = (exceptions.AgentRunError, exceptions.UserError, *_ANSWERS)
+_MARK = "Pydantic AI: "
+_NOTE = re.compile(rf"^{_MARK}(\{{.*\}})$", re.MULTILINE)
+# Characters. The note must stay in the part of a long error that is stored.
+_TEXT_SIZE_MAX = 500
+_RETRY_AFTER_SECS_MAX = 3600
+
+
+def failure_of(run: Run, error: Exception) -> Exception:
+    """What a step raises whose function has raised `error`."""
+    note = _note(error, ("headers", "body") if run.encryption else ("headers",))
+    if is_non_retryable(error) or isinstance(error, _ANSWERS):
+        run.final(error)
+    secs = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
+    if secs > 0 and run.will_retry(error) and not isinstance(error, Retry):
+        cause, error = error, Retry(str(error), after=secs, counts=True)
+        error.__cause__ = cause
+    if note and note not in getattr(error, "__notes__", ()):
+        error.add_note(note)
+    return error
+
+
+def _note(error: Exception, secrets: tuple[str, ...]) -> str:
+    """Also shortens the texts of the error. The attributes `secrets` come back as None."""
+    if not isinstance(error, _KEPT):
+        return ""
+    found: dict[str, Any] = {}
+    for name, value in list(vars(error).items()):
+        if isinstance(value, str) and len(value) > _TEXT_SIZE_MAX:
+            setattr(error, name, value := f"{value[:_TEXT_SIZE_MAX]}...")
+        if name.startswith("_"):
+            continue
+        fits = not JSON.flaw(value, "") and len(JSON.encode(value)) <= 2 * _TEXT_SIZE_MAX
+        if not fits and name not in ("message", "body", "headers"):
+            return ""
+        found[name] = value if fits and name not in secrets else None
+    found.pop("message", None)  # it is stored anyway
+    kind = next(one for one in type(error).__mro__ if _class_named(one.__name__))
+    return f"\n{_MARK}{json.dumps({'class': kind.__name__, **found}, ensure_ascii=False)}"
+
+
+def _class_named(name: object) -> type[Exception] | None:
+    kind = vars(exceptions).get(name) if isinstance(name, str) and name[:1] != "_" else None
+    return kind if isinstance(kind, type) and issubclass(kind, _KEPT) else None
+
+
+def rebuilt(run: Run, failed: StepFailed) -> Exception:
+    """The error that the agent gets from a step that has failed for good, alike in every run."""
+    note = _NOTE.search("\n".join(getattr(failed, "__notes__", ())))
+    try:
+        attributes = json.loads(note[1]) if note else {}
+    except ValueError:  # it was cut
+        return failed
+    kind = _class_named(attributes.pop("class", None))
+    if kind is None:
+        return failed
+    if "status_code" in attributes and not issubclass(kind, exceptions.ModelHTTPError):
+        category: Any = kind
+        kind = type(exceptions.ModelHTTPError.for_category(category, status_code=0, model_name=""))
+    error: Exception = Exception.__new__(kind)  # its constructor takes other arguments
+    body = attributes.get("body")
+    error.args = (failed.text.removesuffix(f", body:\n{body}"),)
+    vars(error).update(attributes, message=error.args[0])
+    error.add_note(f"(in the step {failed.name!r})")
+    error.__cause__ = failed
+    return run.final(error, (failed.name,))

@@ -1,0 +1,153 @@
+"""Names for the steps of agents, which are the same in every run of a workflow.
+
+    support: model 1            the first request of the agent's first run
+    support#2: tool 1.2 refund  the second call in the first response of its second run
+    support#task3: model 1      a run in another asyncio task than the workflow's own
+    support#ticket-17: model 1  a run with run_id="ticket-17"
+
+Runs in other asyncio tasks may begin in another order each time, because an agent's callbacks can
+do I/O between steps. Each stores a digest of its prompt, and finds its name again by that.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import Counter
+from typing import Any
+from uuid import uuid5
+from weakref import WeakKeyDictionary
+
+from pydantic_ai import ModelResponse, RunContext, UserPromptPart
+from pydantic_core import to_json
+
+from taskq.functions.context import current_task
+from taskq.messages.steps import NAME_SIZE_MAX, is_name
+from taskq.workflows.blocking import workflow_run
+from taskq.workflows.run import Run
+from taskq.workflows.steps import constant
+from taskq.workflows.values import Form
+from taskq.workflows.waits import Rest
+
+_IN_TASK = re.compile(r"(.*)#task(\d+)")
+
+
+class AgentRun:
+    """Names the steps of one run of an agent."""
+
+    def __init__(self, label: str) -> None:
+        self._label = label
+        self._counts: Counter[str] = Counter()
+
+    def name(self, what: str) -> str:
+        """A new name. A call that is made again, for example after its approval, is numbered."""
+        self._counts[what] += 1
+        count = self._counts[what]
+        return fitted(f"{self._label}: {what}" + ("" if count == 1 else f" ({count})"))
+
+
+class AgentRuns:
+    """The runs of agents in one run of a workflow."""
+
+    def __init__(self, run: Run) -> None:
+        self._counts: Counter[str] = Counter()
+        self._runs: dict[tuple[str, str | None], AgentRun] = {}
+        # By the ids that were made here; None for runs in other asyncio tasks.
+        self._labels: dict[str | None, str | None] = {}
+        # By agent and label, the stored runs in other asyncio tasks that have not begun again:
+        # the number of the step that has their digest, and that digest.
+        self._stored: dict[str, dict[str, tuple[int, str]]] = {}
+        self._last_label = 0
+        # The number of the latest stored result that an agent has got.
+        self._reached = 0
+        for step in sorted(run.history.steps.values(), key=lambda one: one.number):
+            if found := _IN_TASK.fullmatch(step.name):
+                digest = run.value(step, Form(run.codec))
+                self._stored.setdefault(found[1], {})[step.name] = step.number, digest
+                self._last_label = max(self._last_label, int(found[2]))
+
+    def new_id(self, run: Run, agent: str) -> str:
+        """The id for a run that begins in the caller's asyncio task."""
+        is_main = run.conductor is None or run.conductor.is_main
+        label = self._numbered(agent if is_main else f"{agent}#task")
+        run_id = str(uuid5(run.context.id, f"agent {run.history.generation} {label}"))
+        self._labels[run_id] = label if is_main else None
+        return run_id
+
+    def _numbered(self, label: str) -> str:
+        self._counts[label] += 1
+        return label if self._counts[label] == 1 else f"{label}#{self._counts[label]}"
+
+    async def begin(self, run: Run, agent: str, ctx: RunContext[Any]) -> None:
+        """Gives a run its name."""
+        if ctx.run_id in self._labels:
+            label = self._labels[ctx.run_id] or await self._find(run, agent, _digest_of(ctx))
+        else:  # the mark keeps it from the names that are made here
+            is_taken = re.fullmatch(r"(task)?\d+", ctx.run_id or "")
+            label = self._numbered(f"{agent}#{'id ' if is_taken else ''}{ctx.run_id}")
+        self._runs[agent, ctx.run_id] = AgentRun(label)
+
+    async def _find(self, run: Run, agent: str, digest: str) -> str:
+        agent = fitted(agent, NAME_SIZE_MAX // 2)
+        stored, reached = self._stored.get(agent, {}), self._reached
+        label = next((label for label, one in stored.items() if one[1] == digest), None)
+        if label is None and any(number > reached for number, _ in stored.values()):
+            # A run that no other task comes for is this one, and its prompt has changed.
+            assert run.conductor is not None
+            await run.conductor.wait(Rest())
+            label = next((label for label, one in stored.items() if one[0] > reached), None)
+        if label is None:
+            self._last_label += 1
+            label = f"{agent}#task{self._last_label}"
+        stored.pop(label, None)
+        constant(run, label, str, lambda: digest)
+        return label
+
+    def of(self, agent: str, ctx: RunContext[Any]) -> AgentRun:
+        """A run that has begun."""
+        return self._runs[agent, ctx.run_id]
+
+    def reach(self, number: int) -> None:
+        """An agent has got the stored result with this number."""
+        self._reached = max(self._reached, number)
+
+
+_by_run: WeakKeyDictionary[Run, AgentRuns] = WeakKeyDictionary()
+
+
+def agent_runs() -> tuple[Run, AgentRuns]:
+    """The run of the caller's workflow, and its agents."""
+    run = workflow_run("TaskqDurability")
+    if run not in _by_run:
+        _by_run[run] = AgentRuns(run)
+    return run, _by_run[run]
+
+
+def _digest_of(ctx: RunContext[Any]) -> str:
+    parts = (part for message in reversed(ctx.messages) for part in message.parts)
+    before = next((part.content for part in parts if isinstance(part, UserPromptPart)), None)
+    data = to_json([ctx.prompt, len(ctx.messages), before], bytes_mode="hex", fallback=repr)
+    return hashlib.sha256(data).hexdigest()[:16]
+
+
+def place_of(ctx: RunContext[Any], call_id: str | None) -> str:
+    """Where in a run something happens: "2" in its second turn, "2.1" in a tool call of that."""
+    if call_id is None:
+        return str(ctx.run_step)
+    last = next((one for one in reversed(ctx.messages) if isinstance(one, ModelResponse)), None)
+    ids = [] if last is None else [call.tool_call_id for call in last.tool_calls]
+    return f"{ctx.run_step}.{ids.index(call_id) + 1 if call_id in ids else call_id}"
+
+
+def signal_name(subject: str) -> str:
+    """Inside a step: a name that no other step gets, not even this one after a redrive. So a signal
+    answers only what its sender has seen."""
+    return f"{re.sub(r'[^A-Za-z0-9_]', '_', subject)[:100]}-{current_task().step_key[:8]}"
+
+
+def fitted(name: str, size_max: int = NAME_SIZE_MAX) -> str:
+    """The text, or a valid name that stands for it."""
+    if len(name) <= size_max and is_name(name):
+        return name
+    digest = hashlib.sha256(name.encode(errors="backslashreplace")).hexdigest()[:12]
+    return "".join(filter(str.isprintable, name))[: size_max - 13] + f" {digest}"

@@ -1,0 +1,78 @@
+"""Steps for agents: in both kinds of workflow, and with values of any size.
+
+A value that is large, or that the codec cannot carry, is compressed. What then does not fit the
+step goes into parts: steps that are stored before it, under names that no other attempt uses.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta
+from typing import Any
+
+from taskq.contrib.pydantic_ai.names import agent_runs, fitted
+from taskq.functions.codec import JSON
+from taskq.limits import KIB
+from taskq.messages.steps import VALUE_SIZE_MAX, StepResult
+from taskq.workflows.history import STEP
+from taskq.workflows.run import Run
+from taskq.workflows.signals import Signal
+from taskq.workflows.steps import step_async, step_on_own_loop
+from taskq.workflows.values import Form
+
+# Bytes of JSON. A value of this size fits a step in any codec.
+_PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
+_PART_SIZE = VALUE_SIZE_MAX - 64 * KIB
+
+Data = dict[str, Any]
+
+
+async def step(name: str, function: Callable[[], Awaitable[Data]]) -> Data:
+    """`taskq.step` for a coroutine function that returns data for JSON."""
+    run, runs = agent_runs()
+    made: dict[str, str] = {}
+    earlier = run.history.steps.get(name)
+
+    async def call() -> Any:
+        return _packed(run, name, await function(), made)
+
+    def part(name: str) -> str:
+        return made.get(name) or run.value(run.history.steps[name], Form(run.codec))
+
+    try:
+        stored = await (step_on_own_loop if run.conductor is None else step_async)(name, call)
+    finally:
+        runs.reach(0 if earlier is None else earlier.number)
+    return unpacked(stored, part)
+
+
+def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
+    text = json.dumps(value, separators=(",", ":"))
+    if len(text) <= _PLAIN_SIZE_MAX and not (JSON.flaw(value, "") or run.codec.flaw(value, "")):
+        return value
+    text = base64.b64encode(zlib.compress(text.encode(), 1)).decode()
+    mark = run.host.new_uuid().hex[:8]
+    for start in range(_PART_SIZE, len(text), _PART_SIZE):
+        part = fitted(f"{name}, part {start // _PART_SIZE} {mark}")
+        parts[part] = text[start : start + _PART_SIZE]
+        run.store(StepResult(part, STEP, run.sealed(part, Form(run.codec).write(parts[part]))))
+    return {"parts": list(parts), "compressed": text[:_PART_SIZE]}
+
+
+def unpacked(stored: Data, part: Callable[[str], str]) -> Data:
+    """What the function of a step has returned. `part` gives the value of a part by its name."""
+    if "compressed" not in stored:
+        return stored
+    text = "".join([stored["compressed"], *map(part, stored["parts"])])
+    value: Data = json.loads(zlib.decompress(base64.b64decode(text)))
+    return value
+
+
+async def wait(signal: Signal[Any], until: timedelta | datetime | None) -> Any:
+    """`signal.wait` in both kinds of workflow."""
+    if agent_runs()[0].conductor is None:
+        return signal.wait(timeout=until)
+    return await signal.wait_async(timeout=until)

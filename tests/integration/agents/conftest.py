@@ -1,0 +1,22 @@
+"""Agents on a broker in memory. Pydantic AI takes a second to import, so tests get it from `ai`."""
+
+from __future__ import annotations
+
+from types import ModuleType
+
+import pytest
+
+from tests.integration.workflows.conftest import app, broker, work  # noqa: F401
+
+
+@pytest.fixture
+def ai() -> ModuleType:
+    from tests.integration.agents import kit
+
+    return kit
+
+
+@pytest.fixture(autouse=True)
+def _logs_no_errors(caplog):
+    yield
+    assert [one.message for one in caplog.get_records("call") if one.name == "asyncio"] == []

@@ -1,0 +1,28 @@
+"""Workflows that run an agent, and what they have stored."""
+
+import pytest
+
+import taskq
+
+BOTH_KINDS = pytest.mark.parametrize("kind", ["async", "plain"])
+
+
+def asking(app: taskq.App, agent, kind: str = "async", *, options=None, **given) -> taskq.Task:
+    """A workflow of this kind that returns the agent's answer."""
+
+    async def awaiting(prompt: str = "go"):
+        return (await agent.run(prompt, **given)).output
+
+    def blocking(prompt: str = "go"):
+        return agent.run_sync(prompt, **given).output
+
+    options = {"name": "ask", "max_retries": 0, **(options or {})}
+    return app.workflow(**options)(awaiting if kind == "async" else blocking)
+
+
+def names_of(app: taskq.App, handle: taskq.Handle) -> list[str]:
+    return [step.name for step in app.client.steps.read(handle.id).steps]
+
+
+def text_of(handle):
+    return "".join(item for item in handle.stream() if isinstance(item, str))
