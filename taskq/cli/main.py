@@ -52,6 +52,7 @@ SECTIONS: dict[str, dict[str, str]] = {
     "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "backup.backup"},
     "Processes": {
         "worker": "workers.worker",
+        "outbox": "outbox.outbox",
         "broker": "node.broker",
         "compile": "node.compile",
         "config": "node.config",

@@ -3,6 +3,8 @@ record nothing."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from opentelemetry import metrics
 
 from taskq.telemetry import attributes
@@ -30,6 +32,9 @@ _sent = _meter.create_counter(
 _consumed = _meter.create_counter(
     "messaging.client.consumed.messages", "{message}", "Tasks that were claimed."
 )
+_outbox_up = _meter.create_gauge("taskq.outbox.up", "", "1 if the relay can read its table.")
+_outbox_rows = _meter.create_gauge("taskq.outbox.rows", "{row}", "Rows in the table.")
+_outbox_oldest = _meter.create_gauge("taskq.outbox.oldest", "s", "Age of the first row.")
 
 
 def _of(name: str, queue: str | None, error_type: str | None) -> dict[str, str]:
@@ -52,6 +57,14 @@ def measure_run(queue: str, secs: float, error_type: str | None) -> None:
 def count_sent(queue: str, count: int, error_type: str | None = None) -> None:
     """So many tasks were submitted to a queue, or refused."""
     _sent.add(count, _of("send", queue, error_type))
+
+
+def measure_outbox(database: str, counts: Mapping[str, tuple[int, float]] | None) -> None:
+    """See `points.outbox_counted`."""
+    _outbox_up.set(int(counts is not None), {"database": database})
+    for state, (count, secs) in (counts or {}).items():
+        _outbox_rows.set(count, {"database": database, "state": state})
+        _outbox_oldest.set(secs, {"database": database, "state": state})
 
 
 def count_consumed(queue: str, count: int) -> None:

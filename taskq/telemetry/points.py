@@ -9,7 +9,7 @@ Each costs one look at `sys.modules` until a program configures a tracer provide
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -153,6 +153,17 @@ def process_died(task: ClaimedTask, reason: str, secs: float) -> None:
 
         with harmless():
             record_dead_run(task, reason, secs)
+
+
+def outbox_counted(database: str, counts: Mapping[str, tuple[int, float]] | None) -> None:
+    """A relay has counted its rows: for each state how many, and the age of the first. None if it
+    cannot read its table."""
+    if is_configured():
+        from taskq.telemetry.guard import harmless
+        from taskq.telemetry.instruments import measure_outbox
+
+        with harmless():
+            measure_outbox(database, counts)
 
 
 def settling(tasks: Iterable[ClaimedTask], client_id: str) -> Told:

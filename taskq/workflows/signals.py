@@ -170,9 +170,23 @@ class Signal(Generic[Value]):
             return await step_async(self._step_name(to, key), sending.awaited)
         return await sending.awaited()
 
+    def spec(
+        self,
+        to: Target,
+        value: Value = None,  # type: ignore[assignment]
+        *,
+        key: str | None = None,
+        queue: str | None = None,
+        app: App | None = None,
+    ) -> SignalSpec:
+        """The signal as [`outbox.add`](outbox.md) takes it. The arguments are those of `send`."""
+        spec = self._sending(to, value, key, queue, app)
+        spec._target = to
+        return spec
+
     def _sending(
         self, to: Target, value: Any, key: str | None, queue: str | None, app: App | None
-    ) -> _Sending:
+    ) -> SignalSpec:
         try:
             packed = self._form.write(value, is_exact=False)
         except Mismatch as error:
@@ -185,7 +199,7 @@ class Signal(Generic[Value]):
         if size > VALUE_SIZE_MAX:
             sizes = f"{size:,} bytes, and may have {VALUE_SIZE_MAX:,}"
             raise ValueError(f"signal {self.name}: the value has {sizes}")
-        return _Sending(client, address, self.name, packed, key, encryption)
+        return SignalSpec(client, address, self.name, packed, key, encryption)
 
     def _step_name(self, to: Target, key: str | None) -> str:
         child = getattr(to, "_child", None)
@@ -237,8 +251,10 @@ def _app_of(to: Target) -> App | None:
     return getattr(source_of(None, to) if isinstance(to, TaskSpec) else to, "_app", None)
 
 
-class _Sending:
+class SignalSpec:
     """One signal on its way."""
+
+    _target: Target | None = None
 
     def __init__(
         self,

@@ -103,6 +103,7 @@ ROOMS = {
         "maps",
         "submit",
         "queues",
+        "outbox",
         "workers",
         "tasks",
         "backup",

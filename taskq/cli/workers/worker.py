@@ -15,6 +15,7 @@ from taskq.cli import exits
 from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
 from taskq.cli.terminal.output import json_text, note, print_json_line
+from taskq.cli.workers.relays import DATABASE_VARIABLE, make_relays, metrics_option, running
 from taskq.cli.workers.size import SIZE
 from taskq.cli.workers.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.functions.target import WorkerError
@@ -56,6 +57,9 @@ from taskq.worker.worker import Worker
 @click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
               help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
+@click.option("--outbox", multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
+              help="Also relay the outbox in this database. May be repeated.")  # fmt: skip
+@metrics_option("--outbox-metrics")
 @click.option("--reload", is_flag=True,
               help="Restart when a source file changes. For development.")  # fmt: skip
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]),
@@ -73,6 +77,8 @@ def worker_command(
     log_level: str,
     as_json: bool,
     reload: bool,
+    outbox: tuple[str, ...],
+    outbox_metrics: str | None,
     **options: Any,
 ) -> None:
     """Run the tasks of an app, or one function for each task of a queue.
@@ -98,10 +104,12 @@ def worker_command(
         raise click.UsageError(str(error)) from None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint=f"--url / {URL_VARIABLE}") from None
+    relays = make_relays(outbox, worker._url)
     # After the app's modules were loaded: they may have configured logging.
     asked = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
-    configure(log_handler(as_json, sturdy_stream(2)), log_level.upper() if asked else None)
-    worker.run()
+    start_log(as_json, log_level.upper() if asked else None)
+    with running(relays, outbox_metrics):
+        worker.run()
     counts = {name: worker.counts[name] for name in ("completed", "failed", "dropped")}
     if as_json:
         print_json_line(counts)
@@ -121,6 +129,11 @@ def _prepare(url: str | None) -> None:
     if url is not None:
         # For tasks that submit tasks, here and in pool processes.
         os.environ[URL_VARIABLE] = url
+
+
+def start_log(as_json: bool, level: str | None = None) -> None:
+    """Writes the log to standard error, unless the program has configured logging."""
+    configure(log_handler(as_json, sturdy_stream(2)), level)
 
 
 def log_handler(as_json: bool, stream: TextIO) -> logging.Handler:

@@ -92,7 +92,7 @@ async def submit_all(
     return answers
 
 
-def _batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:
+def batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:
     """Tasks without terms go as a command that every cluster knows."""
     if NewTask in map(type, tasks):
         return Enqueue([NewTask(*task) for task in tasks])
@@ -104,7 +104,7 @@ async def _send_frames(
 ) -> list[Any]:
     """The answers to all tasks of all frames, in order. If a frame fails, each of its tasks gets
     its error."""
-    batches = [_batch_of(frame) for frame in frames]
+    batches = [batch_of(frame) for frame in frames]
     futures = [send(batch, seconds) for batch in batches]
     try:
         replies = await asyncio.gather(*futures, return_exceptions=True)

@@ -112,7 +112,7 @@ class Connection(asyncio.Protocol):
         return self.hello is not None and not self._draining and not self._ended
 
     def wake(self) -> None:
-        """Called when there is an unsent call. The calls of one round of the loop go into one write,
+        """Called when a call is unsent. The calls of one round of the loop go into one write,
         unless they are many."""
         if not self.usable:
             return

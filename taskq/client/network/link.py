@@ -4,8 +4,8 @@
                             ^                  |
                             +-- back-off       +-- leader elsewhere: a second connection takes over
 
-It owns the unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future. The
-only task is the one that connects; it ends when the connection is open.
+It owns unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future.
+The only task is the one that connects; it ends when the connection is open.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The entry in `INSTALLED_APPS`, by which Django finds `manage.py taskq_worker`."""
+"""The entry in `INSTALLED_APPS`, by which Django finds the commands and the outbox's table."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from django.apps import AppConfig
 
 
 class TaskqConfig(AppConfig):
-    """Has no models. Without a label of its own, the app would be called "django"."""
+    """Without a label of its own, the app would be called "django"."""
 
     name = "taskq.contrib.django"
     label = "taskq"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
 from django.core import checks
+from django.db import connections
 from django.utils import timezone
 
 from taskq.app.application import App
@@ -19,7 +20,7 @@ from taskq.client.current_run import refuse_in_workflow
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
-from taskq.commands import DescribeTask
+from taskq.commands import DescribeTask, SubmitTask
 from taskq.contrib.django import discovery, results
 from taskq.contrib.django.commit import after_commit
 from taskq.contrib.django.framework import (
@@ -31,10 +32,14 @@ from taskq.contrib.django.framework import (
     signals,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
+from taskq.contrib.django.outbox import join
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.codec import JSON
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
+from taskq.messages.flow import NewTask
+from taskq.outbox.adding import add
+from taskq.outbox.entries import decode
 from taskq.results import TaskState
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
@@ -61,7 +66,11 @@ class Backend(BaseTaskBackend):
     @property
     def client(self) -> Client:
         """The client of the cluster, for what Django's tasks lack: `client.cancel(result.id)`."""
-        return _shared_app(self.configured.url, self.configured.request_timeout).client
+        return self._app.client
+
+    @property
+    def _app(self) -> App:
+        return _shared_app(self.configured.url, self.configured.request_timeout)
 
     def check(self, **kwargs: Any) -> Iterator[Any]:
         """For `manage.py check`: whether the url is valid. Connects to nothing."""
@@ -89,17 +98,35 @@ class Backend(BaseTaskBackend):
         results.update(result, backend=self.alias)
         spec = self._spec(result)
 
-        def submit() -> None:
-            self.client.submit_spec(spec)
+        def tell() -> None:
             results.update(result, enqueued_at=timezone.now())
             signals.task_enqueued.send(type(self), task_result=result)
 
-        if self.configured.of(task, "enqueue_on_commit"):
+        def submit() -> None:
+            self.client.submit_spec(spec)
+            tell()
+
+        if not self.configured.of(task, "enqueue_on_commit"):
+            submit()
+        elif self.configured.databases:
+            self._add_to_outbox(spec, tell)
+        else:
             self._check_size(len(spec.payload))
             after_commit(submit)
-        else:
-            submit()
         return result
+
+    def _add_to_outbox(self, spec: TaskSpec, tell: Callable[[], None]) -> None:
+        """Uses the first of the databases that is in a transaction. If none is, the row waits for
+        the transactions of other databases, as a submit does."""
+        listed = [connections[alias] for alias in self.configured.databases]
+        inside = [one for one in listed if one.in_atomic_block or not one.get_autocommit()]
+        connection = (inside or listed)[0]
+
+        def write() -> None:
+            add(connection, spec, app=self._app)
+            connection.on_commit(tell) if connection.in_atomic_block else tell()
+
+        write() if inside else after_commit(write)
 
     def _check_size(self, size: int) -> None:
         """Raises now what the commit would raise. There it would also stop the later submits."""
@@ -135,10 +162,29 @@ class Backend(BaseTaskBackend):
             task_id = UUID(str(result_id))
         except ValueError:
             raise TaskResultDoesNotExist(result_id) from None
+        if (unsent := self._in_outbox(task_id)) is not None:
+            with contextlib.suppress(NotFound):
+                return self._result_of(self.client.status(task_id))
+            return unsent
         try:
             return self._result_of(self.client.status(task_id))
         except NotFound:
             raise TaskResultDoesNotExist(result_id) from None
+
+    def _in_outbox(self, task_id: UUID) -> TaskResult[Any] | None:
+        """The result of a task whose row is still there. Asked before the cluster, because a row
+        is deleted only after its task has arrived."""
+        for alias in self.configured.databases:
+            row = join(connections[alias]).table.about(str(task_id))
+            entry = None if row is None else decode(row.body)
+            if isinstance(entry, SubmitTask | NewTask) and (
+                task := discovery.find_task(entry.name, self.configured.include)
+            ):
+                task = results.as_enqueued(task, self.alias, entry.queue, entry.headers)
+                call = JSON.decode(entry.payload or b"{}")
+                args, kwargs = call.get("args", ()), call.get("kwargs", {})
+                return results.new_result(task, str(task_id), args, kwargs)
+        return None
 
     def _result_of(self, status: TaskStatus) -> TaskResult[Any]:
         task = discovery.find_task(status.name, self.configured.include)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from taskq.app.tags import Tags
@@ -44,6 +45,8 @@ class BackendOptions:
     # Modules and packages with tasks that belong to no installed app.
     include: Sequence[str] = ()
     enqueue_on_commit: bool = True
+    # The databases whose outboxes take the tasks: True for "default", an alias, or several.
+    outbox: bool | str | Sequence[str] = False
     # Django's tasks are written for backends that do not retry.
     max_retries: int = 0
     backoff: Duration = TaskOptions.backoff
@@ -52,6 +55,13 @@ class BackendOptions:
     ttl: Duration | None = None
     keep_args: bool = False
     keep_logs: bool | str | int = False
+
+    @property
+    def databases(self) -> list[str]:
+        """The aliases that `outbox` stands for."""
+        if isinstance(self.outbox, bool):
+            return ["default"] if self.outbox else []
+        return [self.outbox] if isinstance(self.outbox, str) else list(self.outbox)
 
     def of(self, task: Task[..., Any] | None, name: str) -> Any:
         """The task's own value of an option, or else the backend's."""
@@ -91,6 +101,11 @@ def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
         duration_ms(options.request_timeout, "request_timeout")
     except (TypeError, ValueError, InvalidRequest) as error:
         raise ImproperlyConfigured(f"{place}: {error}") from None
+    is_valid = isinstance(options.outbox, bool | str | list | tuple)
+    if not is_valid or any(one not in list(settings.DATABASES) for one in options.databases):
+        raise ImproperlyConfigured(
+            f"{place}: outbox: must be True, False or aliases in DATABASES, not {options.outbox!r}"
+        )
     if isinstance(options.include, str):
         return replace(options, include=[options.include])
     return options

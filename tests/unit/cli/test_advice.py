@@ -29,9 +29,12 @@ MENTIONS = {
     ("options.py", "status"),
     ("process.py", VALUE),
     ("reference.py", "submit"),
+    ("database.py", "outbox schema"),
     ("reference.py", "submit --wait --timeout"),
+    ("relay.py", "outbox list"),
     ("schedules.py", "schedules put"),
     ("schedules.py", "submit"),
+    ("taskq_outbox.py", "outbox"),
     ("taskq_worker.py", "worker"),
     ("tls.py", "certs init"),
 }

@@ -20,6 +20,7 @@ from taskq.results import QueuePage, QueueView
 WITHOUT_JSON = {"broker"}
 # They need no cluster: they start one, or look at files.
 WITHOUT_CLUSTER = {
+    *("outbox list", "outbox retry", "outbox drop", "outbox schema"),
     "backup bootstrap",
     "backup list",
     "backup restore",

@@ -41,6 +41,9 @@ class Command(BaseCommand):
             action=argparse.BooleanOptionalAction,
             help="Restart when a source file changes. Default: the setting DEBUG.",
         )
+        parser.add_argument(
+            "--no-outbox", action="store_true", help="Do not relay the outboxes of the backend."
+        )
         for option in _PASSED:
             action = "store_true" if option.is_flag else "append" if option.multiple else "store"
             text = (option.help or "").replace("%", "%%")
@@ -51,9 +54,11 @@ class Command(BaseCommand):
         target = f"{worker.__name__}:backends.{backend}"
         # Not `auto`: a task that is found later may be a plain function.
         options["executor"] = options["executor"] or "process"
-        arguments = [target, *_words(options)]
         try:
-            worker.backend_of(backend)
+            databases = worker.backend_of(backend).configured.databases
+            if not (options["outbox"] or options["no_outbox"]):
+                options["outbox"] = [f"django:{alias}" for alias in databases]
+            arguments = [target, *_words(options)]
             worker_command.make_context("worker", list(arguments))
         except WorkerError as error:
             raise CommandError(str(error)) from None

@@ -1,0 +1,1 @@
+"""The command for the outbox in an application's database."""

@@ -1,0 +1,60 @@
+"""The relays of outboxes that a command runs beside its own work."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from taskq.cli.command import Failure, Function
+
+if TYPE_CHECKING:
+    from taskq.outbox import Relay
+
+DATABASE_VARIABLE = "TASKQ_OUTBOX"
+
+
+def metrics_option(name: str) -> Callable[[Function], Function]:
+    """The option for the address of the metrics."""
+    text = "Serve the outbox's metrics for Prometheus here. Default host: 127.0.0.1."
+    return click.option(name, metavar="[HOST:]PORT", help=text)
+
+
+def make_relays(databases: Sequence[str], url: str | None, **options: Any) -> list[Relay]:
+    """A relay for each database. Raises click.UsageError."""
+    if not databases:
+        return []
+    from taskq.outbox import Relay
+
+    try:
+        return [Relay(one, url, **options) for one in dict.fromkeys(databases)]
+    except ValueError as error:
+        raise click.UsageError(f"{error}.") from None
+
+
+@contextmanager
+def running(relays: Sequence[Relay], metrics: str | None) -> Iterator[None]:
+    """Runs each relay in a thread, and serves their metrics if there is an address."""
+    with ExitStack() as stack:
+        if metrics is not None:
+            from taskq.outbox.metrics import served
+
+            host, _, port = metrics.rpartition(":")
+            if not relays or not port.isdecimal() or int(port) > 65_535:
+                raise click.UsageError("The metrics need an outbox, and a PORT or HOST:PORT.")
+            host = host or "127.0.0.1"
+            try:
+                bound = stack.enter_context(served(relays, host, int(port)))
+            except OSError as error:
+                raise Failure(f"Cannot serve the metrics at {metrics}: {error.strerror}.") from None
+            logging.getLogger("taskq.outbox").info("Metrics: http://%s:%d/metrics", host, bound)
+        for relay in relays:
+            stack.enter_context(relay)
+        try:
+            yield
+        finally:
+            for relay in relays:
+                relay.stop()

@@ -1,0 +1,170 @@
+"""What a program calls with its own connection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any, NamedTuple, TypeVar, overload
+from uuid import UUID, uuid4
+
+from taskq.app.application import App
+from taskq.app.handle import AsyncHandle, Handle
+from taskq.client import Client
+from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
+from taskq.client.submission import TaskSpec
+from taskq.messages.flow import NewTask
+from taskq.outbox.connections import is_async, join, library_of, with_percents
+from taskq.outbox.delivery import Fate
+from taskq.outbox.entries import Entry, SignalEntry, encode, subject_of
+from taskq.outbox.handle import Arriving, AsyncOutboxHandle, OutboxHandle
+from taskq.outbox.rounds import run_round
+from taskq.outbox.table import POSTGRESQL, State, Table, insertion, schema
+from taskq.telemetry.points import sending
+from taskq.terms import SUBMITTER, write_tokens
+from taskq.workflows.apps import APPS, app_for
+from taskq.workflows.signals import SignalSpec
+
+R = TypeVar("R")
+
+
+class _NewRow(NamedTuple):
+    subject: str
+    body: bytes
+    client: Client | None
+    handle: Any
+
+
+@overload
+def add(
+    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = True
+) -> Handle[R]: ...
+@overload
+def add(
+    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = True
+) -> None: ...
+
+
+def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = True) -> Any:
+    """Writes `task.spec(...)` or `signal.spec(...)` to the outbox, in the connection's transaction.
+    It reaches the cluster if that commits. Returns the task's handle, or None for a signal.
+
+    `connection` is a connection of Django, SQLAlchemy, psycopg, psycopg2 or sqlite3, or a session
+    of SQLAlchemy. If it is async, await the call. `app` is for a spec that no task has made. With
+    `wake=False`, PostgreSQL sends no NOTIFY.
+
+    Raises TypeError or ValueError as a submit does, and the errors of the database.
+    """
+    if is_async(connection):
+        return add_async(connection, spec_or_signal, app=app, wake=wake)
+    with _new_row(spec_or_signal, app, OutboxHandle) as row:
+        _insert(connection, row, wake)
+    return row.handle
+
+
+@overload
+async def add_async(
+    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = True
+) -> AsyncHandle[R]: ...
+@overload
+async def add_async(
+    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = True
+) -> None: ...
+
+
+async def add_async(
+    connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = True
+) -> Any:
+    """`add` for an async session or connection of SQLAlchemy, or an async connection of psycopg."""
+    if not is_async(connection):
+        raise TypeError(f"connection: {type(connection).__name__} is not async; use outbox.add")
+    with _new_row(spec_or_signal, app, AsyncOutboxHandle) as row:
+        if library_of(connection) == "psycopg":
+            sql = with_percents(insertion(POSTGRESQL, wake=wake))
+            own = connection if hasattr(connection, "cursor") else connection.connection
+            await own.execute(sql, {"subject": row.subject, "body": row.body})
+        else:
+            from taskq.contrib.sqlalchemy import unscoped
+
+            await unscoped(connection).run_sync(_insert, row, wake)
+    return row.handle
+
+
+def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
+    table, on_added = join(connection)
+    row_id = table.insert(row.subject, row.body, wake=wake)
+    if on_added is not None and row.client is not None:
+        on_added(row.client, row_id)
+
+
+@contextmanager
+def _new_row(given: object, app: App | None, kind: type[Arriving[Any]]) -> Iterator[_NewRow]:
+    """The row of a spec. The block inserts it, inside the span of a submit."""
+    refuse_in_workflow("outbox.add")
+    if isinstance(given, SignalSpec):
+        entry, subject = _signal_entry(given)
+        client = given._client if isinstance(given._client, Client) else None
+        yield _NewRow(subject, encode(entry), client, None)
+        return
+    if not isinstance(given, TaskSpec):
+        kinds = "task.spec(...), graph.spec(...) or signal.spec(...)"
+        raise TypeError(f"spec_or_signal: must be {kinds}, not {type(given).__name__}")
+    source = getattr(given, "_source", None)
+    app = _app(app) if source is None or app is not None else source._app
+    task = given.command()
+    if isinstance(task, NewTask) and "unique" in task.terms and (run := current_run.get(None)):
+        tokens = write_tokens(one.token for one in runs_of(run))
+        task = task._replace(terms=task.terms | {SUBMITTER: tokens})
+    handle = kind(app, task, None if source is None else source._arguments.result)
+    with sending([task], app.client.core.channel.name) as sent:
+        yield _NewRow(subject_of(task), encode(sent.commands[0]), app.client, handle)
+
+
+def _signal_entry(signal: SignalSpec) -> tuple[Entry, str]:
+    to, address, key = signal._target, signal._to, signal._key or uuid4().hex
+    if isinstance(to, Arriving):
+        # An encrypted value cannot be bound to the id of a submit that may join another task.
+        value = signal.sealed(b"" if to._may_join else to._submit_id)
+        return SignalEntry(to._submit_id, to._queue, "", signal._name, key, value), to._subject
+    place = (address.bytes, "default", "") if isinstance(address, UUID) else (b"", *address)
+    entry = SignalEntry(*place, signal._name, key, signal.sealed(place[0]))
+    return entry, subject_of(entry)
+
+
+def _app(given: App | None) -> App:
+    return app_for(given) if given is not None or APPS else _default_app()
+
+
+@cache
+def _default_app() -> App:
+    """For programs without an app. It uses `TASKQ_URL`."""
+    return App()
+
+
+def create_table(connection: Any) -> None:
+    """Creates the table and its indexes, unless they exist. Does not commit."""
+    table = join(connection).table
+    for statement in schema(table.dialect):
+        table.run(statement)
+
+
+def flush(connection: Any, *, app: App | None = None) -> int:
+    """For tests: does the work of a relay on this connection, and returns how many rows were sent.
+    It also sends what the connection has not committed, and does not commit.
+
+    Raises the errors of the client if the cluster cannot be reached.
+    """
+    return flush_table(join(connection).table, _app(app).client)
+
+
+def flush_table(table: Table, client: Client) -> int:
+    """See `flush`."""
+    count = 0
+    for state in (State.WAITING, State.NEW):
+        while (done := run_round(table, client.core.channel, state)).last_id:
+            count += done.fates[Fate.SENT]
+            if done.failure is not None:
+                raise done.failure
+            if state is State.WAITING and done.is_held_up:
+                break
+    return count

@@ -1,0 +1,175 @@
+"""A relay's own connection: how it is made, whose turn it is, and how it hears of commits."""
+
+from __future__ import annotations
+
+import logging
+import re
+import selectors
+import sqlite3
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from taskq.outbox.connections import join, library_of
+from taskq.outbox.delivery import REQUEST_SECS
+from taskq.outbox.table import NAME, SQLITE
+
+_log = logging.getLogger("taskq.outbox")
+
+Connect = Callable[[], Any]
+
+# How often SQLite is asked whether another connection has committed. That reads no table.
+_VERSION_SECS = 0.005
+# Added to the table's number for its advisory lock: "tqob" in the upper half.
+_LOCK_KEY = 0x74716F62 << 32
+# PostgreSQL ends the session of a relay that hangs in its turn for so long.
+_TURN_MS = int(3 * REQUEST_SECS * 1000)
+# Without these, a server that has vanished would be noticed after many minutes.
+_TIME_LIMITS = {
+    "connect_timeout": 10,
+    "keepalives_idle": 10,
+    "keepalives_interval": 5,
+    "keepalives_count": 3,
+    "tcp_user_timeout": 30_000,
+}
+_FORMS = "postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS"
+
+
+def connector(url: str) -> tuple[Connect, str]:
+    """What connects to the database of a URL, and the URL without its credentials and options. A
+    driver in the scheme, as SQLAlchemy has it, is ignored. Raises ValueError."""
+    scheme, _, rest = url.partition(":")
+    scheme = scheme.partition("+")[0]
+    if scheme == "django":
+        from taskq.contrib.django.outbox import connector as django_connector
+
+        return django_connector(rest or "default"), url
+    if scheme == "sqlite" and rest.startswith("///") and rest[3:] not in ("", ":memory:"):
+        path = Path(rest[3:].partition("?")[0]).absolute()
+        return partial(_connect_sqlite, path), url
+    if scheme in ("postgresql", "postgres") and rest.startswith("//"):
+        shown = "postgresql://" + rest[2:].rpartition("@")[2].partition("?")[0]
+        limits = {key: one for key, one in _TIME_LIMITS.items() if f"{key}=" not in rest}
+        return partial(_driver().connect, f"postgresql:{rest}", **limits), shown
+    begin = re.sub(r"(?s)[^\w+].*", "", url)
+    raise ValueError(f"database: must be {_FORMS}, not a URL that begins with {begin!r}")
+
+
+def _connect_sqlite(path: Path) -> sqlite3.Connection:
+    if not path.exists():
+        raise FileNotFoundError(f"there is no file {path}")
+    return sqlite3.connect(path)
+
+
+def _driver() -> Any:
+    try:
+        import psycopg as driver
+    except ImportError:
+        try:
+            import psycopg2 as driver
+        except ImportError:
+            text = "database: PostgreSQL needs a driver: pip install 'psycopg[binary]'"
+            raise ValueError(text) from None
+    return driver
+
+
+def problem_of(error: BaseException) -> str:
+    """An error of a driver in one line, with what to do if the table is missing."""
+    text = (str(error).strip() or type(error).__name__).splitlines()[0]
+    if NAME in text and re.search("no such table|does not exist", text):
+        return f"{text}; create it by a migration, or with the SQL of `taskq outbox schema`"
+    return text
+
+
+class Database:
+    """Takes over a new connection of psycopg, psycopg2 or sqlite3. For one thread."""
+
+    def __init__(self, connection: Any) -> None:
+        library = library_of(connection)
+        if library in ("django", "sqlalchemy"):
+            raise TypeError("database: must return a connection of psycopg, psycopg2 or sqlite3")
+        self.table = join(connection).table
+        self._connection = connection
+        self._is_sqlite = self.table.dialect == SQLITE
+        self._version: object = None
+        self._notes: list[object] = []
+        self._selector: selectors.BaseSelector | None = None
+        self._has_timed_out = False
+        self._is_told = False  # whether new rows are announced
+        if self._is_sqlite:
+            connection.isolation_level = "IMMEDIATE"
+            return
+        connection.commit()
+        connection.autocommit = True
+        if library == "psycopg":
+            connection.prepare_threshold = None  # a pooler may not keep prepared statements
+            connection.add_notify_handler(self._notes.append)
+        else:
+            connection.notifies = self._notes
+
+    def close(self) -> None:
+        """Closes the connection, which rolls back."""
+        if self._selector is not None:
+            self._selector.close()
+        self._connection.close()
+
+    @contextmanager
+    def turn(self, *, wait: bool = False) -> Iterator[bool]:
+        """A transaction, and whether this relay may work in it. Close the database after an error.
+
+        Turns only save work. SQLite has none, because its one lock would stop the application.
+        """
+        run = self.table.run
+        if self._is_sqlite:
+            yield True
+            self._connection.commit()
+            return
+        run("BEGIN ISOLATION LEVEL READ COMMITTED")
+        ((is_ours, *_),) = run(
+            f"SELECT pg_{'' if wait else 'try_'}advisory_xact_lock("
+            f"{_LOCK_KEY} + CAST(CAST('{NAME}' AS regclass) AS bigint)) AS ours,"
+            f" set_config('idle_in_transaction_session_timeout', '{_TURN_MS}', true) AS idle,"
+            " set_config('enable_seqscan', 'off', true) AS scans, set_config('jit', 'off', true)"
+        )
+        yield wait or is_ours
+        run("COMMIT")
+
+    def listen(self) -> None:
+        """Asks to be told of commits. Behind a pooler, its other clients would be told."""
+        if self._is_sqlite:
+            return
+        if self.table.run("SELECT pg_backend_pid()")[0][0] != self._connection.info.backend_pid:
+            _log.info("The outbox is behind a connection pooler, so the relay polls.")
+            return
+        self.table.run(f"LISTEN {NAME}")
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(self._connection.fileno(), selectors.EVENT_READ)
+        self._is_told = True
+
+    def wait(self, secs: float, poll_secs: float, *, found_rows: bool) -> None:
+        """Returns when there may be new rows, at the latest after `secs`. If rows come
+        unannounced, it returns after `poll_secs`. `found_rows`: since the last wait."""
+        if self._is_sqlite:
+            self._wait_for_version(time.monotonic() + secs)
+            return
+        if self._notes:
+            self._notes.clear()
+            self._is_told, self._has_timed_out = True, False
+            return
+        if found_rows and self._has_timed_out:
+            self._is_told = False
+        secs = secs if self._is_told else min(secs, poll_secs)
+        if self._selector is None:
+            time.sleep(secs)
+        else:  # the next statement takes the notification in
+            self._has_timed_out = not self._selector.select(secs)
+
+    def _wait_for_version(self, deadline: float) -> None:
+        while (version := self.table.run("PRAGMA data_version")) == self._version:
+            if time.monotonic() >= deadline:
+                return
+            time.sleep(_VERSION_SECS)
+        self._version = version

@@ -1,0 +1,236 @@
+"""Sends a batch of rows to the cluster, and says what became of each. Knows no database.
+
+Submits go first, in order and one request at a time. Then the signals follow, in order for each
+subject. So no signal overtakes a submit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from enum import Enum, auto
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from taskq.client.calls.batch import batch_answers, batch_of, in_frames
+from taskq.client.features.terms import with_upgrade_hint
+from taskq.client.network.channel import Channel
+from taskq.errors import (
+    ErrorCode,
+    NotFound,
+    PermissionDenied,
+    QueueFull,
+    RequestRefused,
+    TaskqError,
+    Unavailable,
+)
+from taskq.messages.flow import Enqueue, NewTask, Submit
+from taskq.messages.steps import FindKey, Signal
+from taskq.outbox.entries import NewerFormat, SignalEntry, decode
+from taskq.outbox.table import Row
+from taskq.terms import SUBMITTER
+
+# The deadline of each request. After as long, the rest of a batch is left for the next one.
+REQUEST_SECS = 5.0
+
+_HELD = "an earlier row for the same task or unique key is waiting"
+_TOO_OLD = (
+    "the row is older than the relay's max_age, and the cluster does not know its task: it was"
+    " never sent, or has ended and is no longer kept"
+)
+
+
+class Fate(Enum):
+    """What is to happen to a row."""
+
+    SENT = auto()
+    WAITS = auto()
+    REFUSED = auto()
+    # A signal has no receiver. That is final unless an earlier row is waiting.
+    UNRECEIVED = auto()
+    # The holder of a signal's key must be stored first, or a repeat could reach the next one.
+    PINNED = auto()
+
+
+class Outcome(NamedTuple):
+    """The fate of a row, with its reason or its receiver."""
+
+    fate: Fate
+    text: str = ""
+
+
+_SENT = Outcome(Fate.SENT)
+
+
+async def find_submit(
+    channel: Channel, submit_id: bytes, queue: str, secs: float | None = None
+) -> tuple[bytes, bool] | None:
+    """The task of an earlier submit, and whether the submit has joined it. None if the cluster does
+    not know the id.
+
+    It sends a submit that can never make a task: a known id is answered before a task is checked.
+    """
+    invalid = NewTask(submit_id, queue, delay_ms=1, run_at_wall_ms=1)
+    answer = await _ask(channel, Enqueue([invalid], True), secs)
+    if isinstance(answer, RequestRefused):
+        return None
+    ((is_known, found),) = answer.answers
+    return (found[0], found[1]) if is_known else None
+
+
+def _concerns_the_row(error: TaskqError) -> bool:
+    """Whether an error says something about what was sent, and not about the cluster or the key."""
+    if isinstance(error, PermissionDenied):
+        return error.code == ErrorCode.PERMISSION_DENIED and "needs the role" not in error.message
+    return isinstance(error, RequestRefused) and not isinstance(error, Unavailable)
+
+
+async def _ask(channel: Channel, command: Any, secs: float | None = None) -> Any:
+    """The reply or, as a value, a refusal that concerns the row. Raises all other errors."""
+    try:
+        return await channel.send(command, secs or REQUEST_SECS)
+    except TaskqError as error:
+        if not _concerns_the_row(error):
+            raise
+        return error
+
+
+def _outcome_of(answer: Any) -> Outcome:
+    if not isinstance(answer, TaskqError):
+        return _SENT
+    if not _concerns_the_row(answer):
+        raise answer
+    fate = Fate.WAITS if isinstance(answer, QueueFull) else Fate.REFUSED
+    return Outcome(fate, str(with_upgrade_hint(answer)))
+
+
+class Delivery:
+    """One attempt to send rows. `outcomes` has those that it got to, by id. `failure` is the error
+    that has ended it early, if the cluster is away."""
+
+    def __init__(self, channel: Channel, max_age: float = math.inf) -> None:
+        self.outcomes: dict[int, Outcome] = {}
+        self.failure: TaskqError | None = None
+        self._channel = channel
+        self._max_age = max_age
+        self._deadline = time.monotonic() + REQUEST_SECS
+        self._waiting: set[str] = set()  # subjects
+
+    def _goes_on(self) -> bool:
+        return self.failure is None and time.monotonic() < self._deadline
+
+    def _note(self, row: Row, outcome: Outcome) -> None:
+        self.outcomes[row.id] = outcome
+        if outcome.fate is Fate.WAITS:
+            self._waiting.add(row.subject)
+
+    async def send(self, rows: list[Row]) -> None:
+        """Sends rows, which are in the order of their ids."""
+        submits, signals = self._sorted(rows)
+        try:
+            await self._submit_all(submits)
+        except TaskqError as error:
+            self.failure = error
+        await asyncio.gather(*map(self._signal_in_order, signals.values()))
+
+    def _sorted(
+        self, rows: list[Row]
+    ) -> tuple[list[tuple[Row, Submit]], dict[str, list[tuple[Row, SignalEntry]]]]:
+        """The submits, and the signals by subject. They end before a submit that must follow a
+        signal."""
+        submits: list[tuple[Row, Submit]] = []
+        signals: dict[str, list[tuple[Row, SignalEntry]]] = {}
+        for row in rows:
+            if row.is_held or row.subject in self._waiting:
+                self._note(row, Outcome(Fate.WAITS, _HELD))
+                continue
+            try:
+                entry = decode(row.body)
+            except ValueError as error:
+                fate = Fate.WAITS if isinstance(error, NewerFormat) else Fate.REFUSED
+                self._note(row, Outcome(fate, str(error)))
+                continue
+            if isinstance(entry, SignalEntry):
+                signals.setdefault(row.subject, []).append((row, entry))
+            elif row.subject in signals:
+                break
+            else:
+                submits.append((row, entry))
+        return submits, signals
+
+    # --- submits ----------------------------------------------------------------------------------
+
+    async def _submit_all(self, submits: list[tuple[Row, Submit]]) -> None:
+        old = [one for one in submits if one[0].age > self._max_age]
+        asked = (find_submit(self._channel, task.id or b"", task.queue) for _, task in old)
+        for (row, _), found in zip(old, await asyncio.gather(*asked), strict=True):
+            self._note(row, _SENT if found else Outcome(Fate.REFUSED, _TOO_OLD))
+        rest = [one for one in submits if one[0].id not in self.outcomes]
+        for frame in in_frames([task for _, task in rest]):
+            await self._submit(rest[: len(frame)])
+            del rest[: len(frame)]
+
+    async def _submit(self, some: list[tuple[Row, Submit]]) -> None:
+        """A node refuses a whole request for some faults of one task, so that is sent in halves."""
+        if not self._goes_on():
+            return
+        batch = batch_of([task for _, task in some])
+        reply = await _ask(self._channel, batch)
+        if not isinstance(reply, TaskqError):
+            answers = batch_answers(batch, reply)
+        elif len(some) == 1 or isinstance(reply, QueueFull):
+            answers = [reply] * len(some)
+        else:
+            await self._submit(some[: len(some) // 2])
+            await self._submit(some[len(some) // 2 :])
+            return
+        again: list[tuple[Row, Submit]] = []
+        for (row, task), answer in zip(some, answers, strict=True):
+            outcome = _outcome_of(answer)
+            if isinstance(task, NewTask) and SUBMITTER in task.terms and SUBMITTER in outcome.text:
+                # The cluster is below feature level 3.
+                terms = {name: text for name, text in task.terms.items() if name != SUBMITTER}
+                again.append((row, task._replace(terms=terms)))
+            else:
+                self._note(row, outcome)
+        if again:
+            await self._submit(again)
+
+    # --- signals ----------------------------------------------------------------------------------
+
+    async def _signal_in_order(self, signals: list[tuple[Row, SignalEntry]]) -> None:
+        pinned: Outcome | None = None
+        for row, entry in signals:
+            if not self._goes_on():
+                return
+            if row.subject in self._waiting:
+                self._note(row, Outcome(Fate.WAITS, _HELD))
+            elif pinned is None:
+                try:
+                    outcome = await self._signal(row, entry)
+                except TaskqError as error:
+                    self.failure = error
+                    return
+                self._note(row, outcome)
+                pinned = outcome if outcome.fate is Fate.PINNED else None
+            elif entry.unique:
+                self._note(row, pinned)
+
+    async def _signal(self, row: Row, entry: SignalEntry) -> Outcome:
+        channel = self._channel
+        if entry.unique and not row.receiver:
+            answer = await _ask(channel, FindKey(entry.queue, entry.unique))
+            if not isinstance(answer, TaskqError):
+                return Outcome(Fate.PINNED, str(UUID(bytes=answer.task_id)))
+        else:
+            to = UUID(row.receiver).bytes if entry.unique else entry.to
+            signal = Signal(to, entry.name, entry.key, entry.value)
+            answer = await _ask(channel, signal)
+            if isinstance(answer, NotFound) and (
+                found := await find_submit(channel, to, entry.queue)
+            ):
+                answer = await _ask(channel, signal._replace(task_id=found[0]))
+        if isinstance(answer, NotFound):
+            return Outcome(Fate.UNRECEIVED, str(answer))
+        return _outcome_of(answer)

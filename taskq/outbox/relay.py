@@ -1,0 +1,205 @@
+"""The relay: sends the rows of one table until it is stopped, whatever fails meanwhile."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import Counter
+from contextlib import closing
+from typing import Self
+
+from taskq.app.application import App
+from taskq.client import Client
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.errors import TaskqError
+from taskq.outbox.after_commit import STUCK_SECS
+from taskq.outbox.database import Connect, Database, connector, problem_of
+from taskq.outbox.delivery import REQUEST_SECS, Fate
+from taskq.outbox.rounds import Round, run_round
+from taskq.outbox.table import Census, State
+from taskq.telemetry.points import outbox_counted
+
+_log = logging.getLogger("taskq.outbox")
+
+MAX_AGE_SECS = 86_400.0
+POLL_SECS = 0.1
+# The table is read at least this often, in case the relay whose turn it was has died.
+_IDLE_SECS = 0.5
+# Between two attempts to send waiting rows.
+_RETRY_SECS = 1.0
+# The pause after a failure doubles from the first value to the second.
+_PAUSE_SECS = (0.05, 2.0)
+# Between two counts of the rows; longer if counting would take more than this share of the time.
+_CENSUS_SECS = 5.0
+_CENSUS_SHARE = 0.02
+
+
+class Relay:
+    """Sends the rows of an outbox to the cluster, and deletes them. Any number may run at once.
+
+    `database` is `postgresql://...`, `sqlite:///PATH`, `django:ALIAS`, or a function that returns a
+    new connection of psycopg, psycopg2 or sqlite3. `cluster` is an app or a URL; default:
+    `TASKQ_URL`. A submit older than `max_age` is not sent, because the cluster may have forgotten
+    that it had it. `poll` is the interval at which PostgreSQL is read if it announces no commits.
+
+    `with Relay(...):` runs it in a thread. Raises ValueError for an invalid URL.
+    """
+
+    def __init__(
+        self,
+        database: str | Connect,
+        cluster: App | str | None = None,
+        *,
+        max_age: Duration = MAX_AGE_SECS,
+        poll: Duration = POLL_SECS,
+    ) -> None:
+        if isinstance(database, str):
+            self._connect, self.name = connector(database)
+        elif callable(database):
+            self._connect, self.name = database, "default"
+        else:
+            raise TypeError(f"database: must be a URL or a function, not {type(database).__name__}")
+        self._max_age = seconds_of(max_age, "max_age")
+        self._poll_secs = seconds_of(poll, "poll")
+        if not self._poll_secs:
+            raise ValueError("poll: must be more than 0 seconds")
+        self._url = cluster.worker_url() if isinstance(cluster, App) else cluster
+        self._new_client().close()
+        # What the metrics show. `census` is empty while the database cannot be read.
+        self.census: dict[State, Census] = {}
+        self.sent_count = 0
+        self._stopping = threading.Event()
+        self._thread: threading.Thread | None = None
+        self._failure_count = 0
+        self._retry_at = self._census_at = self._warn_at = self._complain_at = 0.0
+        self._swept_to = 0
+
+    def __repr__(self) -> str:
+        return f"<Relay of {self.name}>"
+
+    def __enter__(self) -> Self:
+        self._stopping.clear()
+        self._thread = threading.Thread(target=self.run, name="taskq-outbox", daemon=True)
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        if self._thread is not None:
+            self._thread.join(REQUEST_SECS)
+
+    def _new_client(self) -> Client:
+        return Client(self._url, timeout=REQUEST_SECS, name="taskq outbox relay")
+
+    def stop(self) -> None:
+        """Makes `run` return after the current batch. Any thread may call it."""
+        self._stopping.set()
+
+    def run(self) -> None:
+        """Works until `stop`. Logs the errors of the database and the cluster, and tries again."""
+        _log.info("Relaying the outbox of %s.", self.name)
+        with self._new_client() as client:
+            while not self._stopping.is_set():
+                try:
+                    with closing(Database(self._connect())) as database:
+                        database.listen()
+                        self._census_at = 0.0
+                        self._serve(database, client)
+                except Exception as error:  # noqa: BLE001 - each driver has errors of its own
+                    self.census = {}
+                    outbox_counted(self.name, None)
+                    self._pause("cannot read its table", problem_of(error))
+
+    def drain(self) -> int:
+        """Sends the rows that are in the table, and returns how many. Waiting rows get one more
+        attempt. Raises the errors of the database and the client."""
+        before = self.sent_count
+        with self._new_client() as client, closing(Database(self._connect())) as database:
+            after = 0
+            while (done := self._round(database, client, State.WAITING, after, wait=True)).last_id:
+                after = done.last_id if done.is_held_up else after
+            while self._round(database, client, State.NEW, wait=True).last_id:
+                pass
+            self._count(database)
+        return self.sent_count - before
+
+    def _serve(self, database: Database, client: Client) -> None:
+        found_rows = False
+        while not self._stopping.is_set():
+            if time.monotonic() >= self._census_at:
+                self._count(database)
+            try:
+                if self._failure_count:  # outside of a turn: another relay may reach the cluster
+                    client.ping()
+                is_busy = time.monotonic() >= self._retry_at and self._retry(database, client)
+                if database.table.first(State.NEW):
+                    found_rows = True
+                    is_busy |= bool(self._round(database, client, State.NEW).last_id)
+            except TaskqError as error:
+                self._pause("cannot send to the cluster", str(error))
+                continue
+            if self._failure_count:
+                _log.info("The relay of %s works again.", self.name)
+                self._failure_count, self._complain_at = 0, 0.0
+            if not is_busy:
+                database.wait(_IDLE_SECS, self._poll_secs, found_rows=found_rows)
+                found_rows = False
+
+    def _retry(self, database: Database, client: Client) -> bool:
+        """Tries the oldest waiting rows. If some stay, it also tries one of the later batches, each
+        in turn. Returns whether to go on at once."""
+        last_id = 0
+        if database.table.first(State.WAITING):
+            done = self._round(database, client, State.WAITING)
+            if not done.is_held_up:
+                return True
+            last_id = done.last_id
+        while last_id and not self._stopping.is_set():
+            after = max(last_id, self._swept_to)
+            done = self._round(database, client, State.WAITING, after)
+            if done.is_held_up:
+                self._swept_to = done.last_id
+                break
+            if database.table.first(State.NEW):
+                break
+        self._retry_at = time.monotonic() + _RETRY_SECS
+        return False
+
+    def _round(
+        self, database: Database, client: Client, state: State, after: int = 0, wait: bool = False
+    ) -> Round:
+        done = Round(0, Counter(), None)
+        with database.turn(wait=wait) as is_ours:
+            if is_ours:
+                done = run_round(database.table, client.core.channel, state, after, self._max_age)
+        self.sent_count += done.fates[Fate.SENT]
+        if done.fates[Fate.REFUSED]:
+            self._census_at = min(self._census_at, time.monotonic() + _IDLE_SECS)
+        if done.failure is not None:
+            raise done.failure
+        return done
+
+    def _pause(self, what: str, why: str) -> None:
+        if time.monotonic() >= self._complain_at:
+            self._complain_at = time.monotonic() + STUCK_SECS
+            _log.warning("The relay of %s %s, and keeps trying: %s", self.name, what, why)
+        shortest, longest = _PAUSE_SECS
+        self._stopping.wait(min(shortest * 2 ** min(self._failure_count, 10), longest))
+        self._failure_count += 1
+
+    def _count(self, database: Database) -> None:
+        began = time.monotonic()
+        self.census = census = database.table.census()
+        now = time.monotonic()
+        self._census_at = now + max(_CENSUS_SECS, (now - began) / _CENSUS_SHARE)
+        outbox_counted(self.name, {state.name.lower(): one for state, one in census.items()})
+        new, waiting, refused = (census[state] for state in State)
+        age = max(new.age, waiting.age)
+        if (refused.rows or age > STUCK_SECS) and now >= self._warn_at:
+            self._warn_at = now + STUCK_SECS
+            _log.warning(
+                "The outbox of %s has stuck rows: %d refused, %d waiting, %d new; the oldest is"
+                " %d s old. See `taskq outbox list`.",
+                *(self.name, refused.rows, waiting.rows, new.rows, max(age, refused.age)),
+            )

@@ -1,0 +1,77 @@
+"""One round of a relay: reads a batch, sends it, and writes down what became of it."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import Counter
+from typing import NamedTuple
+
+from taskq.client.network.channel import Channel
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.runtime.watch import StallTimeout
+from taskq.errors import TaskqError
+from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, Outcome
+from taskq.outbox.entries import describe
+from taskq.outbox.table import Row, State, Table
+
+_log = logging.getLogger("taskq.outbox")
+
+# Of the rows that a round has marked as refused, so many get a line in the log.
+_LOGGED_COUNT_MAX = 10
+
+
+class Round(NamedTuple):
+    """`last_id`: of the last row that was tried; 0 if there was none."""
+
+    last_id: int
+    fates: Counter[Fate]
+    failure: TaskqError | None
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether it would be useless to send the same rows again at once."""
+        return not self.last_id or bool(self.fates[Fate.WAITS] and not self.fates[Fate.PINNED])
+
+
+def run_round(
+    table: Table, channel: Channel, state: State, after: int = 0, max_age: float = math.inf
+) -> Round:
+    """Sends the first rows of a state behind the id `after`. The caller commits."""
+    rows = table.batch(state, after)
+    if not rows:
+        return Round(0, Counter(), None)
+    # The cluster has said of a waiting row that it does not have it, so its age does not matter.
+    delivery = Delivery(channel, max_age if state is State.NEW else math.inf)
+    try:
+        loop_thread().run(delivery.send(rows), StallTimeout(4 * REQUEST_SECS))
+    except TaskqError as error:  # the client's loop has stalled
+        return Round(rows[0].id, Counter(), error)
+    settled = [(row, delivery.outcomes[row.id]) for row in rows if row.id in delivery.outcomes]
+    last = settled[-1][0] if settled else rows[0]
+    return Round(last.id, _write(table, state, settled), delivery.failure)
+
+
+def _write(table: Table, state: State, settled: list[tuple[Row, Outcome]]) -> Counter[Fate]:
+    first_waiting = min(
+        (row.id for row, one in settled if one.fate is Fate.WAITS), default=math.inf
+    )
+    table.delete([row.id for row, one in settled if one.fate is Fate.SENT])
+    if any(one.fate is Fate.UNRECEIVED for _, one in settled):
+        first_waiting = min(first_waiting, (table.first(State.WAITING) or (math.inf,))[0])
+    fates: Counter[Fate] = Counter()
+    changes: dict[Outcome, list[int]] = {}
+    for row, (fate, text) in settled:
+        if fate is Fate.UNRECEIVED:
+            fate = Fate.WAITS if first_waiting < row.id else Fate.REFUSED
+        fates[fate] += 1
+        if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
+            _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
+        if fate is not Fate.SENT and not (fate is Fate.WAITS and state is State.WAITING):
+            changes.setdefault(Outcome(fate, text), []).append(row.id)
+    for (fate, text), ids in changes.items():
+        if fate is Fate.PINNED:
+            table.pin(ids, text)
+        else:
+            table.mark(ids, State.WAITING if fate is Fate.WAITS else State.REFUSED, text)
+    return fates

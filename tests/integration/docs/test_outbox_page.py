@@ -1,0 +1,19 @@
+"""docs/outbox.md, followed by a reader in an empty folder."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from taskq.testing import Broker
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+
+
+@pytest.mark.slow
+def test_the_page(reader: Callable[..., Reader]) -> None:
+    with Broker() as broker:
+        somebody = reader(PATH=beside(), TASKQ_URL=broker.url)
+        somebody.follow((DOCS / "outbox.md").read_text("utf-8"))
+    assert {"python order.py", "python orm.py"} <= set(somebody.commands)

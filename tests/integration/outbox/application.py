@@ -1,0 +1,77 @@
+"""Commits one order for each number of a range, among rollbacks. Goes on where it was killed.
+
+python application.py URL LIBRARY FIRST END PAUSE
+"""
+
+import random
+import sys
+import time
+from contextlib import closing
+
+import taskq
+from taskq import outbox
+
+url, library, first, end, pause = *sys.argv[1:3], *map(int, sys.argv[3:5]), float(sys.argv[5])
+app = taskq.App()
+ship, paid = app.by_name("ship"), taskq.Signal("paid", int)
+is_sqlite = url.startswith("sqlite")
+
+if library == "sqlalchemy":
+    import sqlalchemy as sa
+    from sqlalchemy.orm import Session
+
+    engine = sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
+    text = sa.text
+
+    def connect():
+        return Session(engine)
+
+else:
+    text = str
+
+    def connect():
+        if is_sqlite:
+            return __import__("sqlite3").connect(url.removeprefix("sqlite:///"))
+        return __import__("psycopg").connect(url)
+
+
+def write(connection, number):
+    handle = outbox.add(connection, ship.options(unique=str(number) if number % 2 else None).spec())
+    connection.execute(text(f"INSERT INTO orders VALUES ({number}, '{handle.id}')"))
+    if random.random() < 0.2:
+        connection.execute(text("SAVEPOINT part"))
+        outbox.add(connection, ship.spec("undone"))
+        outbox.add(connection, paid.spec(handle, -1))
+        connection.execute(text("ROLLBACK TO part"))
+    if number % 25 == 0:
+        outbox.add(connection, paid.spec(handle, 1))
+        outbox.add(connection, paid.spec(str(number) if number % 2 else handle, 2))
+
+
+def work(one, other):
+    done = {number for (number,) in one.execute(text("SELECT number FROM orders"))}
+    numbers = [number for number in range(first, end) if number not in done]
+    while numbers:
+        if random.random() < 0.2:
+            outbox.add(one, ship.spec("rolled back"))
+            one.rollback()
+        write(one, numbers.pop())
+        if numbers and not is_sqlite and random.random() < 0.3:  # a later id commits first
+            write(other, numbers.pop())
+            other.commit()
+            time.sleep(pause)
+        one.commit()
+        time.sleep(pause)
+
+
+while True:
+    try:
+        with closing(connect()) as one, closing(connect()) as other:
+            work(one, other)
+        break
+    except Exception as error:
+        if not {"OperationalError", "IntegrityError"} & {
+            kind.__name__ for kind in type(error).__mro__
+        }:
+            raise
+        time.sleep(0.05)  # the database is away, or a killed process has committed late

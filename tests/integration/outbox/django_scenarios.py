@@ -1,0 +1,150 @@
+"""The outbox in a Django project with PostgreSQL and SQLite. Run by `test_libraries.py`."""
+
+import contextlib
+import os
+import unittest
+from urllib.parse import urlsplit
+
+import django
+import pytest
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import call_command
+from django.db import Error, connection, connections, transaction
+from django.test import TestCase
+
+import taskq
+from taskq import outbox
+from taskq.outbox import after_commit
+from taskq.testing import Broker
+
+broker = Broker()
+server = urlsplit(os.environ["SHOP_DB"])
+settings.configure(
+    INSTALLED_APPS=["taskq.contrib.django"],
+    DATABASES={
+        "default": {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": server.path[1:],
+            "USER": server.username,
+            "HOST": server.hostname,
+            "PORT": server.port,
+        },
+        "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": "other.sqlite3"},
+    },
+    TASKS={
+        "default": {
+            "BACKEND": "taskq.contrib.django.Backend",
+            "OPTIONS": {"url": broker.url, "outbox": ["default", "other"]},
+        }
+    },
+)
+django.setup()
+for alias in settings.DATABASES:
+    call_command("migrate", database=alias, verbosity=0)
+
+from django_tasks import task  # noqa: E402
+
+from taskq.contrib.django import Backend  # noqa: E402
+from taskq.contrib.django.framework import signals  # noqa: E402
+from taskq.contrib.django.models import OutboxRow  # noqa: E402
+
+app = taskq.App(broker.url)
+ship = app.by_name("ship")
+both = pytest.mark.parametrize("alias", ["default", "other"])
+
+
+@task()
+def mail(to):
+    pass
+
+
+def arrived(*ids):
+    after_commit._finish()
+    return [status is not None for status in app.client.statuses(ids)]
+
+
+@pytest.fixture(autouse=True)
+def _empty():
+    for alias in settings.DATABASES:
+        OutboxRow.objects.using(alias).all().delete()
+
+
+def test_the_migration_is_that_of_the_model_and_the_plain_sql():
+    call_command("makemigrations", check=True, dry_run=True)
+    call_command("check", fail_level="WARNING")
+    described = "SELECT indexname, indexdef FROM pg_indexes WHERE tablename = 'taskq_outbox'"
+    columns = "SELECT attname, atttypid, attnotnull FROM pg_attribute WHERE attnum > 0 AND attrelid"
+    with transaction.atomic(), connection.cursor() as cursor:
+        found = []
+        for _ in range(2):
+            for sql in (f"{described} ORDER BY 1", f"{columns} = 'taskq_outbox'::regclass"):
+                cursor.execute(sql)
+                found.append(sorted(cursor.fetchall()))
+            cursor.execute("DROP TABLE taskq_outbox")
+            outbox.create_table(connection)
+    assert found[:2] == found[2:]
+
+
+@both
+def test_a_commit_sends_only_the_rows_that_exist(alias):
+    own = connections[alias]
+    at_once = outbox.add(own, ship.spec(0))
+    with transaction.atomic(alias):
+        kept = outbox.add(own, ship.spec(1))
+        with contextlib.suppress(KeyError), transaction.atomic(alias):
+            undone = outbox.add(own, ship.spec(2))
+            raise KeyError
+        point = transaction.savepoint(alias)  # `on_commit` does not follow these
+        by_hand = outbox.add(own, ship.spec(3))
+        transaction.savepoint_rollback(point, alias)
+        assert arrived(at_once.id, kept.id) == [True, False]
+    assert arrived(kept.id, undone.id, by_hand.id) == [True, False, False]
+    call_command("taskq_outbox", "relay", "--once")
+    assert not OutboxRow.objects.using(alias).exists()
+
+
+def test_a_commit_that_postgresql_turns_into_a_rollback():
+    with transaction.atomic():
+        handle = outbox.add(connection, ship.spec(1))
+        with contextlib.suppress(Error), connection.cursor() as cursor:
+            cursor.execute("SELECT 1 / 0")
+    assert arrived(handle.id) == [False]
+
+
+@both
+def test_enqueue_writes_to_the_database_whose_transaction_is_open(alias, monkeypatch, capsys):
+    monkeypatch.setattr(after_commit, "_begin", lambda *_: None)  # as if the process was killed
+    told = []
+    signals.task_enqueued.connect(receiver := lambda task_result, **_: told.append(task_result.id))
+    with contextlib.suppress(KeyError), transaction.atomic(alias):
+        dropped = mail.enqueue("never")
+        raise KeyError
+    with transaction.atomic(alias):
+        result = mail.enqueue("ann")
+        assert (OutboxRow.objects.using(alias).count(), told) == (1, [])
+    signals.task_enqueued.disconnect(receiver)
+    unsent = mail.get_result(result.id)
+    assert (told, unsent.status, unsent.args) == ([result.id], "READY", ["ann"])
+    call_command("taskq_outbox", "list", "--database", alias)
+    assert "0 refused, 0 waiting, 1 new." in capsys.readouterr().out
+    call_command("taskq_outbox", "relay", "--once")
+    assert arrived(result.id, dropped.id) == [True, False]
+
+
+def test_in_a_test_case():
+    class Case(TestCase):
+        def runTest(self):  # noqa: N802
+            with self.captureOnCommitCallbacks(execute=True):
+                result = mail.enqueue("ann")
+            assert app.client.status(result.id)
+            handle = outbox.add(connection, ship.spec(1))
+            assert (outbox.flush(connection, app=app), handle.status().name) == (1, "ship")
+
+    outcome = unittest.TestSuite([Case()]).run(unittest.TestResult())
+    assert outcome.wasSuccessful(), outcome.errors + outcome.failures
+
+
+def test_a_wrong_alias_is_named():
+    with pytest.raises(ImproperlyConfigured, match="outbox: must be True, False or aliases"):
+        Backend("default", {"OPTIONS": {"outbox": "missing"}})

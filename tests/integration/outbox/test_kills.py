@@ -1,0 +1,107 @@
+"""Each commit makes one task and no rollback makes any, whatever is killed."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import random
+import subprocess
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+import taskq
+from tests.integration.examples.conftest import until
+from tests.integration.outbox.conftest import query, states
+from tests.integration.serving import whole_cluster
+
+
+class Program:
+    """A process that is started again when it is killed."""
+
+    def __init__(self, cluster_url: str, *words: object) -> None:
+        self._command = [sys.executable, *map(str, words)]
+        self._environment = os.environ | {"TASKQ_URL": cluster_url}
+        self.process = subprocess.Popen(self._command, env=self._environment)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def restart(self) -> None:
+        if self.process.poll() is None:
+            self.kill()
+            self.process = subprocess.Popen(self._command, env=self._environment)
+
+
+def strikes(cluster, postgres, applications, relays):
+    """Yields what it has killed: each kind once, in a random order, again and again."""
+
+    def leader():
+        name = asyncio.run(cluster.leader())
+        cluster.kill(name)
+        cluster.start([name])
+
+    def database():
+        postgres.kill()
+        postgres.start()
+
+    kinds = {
+        "application": lambda: random.choice(applications).restart(),
+        "relay": lambda: random.choice(relays).restart(),
+        "leader": leader,
+    } | ({"database": database} if postgres else {})
+    while True:
+        for kind in random.sample(list(kinds), len(kinds)):
+            kinds[kind]()
+            yield kind
+
+
+@pytest.mark.parametrize(
+    ("count", "pause"),
+    [
+        pytest.param(400, 0.005, marks=pytest.mark.slow),
+        pytest.param(10_000, 0.002, marks=[pytest.mark.thorough, pytest.mark.timeout(600)]),
+    ],
+)
+def test_commits_make_tasks_through_kills(request, url, tmp_path, count, pause):
+    postgres = None if url.startswith("sqlite") else request.getfixturevalue("postgres")
+    if postgres is None:
+        query(url, "PRAGMA journal_mode = WAL")
+    query(url, "CREATE TABLE orders (number integer PRIMARY KEY, task text)")
+    with whole_cluster(tmp_path) as cluster, taskq.Client(cluster.url) as client:
+        script, half = Path(__file__).with_name("application.py"), count // 2
+        applications = [
+            Program(cluster.url, script, url, "sqlalchemy", 0, half, pause),
+            Program(cluster.url, script, url, "driver", half, count, pause),
+        ]
+        command = ("-m", "taskq.cli", "outbox", "relay", "--database", url)
+        relays = [Program(cluster.url, *command) for _ in range(2)]
+        try:
+            until(lambda: client.stats().totals["submitted"], what="the first task")
+            striking = strikes(cluster, postgres, applications, relays)
+            kills = Counter(itertools.islice(striking, 4))
+            while any(one.process.poll() is None for one in applications):
+                time.sleep(random.uniform(0.2, 1.0))
+                if count > 1_000:
+                    kills[next(striking)] += 1
+            assert [one.process.returncode for one in applications] == [0, 0]
+            until(lambda: 0 not in states(url), what="an empty outbox")
+        finally:
+            for one in (*applications, *relays):
+                one.kill()
+        orders = dict(query(url, "SELECT number, task FROM orders"))
+        assert (len(orders), states(url), client.stats().totals["submitted"]) == (
+            count,
+            [],
+            count,
+        ), kills
+        assert {task.id for task in client.tasks()} == set(map(UUID, orders.values()))
+        for number in range(0, count, 25):
+            assert [step.value for step in client.steps.read(orders[number]).steps] == [b"1", b"2"]
+        sys.stdout.write(f"{count} commits and tasks; kills: {dict(kills)}\n")

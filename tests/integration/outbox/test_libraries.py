@@ -1,0 +1,210 @@
+"""The connections of each library, their commits, and the table that each one makes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import taskq
+from chaos.ports import free_port
+from taskq import outbox
+from taskq.outbox import after_commit, relay
+from tests.integration.examples.conftest import until
+from tests.integration.outbox.conftest import connect, need, query, states
+from tests.integration.serving import serving_node
+
+only_postgresql = pytest.mark.parametrize("empty_url", ["postgresql"], indirect=True)
+
+
+def engine_of(url):
+    import sqlalchemy as sa
+
+    return sa.create_engine(
+        url.replace("postgresql:", "postgresql+psycopg:"), poolclass=sa.NullPool
+    )
+
+
+def settled(shop):
+    """The runs after all that commits have begun to send."""
+    after_commit._finish()
+    return shop.run()
+
+
+def test_a_session_sends_what_it_has_committed_without_a_relay(shop, url):
+    from sqlalchemy.orm import scoped_session, sessionmaker
+
+    session = scoped_session(sessionmaker(engine_of(url)))
+    outbox.add(session, shop.ship.spec("outer"))
+    with session.begin_nested():
+        outbox.add(session, shop.ship.spec("released, then rolled back"))
+    assert settled(shop) == []
+    session.rollback()
+    outbox.add(session, shop.ship.spec("kept"))
+    inner = session.begin_nested()
+    outbox.add(session, shop.ship.spec("undone"))
+    inner.rollback()
+    session.commit()
+    session.remove()
+    assert settled(shop) == ["kept"]
+    assert (shop.drain(url), shop.run()) == (1, ["kept"])
+
+
+def test_a_commit_does_not_overtake_earlier_rows_of_its_key(shop, db, url):
+    from sqlalchemy.orm import Session
+
+    debounced = shop.ship.options(unique="k", debounce=5)
+    outbox.add(db, debounced.spec("stale"))
+    db.commit()
+    with Session(engine_of(url)) as session, session.begin():
+        outbox.add(session, debounced.spec("fresh"))
+    settled(shop)
+    shop.drain(url)
+    shop.broker.advance(5)
+    assert shop.run() == ["fresh"]
+
+
+def test_a_session_inside_an_outer_transaction_sends_nothing(shop, url):
+    from sqlalchemy.orm import Session
+
+    engine = engine_of(url)
+    with engine.connect() as connection, connection.begin() as outer:
+        with Session(connection) as session, session.begin():
+            outbox.add(session, shop.ship.spec("inner"))
+        outer.rollback()
+    with engine.begin() as connection:
+        outbox.add(connection, shop.ship.spec("core"))
+    assert settled(shop) == []
+    assert (shop.drain(url), shop.run()) == (1, ["core"])
+    with pytest.raises(TypeError, match="must be a session or a connection, not Engine"):
+        outbox.add(engine, shop.ship.spec(1))
+
+
+def test_a_commit_neither_waits_nor_fails_without_a_cluster(url):
+    from sqlalchemy.orm import Session
+
+    with taskq.App(f"taskq://127.0.0.1:{free_port()}") as app:
+        with Session(engine_of(url)) as session, session.begin():
+            outbox.add(session, app.by_name("ship").spec(1))
+        until(lambda: after_commit._sending, what="a send that outlasts the commit")
+    assert states(url) == [0]
+
+
+async def test_async_sessions_and_connections(shop, url):
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    scheme, _, rest = url.partition(":")
+    engine = create_async_engine(
+        f"{scheme}+{'aiosqlite' if scheme == 'sqlite' else 'asyncpg'}:{rest}"
+    )
+    async with AsyncSession(engine) as session:
+        await outbox.add(session, shop.ship.spec("rolled back"))
+        await session.rollback()
+        handle = await outbox.add_async(session, shop.ship.spec("session"))
+        await session.commit()
+    assert await asyncio.to_thread(settled, shop) == ["session"]
+    assert await handle == "session"
+    async with engine.begin() as connection:
+        await outbox.add(connection, shop.ship.spec("connection"))
+    await engine.dispose()
+    assert await asyncio.to_thread(shop.drain, url) == 2
+    assert await asyncio.to_thread(shop.run) == ["session", "connection"]
+
+
+def test_alembic_creates_the_table_of_the_plain_sql(shop, url):
+    import sqlalchemy as sa
+    from alembic.autogenerate import compare_metadata
+    from alembic.migration import MigrationContext
+
+    from taskq.contrib.sqlalchemy import outbox_table
+
+    metadata = sa.MetaData()
+    outbox_table(metadata)
+    with engine_of(url).begin() as connection:
+        assert compare_metadata(MigrationContext.configure(connection), metadata) == []
+        metadata.drop_all(connection)
+        metadata.create_all(connection)
+        for number in range(2):
+            outbox.add(connection, shop.ship.spec(number))
+            assert outbox.flush(connection, app=shop.app) == 1
+        outbox.add(connection, shop.ship.spec(2))
+    assert query(url, "SELECT id FROM taskq_outbox") == [(3,)], "no id is used again"
+
+
+@only_postgresql
+@pytest.mark.slow
+def test_drivers_and_commits_out_of_order(shop, url, monkeypatch):
+    import psycopg
+    import psycopg2.extras
+
+    monkeypatch.setattr(relay, "_IDLE_SECS", 3_600)  # only a notification wakes it
+
+    async def add_async():
+        async with await psycopg.AsyncConnection.connect(url) as connection:
+            await outbox.add(connection, shop.ship.spec("async"))
+
+    for driver in (psycopg, psycopg2):
+        with (
+            outbox.Relay(lambda: driver.connect(url), shop.app, poll=3_600) as running,  # noqa: B023
+            closing(psycopg2.connect(url, cursor_factory=psycopg2.extras.RealDictCursor)) as slow,
+            psycopg.connect(url, autocommit=True, row_factory=psycopg.rows.dict_row) as quick,
+        ):
+            until(lambda: running.census, what="the start")
+            outbox.add(slow, shop.ship.spec("first id"))
+            outbox.add(quick, shop.ship.spec("second id"))
+            until(lambda: running.sent_count == 1, what="the second")
+            slow.commit()
+            until(lambda: running.sent_count == 2, what="the first")
+            asyncio.run(add_async())
+            until(lambda: running.sent_count == 3, what="the last")
+            running.stop()
+            quick.execute("NOTIFY taskq_outbox")
+    assert shop.run() == ["second id", "first id", "async"] * 2
+
+
+@only_postgresql
+@pytest.mark.slow
+def test_behind_pgbouncer_the_relay_polls(shop, url, postgres, caplog):
+    need("pgbouncer")
+    caplog.set_level(logging.INFO, "taskq.outbox")
+    pooled = postgres.pooled(url)
+    with outbox.Relay(pooled, shop.app) as running, closing(connect(pooled)) as db:
+        db.prepare_threshold = None
+        for number in range(8):
+            outbox.add(db, shop.ship.spec(number))
+            db.commit()
+            until(lambda: running.sent_count > number, what="the row")  # noqa: B023
+    assert "behind a connection pooler" in caplog.text
+    assert "keeps trying" not in caplog.text
+
+
+@pytest.mark.parametrize("empty_url", ["sqlite"], indirect=True)
+@pytest.mark.slow
+def test_a_node_refuses_one_row_of_a_batch(db, url, tmp_path):
+    with serving_node(tmp_path) as node, taskq.App(node.url) as app:
+        ship = app.by_name("ship")
+        for number in range(9):
+            notify = "http://127.0.0.1/hook" if number == 4 else None  # webhooks are off
+            outbox.add(db, ship.options(notify=notify).spec(number))
+        db.commit()
+        assert (outbox.Relay(url, app).drain(), states(url)) == (8, [2])
+
+
+@pytest.mark.slow
+def test_django(postgres, tmp_path):
+    variables = {"SHOP_DB": postgres.new_database(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "--tb=short", "-c", os.devnull, "-pno:cacheprovider",
+         str(Path(__file__).with_name("django_scenarios.py"))],
+        cwd=tmp_path,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
