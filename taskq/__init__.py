@@ -65,6 +65,7 @@ from taskq.errors import (
     Unavailable,
 )
 from taskq.functions.context import TaskContext, current_task
+from taskq.functions.encryption import DecryptionError, Encrypted
 from taskq.functions.function import raw
 from taskq.functions.interruption import RunStopped
 from taskq.functions.rules import NoRetry, Pause, Retry
@@ -104,6 +105,8 @@ __all__ = [
     "ClaimedTask",
     "Client",
     "ConnectionFailed",
+    "DecryptionError",
+    "Encrypted",
     "ErrorCode",
     "FailedSubmit",
     "Failure",

@@ -73,13 +73,14 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         if data is None:
             return lambda: None
         decode = self._decode or self._decoder(await self._client.core.status(self._id))
-        return partial(self._read, decode, data)
+        return partial(decode, self._opened(data, sealed.RESULT))
 
-    def _read(self, decode: Decode, data: bytes) -> Any:
+    def _opened(self, data: bytes, purpose: bytes) -> bytes:
+        """A value of the task, decrypted. Raises DecryptionError."""
         encryption = None if self._app is None else self._app.encryption
-        if encryption is not None or data.startswith(sealed.MARK):
-            data = opened(encryption, data, sealed.RESULT, self._id)
-        return decode(data)
+        if encryption is None and not data.startswith(sealed.MARK):
+            return data
+        return opened(encryption, data, purpose, self._id)
 
     def _decoder(self, status: TaskStatus) -> Decode:
         """What reads the result of a task that was submitted elsewhere."""
@@ -114,18 +115,19 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         - `timeout`: how long the task may take to end (default: as long as it takes).
 
         The stream ends after the last piece, however the task has ended; `result` says how. It
-        raises TimeoutError, NotFound, or RequestRefused if `after` is no place in this stream.
+        raises TimeoutError, NotFound, DecryptionError, or RequestRefused if `after` is no place in
+        this stream.
         """
         follower = Follower(self._id, after, progress, self._text)
         return OutputStream(self._client.core, follower, timeout)
 
     def _text(self, data: bytes, content_type: str) -> str:
         """The text of a piece."""
-        return plain_text(data, content_type)
+        return plain_text(self._opened(data, sealed.OUTPUT), content_type)
 
     def _line(self, data: bytes, content_type: str) -> str:
         """The text of a line of the log."""
-        return plain_text(data, content_type)
+        return plain_text(self._opened(data, sealed.LOG), content_type)
 
     def __await__(self) -> Generator[Any, None, Result]:
         return self._result(None).__await__()
@@ -151,7 +153,8 @@ class Handle(_AppHandle[Result]):
         data = self._client._result_of(self._task, timeout)
         if data is None:
             return cast("Result", None)
-        return cast("Result", self._read(self._decode or self._decoder(self.status()), data))
+        decode = self._decode or self._decoder(self.status())
+        return cast("Result", decode(self._opened(data, sealed.RESULT)))
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""

@@ -67,6 +67,7 @@ CHAPTERS = {
         *("StepFailed", "CancelRequested", "Suspended"),
     ],
     "Graphs": ["Graph", "Part", "chain", "group"],
+    "Encryption": ["Encrypted", "DecryptionError"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
     "Pipelines": ["Pipeline", "PipelineFailed", "FailedSubmit"],

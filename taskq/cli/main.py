@@ -57,6 +57,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "compile": "node.compile",
         "config": "node.config",
         "keys": "node.keys",
+        "encryption": "tasks.encryption",
         "certs": "node.certs",
         "repair": "node.repair",
     },

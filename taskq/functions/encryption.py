@@ -112,6 +112,7 @@ class Encrypted:
     def __init__(
         self, keys: Iterable[str | bytes], *, codec: str = "json", accept_clear: bool = False
     ) -> None:
+        self._keys: dict[str, Key] = {}
         # Error trackers show the variables of each frame. So no frame with a key raises anything.
         made = _made(keys)
         del keys
@@ -119,7 +120,7 @@ class Encrypted:
             raise made
         if not isinstance(accept_clear, bool):
             raise TypeError(f"accept_clear: must be a bool, not {type(accept_clear).__name__}")
-        self._keys = {key.id: key for key in made}
+        self._keys.update((key.id, key) for key in made)
         self.first = made[0]
         self.codec = codec_named(codec)
         self.accept_clear = accept_clear

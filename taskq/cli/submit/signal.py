@@ -8,13 +8,21 @@ from uuid import UUID, uuid4
 
 import click
 
+from taskq import sealed
 from taskq.cli import exits
-from taskq.cli.command import Command, Failure, concerns, pass_client
+from taskq.cli.command import (
+    Command,
+    Failure,
+    cluster_options,
+    concerns,
+    connected,
+    on_command_line,
+)
 from taskq.cli.completion import queue_names
+from taskq.cli.submit.app_submission import load_app
 from taskq.cli.submit.arguments import parse_value
 from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import print_answer
-from taskq.client import Client
 from taskq.errors import OutcomeUnknown
 from taskq.functions.codec import JSON
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
@@ -26,14 +34,17 @@ from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_na
 @click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
-@pass_client
+@click.option("--app", "app_name", metavar="MODULE:APP", help="Encrypt VALUE with this app's key.")
+@cluster_options
 def signal_command(
-    client: Client,
     words: tuple[str, ...],
     unique: str | None,
     queue: str | None,
     key: str | None,
     is_text: bool,
+    app_name: str | None,
+    url: str | None,
+    request_timeout: float,
     as_json: bool,
 ) -> None:
     """Send a signal to a workflow.
@@ -54,18 +65,27 @@ def signal_command(
         raise click.UsageError("--text requires a VALUE.")
     name, key = rest[0], uuid4().hex if key is None else key
     _check(name, key)
-    value = _value(rest[1], is_text) if rest[1:] else JSON.encode(None)
+    encryption = None
+    if app_name is not None:
+        app = load_app(app_name)
+        encryption, url = app.encryption, url if on_command_line("url") else app.worker_url() or url
+    size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
+    value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     task_id: UUID
-    if unique is not None and queue is not None:
-        task_id = client.steps.holder(queue, unique)
-    else:
-        task_id = whole(client, TASK_ID.convert(words[0], None, click.get_current_context()))
-    concerns(task_id)
-    try:
-        is_new = client.steps.signal(task_id, name, value, key=key)
-    except OutcomeUnknown as error:
-        again = f"It counts only once if you send it again to {task_id} with --key {key}"
-        raise Failure(f"The signal may have arrived: {error}. {again}.", exits.UNKNOWN) from None
+    with connected(url, request_timeout) as client:
+        if unique is not None and queue is not None:
+            task_id = client.steps.holder(queue, unique)
+        else:
+            task_id = whole(client, TASK_ID.convert(words[0], None, click.get_current_context()))
+        concerns(task_id)
+        if encryption is not None:
+            value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), task_id.bytes)
+        try:
+            is_new = client.steps.signal(task_id, name, value, key=key)
+        except OutcomeUnknown as error:
+            again = f"It counts only once if you send it again to {task_id} with --key {key}"
+            text = f"The signal may have arrived: {error}. {again}."
+            raise Failure(text, exits.UNKNOWN) from None
     text = f"Signal {name} sent to task {task_id}."
     if not is_new:
         text = f"Task {task_id} already has the signal {name} with this key; nothing has changed."
@@ -81,15 +101,15 @@ def _check(name: str, key: str) -> None:
         raise click.BadParameter(f"must not contain {SEPARATOR}", param_hint="NAME")
 
 
-def _value(given: str, is_text: bool) -> bytes:
+def _value(given: str, is_text: bool, size_max: int) -> bytes:
     data = sys.stdin.buffer.read(2 * VALUE_SIZE_MAX + 1) if given == "-" else os.fsencode(given)
-    too_large = f"is too large: a signal may have {VALUE_SIZE_MAX:,} bytes"
+    too_large = f"is too large: a signal may have {size_max:,} bytes"
     try:
         if len(data) > 2 * VALUE_SIZE_MAX:
             raise ValueError(too_large)
         text = data.decode("utf-8-sig")
         value = JSON.encode(text if is_text else parse_value(text, "; for a string, pass --text"))
-        if len(value) > VALUE_SIZE_MAX:
+        if len(value) > size_max:
             raise ValueError(too_large)
     except UnicodeDecodeError:
         raise click.BadParameter("is not UTF-8 text", param_hint="VALUE") from None

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from taskq import sealed
 from taskq.client.output.items import After, Again, Gap, Item, Piece, Progress
 from taskq.messages.output import EntryKind, OutputPage, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
@@ -23,7 +24,7 @@ _PIECE, _AGAIN, _GAP = EntryKind.PIECE.value, EntryKind.AGAIN.value, EntryKind.G
 
 def plain_text(data: bytes, _content_type: str) -> str:
     """The `Decode` of a reader without an app."""
-    return data.decode("utf-8", "replace")
+    return sealed.shown(data) or data.decode("utf-8", "replace")
 
 
 def place_of(after: After) -> tuple[int, int]:

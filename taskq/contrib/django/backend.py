@@ -13,6 +13,7 @@ from django.core import checks
 from django.db import connections
 from django.utils import timezone
 
+from taskq import sealed
 from taskq.app.application import App
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
@@ -36,6 +37,7 @@ from taskq.contrib.django.outbox import join
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.codec import JSON
+from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
 from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
 from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
@@ -70,7 +72,8 @@ class Backend(BaseTaskBackend):
 
     @property
     def _app(self) -> App:
-        return _shared_app(self.configured.url, self.configured.request_timeout)
+        options = self.configured
+        return _shared_app(options.url, options.request_timeout, options.codec)
 
     def check(self, **kwargs: Any) -> Iterator[Any]:
         """For `manage.py check`: whether the url is valid. Connects to nothing."""
@@ -145,7 +148,7 @@ class Backend(BaseTaskBackend):
         if at is not None and timezone.is_naive(at):
             at = timezone.make_aware(at, timezone.get_default_timezone())
         has_tags = getattr(task, "tags", None)
-        return replace(
+        spec = replace(
             self.configured.spec(task),
             payload=results.payload_of(result),
             headers=results.headers_of(task),
@@ -154,10 +157,13 @@ class Backend(BaseTaskBackend):
             task_id=result.id,
             tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
         )
+        if self.configured.codec is not None:
+            seal_spec(spec, self.configured.codec.first)
+        return spec
 
     def get_result(self, result_id: str) -> TaskResult[Any]:
         """What the cluster knows of a task. Raises TaskResultDoesNotExist, also for a task that is
-        not one of this project's."""
+        not one of this project's, and DecryptionError."""
         try:
             task_id = UUID(str(result_id))
         except ValueError:
@@ -181,7 +187,8 @@ class Backend(BaseTaskBackend):
                 task := discovery.find_task(entry.name, self.configured.include)
             ):
                 task = results.as_enqueued(task, self.alias, entry.queue, entry.headers)
-                call = JSON.decode(entry.payload or b"{}")
+                place = place_of_payload(entry.name, entry.headers)
+                call = JSON.decode(opened(self.configured.codec, entry.payload, *place) or b"{}")
                 args, kwargs = call.get("args", ()), call.get("kwargs", {})
                 return results.new_result(task, str(task_id), args, kwargs)
         return None
@@ -200,15 +207,19 @@ class Backend(BaseTaskBackend):
 
     def _kept(self, status: TaskStatus) -> bytes | None:
         """The result of a completed task, else its whole payload if that can be read."""
+        keys = self.configured.codec
         if status.state is TaskState.COMPLETED:
-            return self.client.result(status.id)
+            result = self.client.result(status.id)
+            return result and opened(keys, result, sealed.RESULT, status.id.bytes)
         payload = status.payload
         if payload is not None and len(payload) < status.size:
             payload = self.client.call(DescribeTask(status.id.bytes, FRAME_SIZE_MAX // 2)).payload
-        return payload if payload is not None and len(payload) == status.size else None
+        if payload is None or len(payload) != status.size:
+            return None
+        return opened(keys, payload, *place_of_payload(status.name, status.headers))
 
 
 @functools.cache
-def _shared_app(url: str | None, timeout: Duration) -> App:
+def _shared_app(url: str | None, timeout: Duration, codec: Encrypted | None) -> App:
     """Django makes a backend for each thread and each async request. They share a connection."""
-    return App(url, timeout=timeout)
+    return App(url, timeout=timeout, codec=codec or "json")

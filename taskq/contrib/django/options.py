@@ -17,6 +17,7 @@ from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
+from taskq.functions.encryption import Encrypted
 from taskq.functions.kept_log import kept_level
 
 
@@ -55,6 +56,7 @@ class BackendOptions:
     ttl: Duration | None = None
     keep_args: bool = False
     keep_logs: bool | str | int = False
+    codec: Encrypted | None = None
 
     @property
     def databases(self) -> list[str]:
@@ -97,6 +99,9 @@ def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
         )
     options = BackendOptions(**given)
     try:
+        if not isinstance(options.codec, Encrypted | None):
+            kind = type(options.codec).__name__
+            raise TypeError(f"codec: must be taskq.Encrypted([key]), not {kind}")
         options.spec(None).command()
         duration_ms(options.request_timeout, "request_timeout")
     except (TypeError, ValueError, InvalidRequest) as error:

@@ -28,7 +28,7 @@ class ProjectApp(App):
     """The tasks of one backend. Raises WorkerError if a module with tasks cannot be imported."""
 
     def __init__(self, backend: Backend) -> None:
-        super().__init__(backend.configured.url)
+        super().__init__(backend.configured.url, codec=backend.configured.codec or "json")
         self._backend = backend
         try:
             found = discovery.load_tasks(backend.configured.include)

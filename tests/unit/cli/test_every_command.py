@@ -37,6 +37,7 @@ WITHOUT_CLUSTER = {
     "config",
     "demo",
     "dev",
+    "encryption create-key",
     "keys create",
     "keys hash",
     "repair",

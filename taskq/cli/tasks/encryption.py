@@ -1,0 +1,93 @@
+"""`taskq encryption`: makes a key for an app, and shows which keys the cluster's tasks need."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from contextlib import suppress
+
+import click
+
+from taskq import sealed
+from taskq.cli.command import CommandGroup, json_option, pass_client
+from taskq.cli.completion import queue_names
+from taskq.cli.tasks.counting import Examined
+from taskq.cli.terminal.output import note, print_answer, print_json, show
+from taskq.cli.terminal.progress import status_line
+from taskq.cli.terminal.quantity import count_text, counted
+from taskq.client import Client
+from taskq.client.operations.search import FoundTask
+from taskq.errors import NotFound
+from taskq.functions.encryption import Encrypted
+from taskq.results import FINAL_STATES, TaskState
+
+_COLUMNS = ("unfinished", "dead", "ended")
+
+
+@click.group("encryption", cls=CommandGroup)
+def encryption_command() -> None:
+    """Create keys for encrypted apps, and see which are in use."""
+
+
+@encryption_command.command("create-key")
+@json_option
+def create_key(as_json: bool) -> None:
+    """Print a new key for App(codec=taskq.Encrypted([key])).
+
+    Give it to the programs that submit and run the app's tasks, and never to a node.
+    """
+    key = Encrypted.create_key()
+    print_answer({"key": key}, key, as_json)
+
+
+@encryption_command.command("usage")
+@click.option("--queue", help="Only the tasks of this queue.", shell_complete=queue_names)
+@pass_client
+def usage(client: Client, queue: str | None, as_json: bool) -> None:
+    """Count the tasks that need each key.
+
+    It reads all tasks, and the steps and signals of those that may still run. It needs no key.
+    """
+    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    hidden_count = 0
+    with status_line() as tell:
+        for task in client.search(queue=queue, progress=Examined("Reading", tell)):
+            column = _column_of(task.state)
+            key_ids, is_whole = _keys_of(client, task, may_run=column != "ended")
+            hidden_count += not is_whole
+            for key_id in key_ids:
+                counts[key_id][column] += 1
+    own = (one for one in client.schedules.list() if one.app is None)
+    schedules = [one.name for one in own if queue in (None, one.queue)]
+    if as_json:
+        keys = [
+            {"id": key or None, **{name: counts[key][name] for name in _COLUMNS}}
+            for key in sorted(counts)
+        ]
+        print_json({"keys": keys, "hidden": hidden_count, "schedules": schedules})
+        return
+    from taskq.cli.terminal.table import table
+
+    rows = [
+        [key or "not encrypted", *(count_text(counts[key][name]) for name in _COLUMNS)]
+        for key in sorted(counts)
+    ]
+    show(table("Tasks by key", ["key", *_COLUMNS], rows, numbers=_COLUMNS, keep=["key"]))
+    if hidden_count:
+        note(f"{counted(hidden_count, 'workflow')} with hide_args may need further keys.")
+    if schedules:
+        note(f"Schedules that were put at run time may need any key: {', '.join(schedules)}.")
+
+
+def _column_of(state: TaskState) -> str:
+    return "dead" if state is TaskState.DEAD else "ended" if state in FINAL_STATES else "unfinished"
+
+
+def _keys_of(client: Client, task: FoundTask, *, may_run: bool) -> tuple[set[str], bool]:
+    """The ids of the keys of a task, "" for none, and whether those are all."""
+    found = {sealed.key_id_of(task.payload) or sealed.submitted_key_id(task.headers)}
+    if may_run:
+        with suppress(NotFound):
+            read = client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
+            found.update(filter(None, (sealed.key_id_of(step.value) for step in read.steps)))
+            return found, not (read.hidden and read.count)
+    return found, True

@@ -1,0 +1,41 @@
+"""Apps with keys on a broker in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import taskq
+from taskq.testing import Broker
+from taskq.workflows.apps import APPS
+
+OLD, NEW = taskq.Encrypted.create_key(), taskq.Encrypted.create_key()
+OLD_ID, NEW_ID = taskq.Encrypted([OLD, NEW]).key_ids
+SECRET = "hush-4711"
+
+MakeApp = Callable[..., taskq.App]
+
+
+@pytest.fixture
+def broker() -> Iterator[Broker]:
+    with Broker() as made:
+        yield made
+        made.check()
+
+
+@pytest.fixture
+def make_app(broker: Broker) -> Iterator[MakeApp]:
+    """Makes an app with these keys, or one that does not encrypt."""
+    made: list[taskq.App] = []
+
+    def make(*keys: str, **options: Any) -> taskq.App:
+        codec = taskq.Encrypted(keys, **options) if keys else "json"
+        made.append(taskq.App(broker.url, codec=codec, name="shop"))
+        return made[-1]
+
+    yield make
+    for app in made:
+        app.close()
+        del APPS[app]  # signals of other tests would find it
