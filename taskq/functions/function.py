@@ -196,7 +196,7 @@ class Call:
 
     def returned(self, value: Any) -> Ended:
         """The outcome of a run that returned `value`. Raises PayloadError."""
-        key = self.run._key
+        key = self.run._key if self._is_encrypted else None
         if not is_raw(self.function):
             if value is None and key is None:
                 return _RETURNED_NONE[self._codec.name]

@@ -65,7 +65,10 @@ class BatchCall(Call):
         if not values:
             raise PayloadError("No task of the batch has a valid payload.")
         self.run.batch = tuple(member.run for member in self._members)
-        self.run._key = next(filter(None, (member.run._key for member in self._members)), None)
+        # Output and log may tell of any member, so one that is encrypted decides for all.
+        self.run._key = next(filter(None, (run._key for run in self.run.batch)), None)
+        for run in self.run.batch:
+            run._key = run._key or self.run._key
         self.run.args = [values]
         return [values], {}
 

@@ -102,9 +102,8 @@ class Workload:
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
         self.hooks = ProcessHooks(Hooks())
         # An app has it, and a task has it in its rules.
-        self.encryption: Encrypted | None = getattr(
-            getattr(thing, "rules", thing), "encryption", None
-        )
+        encryption = getattr(getattr(thing, "rules", thing), "encryption", None)
+        self.encryption = encryption if isinstance(encryption, Encrypted) else None
         if self._source is not None:
             self._source.worker_functions()  # loads the modules that may add hooks
             self.hooks = ProcessHooks(self._source.worker_hooks())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import copy
 import json
+import logging
 import sys
 import traceback
 from dataclasses import dataclass, replace
@@ -18,8 +19,11 @@ import taskq
 from taskq import sealed
 from taskq.cli.main import cli
 from taskq.commands import TaskResult
+from taskq.functions.context import enter
 from taskq.functions.encryption import opened
 from taskq.testing import Broker
+from taskq.worker.functions.batch import as_one, outcomes_of
+from taskq.worker.functions.workload import Workload
 from tests.integration.encryption.conftest import NEW, NEW_ID, OLD, OLD_ID, SECRET, MakeApp
 from tests.integration.workflows.conftest import error_of, state_of
 from tests.unit.cli.documented import check
@@ -188,12 +192,45 @@ def test_clear_tasks_are_a_choice(broker: Broker, make_app: MakeApp) -> None:
     assert handle.result() == lenient.handle(handle.id).result() == 7
 
 
-def test_tasks_of_a_batch_function_keep_their_keys(broker: Broker, make_app: MakeApp) -> None:
-    old, new = make_app(OLD), make_app(NEW, OLD)
-    handles = [app.submit("upper", "a") for app in (old, new)]
-    new.task(name="upper", batch=2)(lambda texts: [text.upper() for text in texts])
-    broker.run(new)
-    assert [handle.result() for handle in handles] == ["A", "A"]
+def test_a_batch_of_clear_and_encrypted_tasks(broker: Broker, make_app: MakeApp) -> None:
+    plain, old, app = make_app(), make_app(OLD), make_app(NEW, OLD, accept_clear=True)
+    keys = []
+
+    @app.task(name="upper", batch=3)
+    def upper(texts: list[str]) -> list[str]:
+        keys.extend(run._key.id for run in taskq.current_task().batch)
+        return [text.upper() for text in texts]
+
+    handles = [one.submit("upper", "a") for one in (plain, old, app)]
+    workload, client = Workload(app, "app"), broker.client()
+    tasks = [workload.accept(one) for one in client.worker().claim(["default"], max_tasks=3)]
+    batch = as_one(tasks)
+
+    def run_batch() -> Any:
+        enter(taskq.TaskContext(batch.task_id, batch.token, "default", "upper", 1, batch.headers))
+        return workload.find("upper").run(batch.payload, batch.headers, None)
+
+    for task, ended in zip(tasks, outcomes_of(workload.clean.run(run_batch), 3), strict=True):
+        client.call(TaskResult(task.task_id, task.token, ended.ok, ended.result))
+    assert [handle.result() for handle in handles] == ["A"] * 3, "each app reads its own"
+    assert keys == [OLD_ID, OLD_ID, NEW_ID], "the log of a batch is encrypted for all"
+
+
+def test_output_and_log(broker: Broker, make_app: MakeApp) -> None:
+    app = make_app(OLD)
+
+    @app.task(name="tell", keep_logs=True)
+    def tell(text: str) -> None:
+        taskq.current_task().write(text)
+        logging.getLogger("shop").warning(SECRET)
+
+    handle = tell.submit("é" * 100_000)
+    broker.run(app)
+    assert "".join(handle.stream()) == "é" * 100_000
+    assert handle.logs().lines[0].text.endswith(SECRET)
+    assert set(app.client.task(handle.id).stream()) == {f"(encrypted with key {OLD_ID})"}
+    with pytest.raises(taskq.DecryptionError, match=OLD_ID):
+        list(make_app(NEW).handle(handle.id).stream())
 
 
 def test_unique_keys_and_debounce_through_a_rotation(broker: Broker, make_app: MakeApp) -> None:
