@@ -99,7 +99,7 @@ def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
         )
     options = BackendOptions(**given)
     try:
-        if not isinstance(options.codec, Encrypted | None):
+        if not isinstance(given.get("codec"), Encrypted | None):
             kind = type(options.codec).__name__
             raise TypeError(f"codec: must be taskq.Encrypted([key]), not {kind}")
         options.spec(None).command()
