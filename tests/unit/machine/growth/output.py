@@ -1,0 +1,50 @@
+"""A state in which only the output differs: the tasks that have some, and how much each has."""
+
+from taskq import commands as c
+from taskq.machine.output.memory import Outputs
+from taskq.machine.records.due import NEVER
+from taskq.messages.output import Part, Write, WriteOutput
+from tests.unit.machine.growth.states import LEFT_COUNT, World
+
+_LEAST = 20
+# With the sizes of `PIECES` it is a block.
+PIECE = bytes(600)
+
+
+class OutputWorld(World):
+    def _fill(self, count):
+        self._count = max(count // 4, _LEAST)  # of tasks, and of the steps and blocks of a row's
+        self._submit("written", [self.task("written") for _ in range(self._count)])
+        while tasks := self.do(self.claim("written", 200))[0].tasks:
+            self.do(WriteOutput([Write(*one[:2], 1, [Part("", [PIECE])]) for one in tasks]))
+            self.do(*[c.TaskResult(*one[:2], False, None, "", False) for one in tasks])
+
+    def delete_most(self):
+        written = self.things["written"]
+        left = self.things["written"] = written[:: len(written) // LEFT_COUNT]
+        self.do(c.DeleteDead([one for one in written if one not in left]))
+
+    def settle(self):
+        """Finishes the deletions that are under way."""
+        while self.machine.state.memory(Outputs).erasures.next() != NEVER:
+            self.do(c.Advance(100_000))
+
+    def writer(self):
+        """Id and token of the second run of a task in which many steps have written and logged.
+        The ring has dropped the older half in the large state, and nothing in the small one."""
+        if "writer" not in self.things:
+            queue = self.new_name()
+            run = self.lease(queue)
+            parts = [Part(f"step {number}", [PIECE]) for number in range(self._count)]
+            for sequence, at in enumerate(range(0, len(parts), 50), 1):
+                some = parts[at : at + 50]
+                self.apply(WriteOutput([Write(*run, sequence, some, [PIECE] * len(some))]))
+            self.things["writer"] = self.apply(c.Nack(*run), self.claim(queue))[1].tasks[0][:2]
+        return self.things["writer"]
+
+    def last_outcome(self):
+        """The command that kills that task."""
+        run = self.writer()
+        del self.things["writer"]
+        self.things["killed"] = [run[0]]
+        return c.TaskResult(*run, False, None, "", False)

@@ -1,0 +1,224 @@
+"""What the machine does with output, progress and logs, rule by rule."""
+
+import pytest
+
+from taskq import Again, Gap, Progress, commands
+from taskq.client.output.follower import Follower
+from taskq.limits import HIDE_ARGS_HEADER, KIB, MIB
+from taskq.machine.account import Account
+from taskq.machine.output import marks
+from taskq.machine.output.memory import PART
+from taskq.machine.output.writing import RING_SIZE_MIN
+from taskq.machine.records import keys
+from taskq.machine.store.task import OPEN
+from taskq.messages.output import Part, ReadLog, ReadOutput, Write, WriteOutput
+from taskq.messages.steps import RedriveFrom, Restart
+from tests.unit.machine.output.writers import Writers, make_rings_small
+from tests.unit.machine.steps.runs import code
+
+
+@pytest.fixture
+def desk():
+    return Writers()
+
+
+@pytest.fixture
+def small(monkeypatch):
+    make_rings_small(monkeypatch)
+    return Writers()
+
+
+def again(desk, run):
+    """The next run, after a release."""
+    desk.do(commands.Nack(run.task_id, run.token))
+    return desk.run()
+
+
+def test_a_write_counts_once_in_order_and_only_under_a_valid_token(desk):
+    run = desk.start()
+    first, second, third = (desk.next_write(run, text) for text in "abc")
+    answers = [code(desk.send_write(one)) for one in (first, third, second, first, second, third)]
+    assert answers == [None, "WRONG_STATE", None, None, None, None]
+    assert [(one, one.number, one.step) for one in desk.read(run.task_id)] == [
+        ("a", 1, None),
+        ("b", 2, None),
+        ("c", 3, None),
+    ]
+    assert code(desk.send_write(Write(bytes(16), run.token, 4))) == "NOT_FOUND"
+    desk.finish(run)
+    assert code(desk.write(run, "d")) == "STALE_TOKEN"
+    assert desk.read(run.task_id, 2) == ["c"]
+
+
+def test_writes_that_weigh_too_much_are_refused(desk):
+    run = desk.start()
+    heavy = Write(run.task_id, run.token, 1, [Part("", [bytes(64 * KIB)] * 4)])
+    assert code(desk.send_write(heavy)) == "INVALID_REQUEST"
+    assert code(desk.do(WriteOutput([heavy] * 4))) == "INVALID_REQUEST"
+    assert desk.output_keys() == []
+
+
+def test_a_task_that_runs_again_says_so_once_even_if_it_writes_nothing(desk):
+    run = desk.start()
+    desk.write(run, "a")
+    run = again(desk, again(desk, run))
+    desk.finish(run)
+    assert desk.read(run.task_id) == ["a", Again(None)]
+
+
+def test_only_steps_that_run_again_say_so(desk):
+    run = desk.start()
+    for step in ("done", "loud", "silent", "never"):
+        desk.write(run, step, step=step)
+    desk.put(run, "done")
+    run = again(desk, run)
+    assert desk.read(run.task_id, 4) == []
+    desk.write(run, "new", step="loud")
+    desk.put(run, "loud", "silent")
+    assert desk.read(run.task_id, 4) == [Again("loud"), "new", Again("silent")]
+
+
+def test_a_gap_does_not_hide_that_a_step_began_again(small):
+    run = small.start()
+    for step in "abcde":
+        small.write(run, "old", step=step)
+    run = again(small, run)
+    small.put(run, "a", "c", "e")
+    small.write(run, *["0123456789"] * 30, step="f")
+    assert small.read(run.task_id, 5)[:5] == [*map(Again, "ace"), Gap(), "0123456789"]
+    assert small.read(run.task_id)[:2] == [Gap(), "0123456789"]
+
+
+def test_the_oldest_steps_are_forgotten(desk, monkeypatch):
+    monkeypatch.setattr(marks, "COUNT_MAX", 2)
+    run = desk.start()
+    for step in "abc":
+        desk.write(run, "old", step=step)
+    desk.put(again(desk, run), *"abc")
+    assert desk.read(run.task_id, 3) == [Again("b"), Again("c")]
+
+
+def test_lost_pieces_are_one_gap(desk):
+    run = desk.start()
+    desk.write(run, "a", "", "", "b")
+    assert desk.read(run.task_id) == ["a", Gap(), "b"]
+
+
+def test_a_cursor_of_an_earlier_task_or_beyond_the_end_is_refused(desk):
+    desk.configure(dedup_window_ms=0)
+    run = desk.start()
+    desk.write(run, "old")
+    (piece,) = desk.read(run.task_id)
+    assert "beyond the end" in desk.machine.ask(ReadOutput(run.task_id, 2)).message
+    desk.bury(run)
+    desk.do(commands.DeleteDead([run.task_id]))
+    request = Follower(run.task_id, piece).request(1)
+    assert code(desk.machine.ask(request)) == "NOT_FOUND"
+    desk.do(commands.SubmitTask(run.task_id, "q"))
+    desk.write(desk.run(), "new", "newer")
+    assert "earlier one with this id" in desk.machine.ask(request).message
+    assert desk.machine.awaited(request) == []
+    desk.settle()
+    assert desk.read(run.task_id) == ["new", "newer"]
+
+
+def test_progress_is_reset_when_the_work_begins_anew(desk):
+    run = desk.start()
+    follower = Follower(run.task_id, progress=True)
+    desk.write(run, progress=0.5, progress_of=2)
+    assert desk.take(follower) == [Progress(0.5, 2)]
+    desk.bury(run)
+    assert desk.progress(run.task_id) == (0.5, 2)
+    desk.do(commands.RedriveDead([run.task_id]))
+    run = desk.run()
+    assert (desk.progress(run.task_id), desk.take(follower)) == ((None, None), [Progress(0)])
+    desk.put(run, "a")
+    desk.write(run, progress=1)
+    run = again(desk, run)
+    assert desk.progress(run.task_id) == (1, None)
+    desk.do(Restart(run.task_id, run.token))
+    assert desk.progress(run.task_id) == (None, None)
+    run = desk.run()
+    desk.write(run, progress=2)
+    desk.bury(run)
+    desk.do(RedriveFrom(run.task_id))
+    assert desk.progress(run.task_id) == (None, None)
+
+
+def test_logs_have_their_own_bound_and_are_read_by_attempt(small):
+    run = small.start()
+    small.write(run, "word", lines=[b"0123456789"] * 50)
+    small.fail(run)
+    small.wait(60_000)
+    small.write(small.run(), lines=[b"second"])
+    assert small.read(run.task_id) == ["word", Again(None)]
+    assert small.lines(run.task_id, 2) == [(2, b"second")]
+    dropped = small.machine.ask(ReadLog(run.task_id)).dropped
+    assert small.lines(run.task_id, 1) == [(1, b"0123456789")] * (50 - dropped)
+    assert 40 <= dropped < 50
+
+
+def test_logs_are_hidden_where_the_arguments_are(desk):
+    run = desk.start(headers={HIDE_ARGS_HEADER: "1"})
+    desk.write(run, "word", lines=[b"secret"])
+    page = desk.machine.ask(ReadLog(run.task_id))
+    assert (page.lines, page.hidden, desk.read(run.task_id)) == ([], True, ["word"])
+
+
+def test_a_ring_keeps_a_mebibyte_of_small_pieces_in_few_records():
+    desk = Writers(restart_every=10)
+    run = desk.start()
+    for _ in range(22):
+        desk.write(run, *["0123456789"] * 5_000)
+    gap, *pieces = desk.read(run.task_id)
+    assert (gap, pieces[-1].number) == (Gap(), 110_000)
+    assert MIB - 4 * KIB < 10 * len(pieces) <= MIB
+    assert len(desk.output_keys()) < 500
+
+
+def test_rings_stop_growing_at_the_bound_of_the_cluster(desk):
+    desk.configure(output_size_max=100 * KIB)
+    early, late = desk.start(), desk.start()
+    for run in (early, late, early, late):
+        desk.write(run, *["x" * KIB] * 100)
+    assert [len(desk.read(run.task_id)[1:]) for run in (early, late)] == [100, RING_SIZE_MIN // KIB]
+    desk.finish(early)
+    assert desk.machine.state.output_counts.sizes[OPEN] < 20 * KIB
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_output_counts_for_retention_and_goes_with_its_task(desk, is_dead):
+    desk.fill(4)
+    runs = desk.claim()
+    for run in runs[1:3]:
+        desk.write(run, *["x" * KIB] * 50, lines=[bytes(KIB)] * 10)
+    desk.do(*[commands.TaskResult(*run[:2], not is_dead, None, "", False) for run in runs])
+    assert any(key[:1] == keys.BUNDLE for key in desk.view.values) != is_dead
+    desk.configure(retention_size_max=100 * KIB, dead_size_max=100 * KIB)
+    desk.do(commands.Retain())
+    assert [desk.state(run.task_id) is None for run in runs] == [True, True, False, False]
+    assert len(desk.read(runs[2].task_id)) == 50
+    assert desk.outcome("delete", runs[2].task_id) == (1, [])
+    desk.do(commands.Advance(4))
+    assert desk.output_keys()
+    desk.settle()
+    assert (desk.output_keys(), desk.machine.state.output_counts.sizes) == ([], [0, 0, 0])
+
+
+def test_a_task_that_never_writes_has_no_records_of_output(desk):
+    desk.finish(again(desk, desk.start()))
+    assert not any(key[:1] in (keys.OUTPUT_COUNTS, PART) for key in desk.view.values)
+
+
+def test_the_account_misses_no_record(small):
+    runs = [small.start() for _ in range(2)]
+    for run in runs:
+        small.write(run, *["0123456789"] * 30, step="a", lines=[b"0123456789"] * 30)
+    small.bury(runs[1])
+    small.do(commands.DeleteDead([runs[1].task_id]))
+    for missing in (*small.output_keys(), keys.OUTPUT_COUNTS):
+        account = Account()
+        for key, value in sorted(small.view.values.items()):
+            if key != missing:
+                account.take(key, value)
+        assert list(account.mistakes()), missing
