@@ -1,4 +1,5 @@
-"""The random workflows of `chaos.workflows` on a live cluster, through the client library."""
+"""The random workflows of `chaos.workflows`, and the writers and readers of `chaos.output_load`,
+on a live cluster, through the client library."""
 
 from __future__ import annotations
 
@@ -8,6 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
+from chaos import output_load
 from chaos.history import Final
 from chaos.live.readout import leave_out
 from chaos.workflows.account import Account
@@ -19,6 +21,7 @@ from taskq.client.leases.contact import is_temporary
 from taskq.errors import TaskqError
 
 WORKER_COUNT = 4
+STREAM_COUNT = 2
 PAUSE_SECS = 0.2
 DRAIN_SECS = 120.0
 
@@ -36,21 +39,27 @@ class WorkflowLoad:
             lambda text: violations.append(f"workflows: {text}"), lambda it: self.seen.update([it])
         )
         self._load = Load(self._account, random.Random(f"workflows {seed}"), are_kept=are_kept)
+        self._output = output_load.OutputLoad(
+            violations.append, lambda it: self.seen.update([it]), are_kept=are_kept
+        )
         self._actors: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Begins to submit, to work and to disturb."""
         load = self._load
         lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        lives += [self._output.read, self._output.work] * STREAM_COUNT
         self._actors = [asyncio.create_task(self._live(*one)) for one in enumerate(lives)]
 
     async def finish(self) -> None:
         """Lets all workflows end, and judges them. Raises what has ended a client."""
         self._load.stop()
+        self._output.stop()
         try:
             await asyncio.wait_for(asyncio.gather(*self._actors), DRAIN_SECS)
         except TimeoutError:
-            self._account.violate(f"stuck: {self._load.unfinished[:3]}")
+            left = [*self._load.unfinished, *self._output.unfinished]
+            self._account.violate(f"stuck: {left[:3]}")
         finally:
             for actor in self._actors:
                 actor.cancel()
@@ -58,6 +67,7 @@ class WorkflowLoad:
     def leave_out(self, final: Final) -> None:
         """Takes this load out of a read-out, because the checkers do not know its calls."""
         leave_out(final, QUEUE, self._account.runs)
+        leave_out(final, output_load.QUEUE, self._output.tokens)
 
     async def _live(
         self, number: int, life: Callable[[Ask, random.Random], Awaitable[None]]

@@ -34,6 +34,7 @@ MUST_HAPPEN = (
     *("AddToKey ok", "SetKey ok"),
     *("workflows completed", "workflows dead", "workflows cancelled", "workflow runs lost"),
     *("Restart ok", "RedriveFrom ok"),
+    *("output compared", "output again", "output gap"),
 )
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30

@@ -1,4 +1,4 @@
-"""Runs the load of workflows on the simulation's clients, and watches each committed entry."""
+"""Runs workflows and output on the simulation's clients, and watches each committed entry."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from chaos.output_load import OutputLoad
 from chaos.sim.caller import TIMEOUT_SECS, Caller
 from chaos.sim.clients import Actor, Crowd
 from chaos.sim.lines import LOST, NOT_SENT
@@ -20,21 +21,28 @@ from chaos.workflows.worker import Ask
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, Refusal, as_exception
 from taskq.machine.machine import Machine
+from taskq.machine.output import ring
 from taskq.machine.steps import memory, questions
+from taskq.messages import output
 from taskq.messages.steps import ReadSteps, Wait
 from taskq.results import TaskState
 
 WORKER_COUNT = 4
 # Steps in a page of a run's read, and steps that an entry cancels or drops.
 PIECE_COUNT = 3
+# Bytes of a task's output, and the weight of one block of it.
+RING_SIZE = 200
 
 
 @contextmanager
 def small_pieces() -> Iterator[None]:
-    """Meanwhile small workflows are read in pages, and dropped in several entries."""
+    """Meanwhile small workflows are read in pages, and dropped in several entries. Readers of
+    output fall behind its ring."""
     with (
         patch.object(questions, "LOAD_COUNT", PIECE_COUNT),
         patch.object(memory, "WORK_MAX", PIECE_COUNT),
+        patch.object(output, "OUTPUT_SIZE_MAX", RING_SIZE),
+        patch.object(ring, "BLOCK_WEIGHT", RING_SIZE // 2),
     ):
         yield
 
@@ -71,20 +79,23 @@ class WorkflowActors(Crowd):
         self._machine = machine
         self._sleepers = Sleepers(world)
         self._load = Load(Account(world.violate, world.note), world.generator("workflows"))
+        self._output = OutputLoad(world.violate, world.note)
 
     def _actors(self) -> list[Actor]:
         load = self._load
         lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        lives += [self._output.read, self._output.work]
         return [partial(_live, life) for life in lives]
 
     @property
     def unfinished(self) -> list[Any]:
         """See `Crowd`."""
-        return self._load.unfinished
+        return [*self._load.unfinished, *self._output.unfinished]
 
     def stop(self) -> None:
         """See `Crowd`."""
         self._load.stop()
+        self._output.stop()
 
     def applied(self, elapsed: int, wall: int, commands: list[Any], results: list[Any]) -> None:
         """An entry was applied."""

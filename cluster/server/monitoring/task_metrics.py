@@ -15,6 +15,7 @@ from prometheus_client.core import (
 from cluster.server.monitoring.flow_metrics import flow_metrics
 from cluster.server.monitoring.name_metrics import name_metrics
 from cluster.server.monitoring.node_metrics import cumulative
+from cluster.server.monitoring.output_metrics import output_metrics
 from cluster.server.monitoring.step_metrics import TOTALS, step_metrics
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
@@ -58,6 +59,7 @@ class TaskMetrics:
         yield from flow_metrics(replica.machine, replica.wall_ms())
         yield from name_metrics(replica.machine)
         yield from step_metrics(replica.machine, stats)
+        yield from output_metrics(replica.machine)
         about = "Run time of completed tasks."
         buckets = cumulative(_BOUNDS, stats.durations)
         seconds = stats.duration_sum_ms / 1000

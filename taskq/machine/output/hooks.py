@@ -10,7 +10,7 @@ from taskq.machine.output.marks import begin_again, forget_oldest
 from taskq.machine.output.memory import HEAD, Head, Outputs
 from taskq.machine.output.writing import set_progress
 from taskq.machine.store.task import BEGUN, Task, phase_of
-from taskq.messages.output import OUTPUT_SIZE_MAX
+from taskq.messages import output
 
 # A block that is deleted counts once more for each so many bytes.
 _WORK_SIZE: Final = 16 * KIB
@@ -39,7 +39,7 @@ def rewound(state: State, task: Task) -> None:
 
 
 def _tell(state: State, task: Task, head: Head) -> None:
-    head.output.trim(state.view, OUTPUT_SIZE_MAX)
+    head.output.trim(state.view, output.OUTPUT_SIZE_MAX)
     state.memory(Outputs).save(state, task, head)
     state.written.add(HEAD + task.id)
 

@@ -66,7 +66,7 @@ def _write(state: State, write: Write) -> Done | Refusal:
     for fields in write.parts:
         _add_part(state, head, Part(*fields))
     head.log.add(view, task.attempt, write.lines)
-    counts.lines += len(write.lines)
+    counts.lines += len(write.lines) - write.lines.count(LOST)
     head.output.trim(view, output_max)
     head.log.trim(view, log_max)
     if write.progress is not None:

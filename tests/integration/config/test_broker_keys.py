@@ -10,10 +10,11 @@ import pytest
 
 from chaos.ports import free_port
 from cluster.node import CannotStart
-from taskq import QueueFull, RequestRefused
+from taskq import Gap, QueueFull, RequestRefused
 from taskq.commands import ClaimTask, Ping
 from taskq.errors import ErrorCode, Refusal
 from taskq.limits import KIB, LEASE_MS_MIN
+from taskq.messages.output import Part, Write, WriteOutput
 from taskq.messages.steps import Wait
 from taskq.results import TaskState
 from tests.integration.config.live_node import Link, hello, running, until
@@ -129,6 +130,16 @@ async def test_a_byte_too_many_is_refused(tmp_path: Path) -> None:
         await node.client.submit("q", bytes(60 * KIB))
         with pytest.raises(QueueFull):
             await node.client.submit("q", bytes(60 * KIB))
+
+
+@acts("broker.output_max_bytes")
+async def test_output_stops_growing(tmp_path: Path) -> None:
+    async with running(tmp_path, {"broker.output_max_bytes": "64KiB"}) as node:
+        handle = await node.client.submit("q")
+        (run,) = await node.worker().claim(["q"])
+        writes = [Write(*run[:2], one, [Part("", [bytes(64 * KIB)])]) for one in (1, 2)]
+        await node.client.call(WriteOutput(writes))
+        assert await anext(handle.stream()) == Gap()
 
 
 @acts("broker.suspended_max", "broker.steps_max_bytes")

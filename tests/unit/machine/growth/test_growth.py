@@ -14,9 +14,10 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, flow, maps, schedules, search, steps
+from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
+from tests.unit.machine.growth.output import PIECE, OutputWorld
 from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
 from tests.unit.machine.growth.workflows import WorkflowWorld
 
@@ -224,7 +225,21 @@ RATE_ROWS = {
     "ClaimTask while they do": lambda w: w.claim("throttled"),
     "Advance forgets idle lanes": lambda w: w.all_are_forgotten(),
 }
-ROWS_OF = {World: ROWS, WorkflowWorld: STEP_ROWS, RateWorld: RATE_ROWS}
+# The same for output. In the large state, the task of a row has 25 times as much.
+OUTPUT_ROWS = {
+    "ReadOutput": lambda w: output.ReadOutput(w.writer()[0]),
+    "ReadOutput behind": lambda w: output.ReadOutput(w.writer()[0], 1),
+    "ReadLog": lambda w: output.ReadLog(w.writer()[0], 2),
+    "DescribeTask writer": lambda w: c.DescribeTask(w.writer()[0]),
+    "WriteOutput": lambda w: output.WriteOutput(
+        [[*w.writer(), 1, [["step 0", [PIECE]], ["new", [PIECE]]], [PIECE], 1]]
+    ),
+    "PutSteps writer": lambda w: steps.PutSteps(*w.writer(), [["step 1"]]),
+    "TaskResult writer": lambda w: w.last_outcome(),
+    "DeleteDead writer": lambda w: c.DeleteDead([w.take("killed")]),
+    "Advance deletes output": lambda w: c.Advance(10),
+}
+ROWS_OF = {OutputWorld: OUTPUT_ROWS, World: ROWS, WorkflowWorld: STEP_ROWS, RateWorld: RATE_ROWS}
 
 # Constants of the machine that bound a piece of work.
 PIECES = {
@@ -248,6 +263,8 @@ PIECES = {
     "WORK_MAX": 8,
     "LOAD_COUNT": 8,
     "_PARTS_SEEN": 8,
+    "BLOCK_WEIGHT": 512,
+    "MARK_COUNT": 8,
     "_OPENED_MAX": 4,
 }
 # Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
@@ -330,9 +347,16 @@ def test_no_request_grows_with_throttled_or_idle_lanes(monkeypatch):
     assert growing(uuid7, LEVEL_MAX, monkeypatch, RateWorld) == {}
 
 
+@pytest.mark.slow
+def test_no_request_grows_with_output(monkeypatch):
+    for name, value in {"PAGE_COUNT_MAX": 8, "OUTPUT_SIZE_MAX": 250 * len(PIECE)}.items():
+        monkeypatch.setattr(output, name, value)
+    assert growing(uuid4, LEVEL_MAX, monkeypatch, OutputWorld) == {}
+
+
 def test_every_command_and_question_has_a_row():
     wanted = {shape.__name__ for shape in (*HANDLERS, *QUESTIONS)}
-    assert wanted == {name.split()[0] for name in ROWS | STEP_ROWS}, (
+    assert wanted == {name.split()[0] for name in ROWS | STEP_ROWS | OUTPUT_ROWS}, (
         "every message needs its row in ROWS of tests/unit/machine/growth/test_growth.py"
     )
 

@@ -4,7 +4,7 @@ from collections import Counter
 
 from taskq.client.output.follower import Follower
 from taskq.errors import Refusal
-from taskq.machine.output import marks, questions, ring
+from taskq.machine.output import questions, ring
 from taskq.machine.output.memory import ERASURE, HEAD, PART
 from taskq.messages import output
 from taskq.messages.output import Part, ReadLog, Write, WriteOutput
@@ -17,7 +17,6 @@ def make_rings_small(patch):
     patch.setattr(output, "PAGE_COUNT_MAX", 5)
     patch.setattr(ring, "BLOCK_WEIGHT", 50)
     patch.setattr(questions, "MARK_COUNT", 2)
-    assert marks.COUNT_MAX > 100
 
 
 class Writers(Runs):

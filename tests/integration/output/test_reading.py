@@ -1,7 +1,7 @@
 """`stream` and `logs` of all four handles, on the broker in memory."""
 
 import asyncio
-import pickle
+import copy
 
 import pytest
 
@@ -33,7 +33,7 @@ def test_a_stream_goes_on_after_an_item_a_cursor_or_a_number(task):
     task.write(b"a", "é".encode(), b"c", progress=3, progress_of=4)
     task.worker.complete(task.run)
     stream = task.handle.stream()
-    first = pickle.loads(pickle.dumps(next(stream)))  # noqa: S301
+    first = copy.deepcopy(next(stream))
     for after in (first, first.cursor, stream.cursor, 1, "1"):
         assert "".join(task.handle.stream(after=after)) == "éc"
     assert list(task.handle.stream(2, progress=True)) == ["c", taskq.Progress(3, 4)]
@@ -72,8 +72,7 @@ def test_a_timeout_comes_after_what_was_written(task):
 
 
 async def test_coroutines_follow_a_running_task(task):
-    app = taskq.App()
-    task.broker.attach(app)
+    app = taskq.App(task.broker.url)
     async with task.broker.async_client() as client:
         handles = client.task(task.handle.id), app.handle(task.handle.id), task.handle
         streams = [handle.stream() for handle in handles]
@@ -84,5 +83,10 @@ async def test_coroutines_follow_a_running_task(task):
         task.worker.complete(task.run)
         assert [item for stream in streams async for item in stream] == []
         log = await handles[0].logs(1)
-    assert [line.text for line in log.lines] == ["a", "(lines were lost here)", "b", log.lines[1].text]
+    assert [line.text for line in log.lines] == [
+        "a",
+        "(lines were lost here)",
+        "b",
+        log.lines[1].text,
+    ]
     assert (handles[1].logs(), task.handle.logs(2)) == (log, taskq.TaskLog(()))
