@@ -22,7 +22,8 @@ class OutputWorld(World):
     def delete_most(self):
         written = self.things["written"]
         left = self.things["written"] = written[:: len(written) // LEFT_COUNT]
-        self.do(c.DeleteDead([one for one in written if one not in left]))
+        for at in range(0, len(written), 5):
+            self.do(*[c.DeleteDead([one]) for one in written[at : at + 5] if one not in left])
 
     def settle(self):
         """Finishes the deletions that are under way."""
@@ -31,7 +32,7 @@ class OutputWorld(World):
 
     def writer(self):
         """Id and token of the second run of a task in which many steps have written and logged.
-        The ring has dropped the older half in the large state, and nothing in the small one."""
+        In the large state the ring has dropped half of it."""
         if "writer" not in self.things:
             queue = self.new_name()
             run = self.lease(queue)
