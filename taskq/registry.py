@@ -60,6 +60,8 @@ class Way(Enum):
     SUBMIT = "submit"  # one task, or many at once
     CLAIM = "claim"  # for a worker that has not registered
     LEASE = "lease"  # `claim` in the path is task id and token
+    WRITE = "write"  # as LEASE, for a batch of one write with texts
+    STREAM = "stream"  # asks again and again, and answers with server-sent events
     ONE_OF_MANY = "one of many"  # a batch of the one task in the path
     ONE_KEY = "one key"  # of a map; 404 if it is missing
 

@@ -34,6 +34,7 @@ NAME_SUFFIX: Final = "+encrypted"
 
 _HEADER: Final = "content-type"
 _HEAD: Final = re.compile(MARK + rb"([0-9a-f]{8})")
+_SHOWN: Final = re.compile(r"\(encrypted with key [0-9a-f]{8}\)")
 _PARAMETERS: Final = re.compile(re.escape(CONTENT_TYPE) + r'; key=([0-9a-f]{8}); type="([^"]*)"')
 
 
@@ -47,6 +48,11 @@ def shown(data: bytes | None) -> str | None:
     """What people see in place of an encrypted value; None for any other."""
     key_id = key_id_of(data)
     return f"(encrypted with key {key_id})" if key_id else None
+
+
+def is_shown(text: str) -> bool:
+    """Whether a text is one that `shown` makes."""
+    return _SHOWN.fullmatch(text) is not None
 
 
 def content_type(key_id: str, clear: str) -> str:

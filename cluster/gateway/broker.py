@@ -24,6 +24,7 @@ from taskq.client.network.link import Link, Listener
 from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun
+from taskq.messages.output import OutputPage
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
@@ -223,6 +224,14 @@ class Broker:
         with TOO_MANY_REQUESTS."""
         return self._place(caller, self._event_streams, self._waiting)
 
+    def output_stream(self, caller: Caller) -> AbstractContextManager[None]:
+        """As `event_stream`, for a stream that asks for itself with `call_in_stream`."""
+        return self._place(caller, self._waiting)
+
+    async def call_in_stream(self, caller: Caller, question: Any, room: Holding) -> Any:
+        """As `call`. The question may wait in the place of its stream."""
+        return await fitting_reply(partial(self._send, caller, secs=TIMEOUT_SECS), question, room)
+
     def worker_stream(self, caller: Caller) -> AbstractContextManager[None]:
         """As `event_stream`, for a stream that has a connection of its own (`open`)."""
         return self._place(caller, self._workers, self._waiting)
@@ -304,4 +313,6 @@ def _ends_the_wait(reply: Any) -> bool:
     """Whether the node would have given this reply at once to a call that waits."""
     if type(reply) is TaskView:
         return reply.state in FINAL_STATES
+    if type(reply) is OutputPage:
+        return bool(reply.entries) or reply.state in FINAL_STATES
     return bool(reply.tasks if type(reply) is Claimed else reply.pairs)

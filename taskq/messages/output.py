@@ -12,7 +12,7 @@ from taskq import limits
 from taskq.commands import Number, Stale, Wait
 from taskq.fields import Content, Int, ListOf, Maybe, Record, Text
 from taskq.messages.steps import MaybeName
-from taskq.registry import By, Role, Sort, message
+from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
     U63,
     BatchReply,
@@ -133,6 +133,7 @@ class LogPage(NamedTuple):
     content_type: ContentType = ""
 
 
+@route("POST /v1/claims/{claim}/write", "Write output, progress and log lines", Way.WRITE)
 @message(
     0x3F, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=Done, since=LEVEL, scope=By.TASK
 )
@@ -149,6 +150,10 @@ class WriteOutput(NamedTuple):
     ]
 
 
+@route("GET /v1/tasks/{task_id}/output", "Read a page of a task's output")
+@route(
+    "GET /v1/tasks/{task_id}/stream", "Follow a task's output, as server-sent events", Way.STREAM
+)
 @message(0x4E, Sort.READ, role=Role.PRODUCER, reply=OutputPage, scope=By.TASK)
 class ReadOutput(NamedTuple):
     """The output and progress of a task. With `wait_ms` the answer waits until there is an entry,
@@ -165,6 +170,7 @@ class ReadOutput(NamedTuple):
     stale: Stale = False
 
 
+@route("GET /v1/tasks/{task_id}/log", "Read the kept log of a task")
 @message(0x4F, Sort.READ, role=Role.PRODUCER, reply=LogPage, scope=By.TASK, listing=True)
 class ReadLog(NamedTuple):
     """The lines that are kept of a task's log."""

@@ -11,6 +11,7 @@ from cluster.gateway.interface import Context
 from cluster.gateway.keys import KeyCheck
 from cluster.gateway.page.routes import page_routes
 from cluster.gateway.rest.routes import rest_routes
+from cluster.gateway.rest.streams import Streams
 
 FINISH_SECS = 1.0
 
@@ -22,7 +23,8 @@ class HttpInterface:
         settings = context.settings
         names = None if settings.auth_enabled else settings.api.host_names
         keys = KeyCheck(context.broker, auth_enabled=settings.auth_enabled)
-        routes = [*rest_routes(context, keys), *page_routes(context)]
+        streams = Streams(keys, context.stopping)
+        routes = [*rest_routes(context, streams), *page_routes(context, streams)]
         admission = Admission(names, settings.api.cors_origins)
         application = Application(routes, admission, settings.api, keys)
         listeners = [socket.socket(fileno=number) for number in settings.rest]

@@ -22,21 +22,24 @@ from cluster.gateway.page.session import Sessions, key_of
 from cluster.gateway.page.shared import Shared
 from cluster.gateway.page.survey import Survey, survey
 from cluster.gateway.page.views import VIEWS
+from cluster.gateway.rest.output import Output
 from cluster.gateway.rest.requests import read_object
+from cluster.gateway.rest.streams import Streams
 from taskq.errors import ErrorCode
 
 # Nothing that a person saw stays in the browser.
 NOT_KEPT = {"Cache-Control": "no-store"}
 
 
-def page_routes(context: Context) -> list[BaseRoute]:
+def page_routes(context: Context, streams: Streams) -> list[BaseRoute]:
     """See the module."""
-    page = Page(context)
+    page = Page(context, streams)
     return [
         Route("/", Resource({"GET": page.index})),
         Route("/page/session", Resource({"POST": page.log_in, "DELETE": page.log_out})),
         Route("/page/view/{view}", Resource({"GET": page.look})),
         Route("/page/scan/{scan}", Resource({"GET": page.scan})),
+        Route("/page/output/{task_id}", Resource({"GET": page.output})),
         Route("/page/act/{act}", Resource({"POST": page.act})),
         Route("/page/{version}/{name:path}", Resource({"GET": page.file})),
     ]
@@ -45,7 +48,7 @@ def page_routes(context: Context) -> list[BaseRoute]:
 class Page:
     """See the module."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, streams: Streams) -> None:
         settings = context.settings
         self._broker = context.broker
         self._files = Files()
@@ -53,6 +56,7 @@ class Page:
             partial(read_secrets, settings.login_secrets), auth_enabled=settings.auth_enabled
         )
         self._shared = Shared()
+        self._output = Output(context.broker, streams)
         self._auth_enabled = settings.auth_enabled
 
     async def index(self, request: Request) -> Response:
@@ -115,6 +119,10 @@ class Page:
             raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such search")
         found = await scan(Asker(self._broker, caller, self._shared), dict(request.query_params))
         return JSONResponse(found, headers=NOT_KEPT)
+
+    async def output(self, request: Request) -> Response:
+        """The output of a task, as it is written."""
+        return await self._output.answer(request, self._sessions.caller(request))
 
     async def act(self, request: Request) -> Response:
         """Carries out what somebody has confirmed."""

@@ -14,6 +14,7 @@ from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest import terms
 from cluster.gateway.rest.contents import content_text, read_content, read_payload
 from cluster.gateway.rest.fields import Field, fields_of
+from taskq import sealed
 from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.client.forms import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
@@ -32,6 +33,7 @@ from taskq.fields import (
 from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.flow import PutLimit
+from taskq.messages.output import Entry, LogLine
 from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
@@ -41,6 +43,10 @@ from taskq.workflows.graphs.plan import reading
 # Far more than any message has.
 _NAME_COUNT_MAX = 200
 RATE_LENGTH_MAX = 40
+# The property that a reply has if its payload, result or value is encrypted.
+ENCRYPTED = "encrypted"
+# Records whose content is text, and not a value of JSON.
+_TEXTS = (Entry, LogLine)
 
 
 def is_content(kind: Kind) -> bool:
@@ -71,6 +77,11 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[byte
     for name, kind in _special(reply.__class__):
         value = document.pop(name)
         if isinstance(kind, Content):
+            if sealed.key_id_of(value):
+                document[ENCRYPTED] = True
+            elif type(reply) in _TEXTS and not as_bytes:
+                document[name] = value.decode("utf-8", "replace")
+                continue
             shown, text = yield from content_text(name, value, _headers(reply), as_bytes=as_bytes)
             document[shown] = msgspec.Raw(text)
         elif isinstance(kind, Record):

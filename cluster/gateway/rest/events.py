@@ -5,31 +5,28 @@
 
 One feed looks for all readers, once a second, at the state of its own node, and only while there
 are readers. A reader that is too slow is cut off and goes on from the last `id` that it has seen.
-A stream ends when its key is revoked, or gets other rights.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import AbstractContextManager, aclosing
 
 import structlog
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
-from starlette.types import Receive, Scope, Send
+from starlette.responses import Response
 
-from cluster.gateway.broker import GATEWAY, Broker, Caller
+from cluster.gateway.broker import GATEWAY, Broker
 from cluster.gateway.http.answer import Answer
 from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.pacing import finish
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.interface import Context
-from cluster.gateway.keys import KeyCheck, Rights
 from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead, place_for
 from cluster.gateway.rest.documents import fields_by_name, reply_text
 from cluster.gateway.rest.requests import check_accept
+from cluster.gateway.rest.streams import EVENT_STREAM, RETRY, Streams, event_text
 from taskq.commands import ListQueues, ListTasks
 from taskq.errors import ErrorCode, TaskqError
 from taskq.limits import MIB
@@ -37,14 +34,10 @@ from taskq.results import QueueView, TaskView
 
 log = structlog.get_logger(__name__)
 
-EVENT_STREAM = "text/event-stream"
 LOOK_SECS = 1.0
-# A comment is sent if nothing else was, so that proxies keep the connection.
-QUIET_SECS = 15.0
 # What may wait for one reader. Readers of the same queue share the bytes.
 EVENT_COUNT_MAX = 1000
 WAITING_SIZE_MAX = 8 * MIB
-_RETRY = b"retry: 1000\n\n"
 
 
 class _Reader:
@@ -78,28 +71,11 @@ class _Reader:
             self._events.put_nowait(None)
 
 
-class _Stream(StreamingResponse):
-    """An answer that holds a place among the waiting calls while it is sent."""
-
-    def __init__(
-        self, events: AsyncGenerator[bytes, None], room: AbstractContextManager[None]
-    ) -> None:
-        headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-        super().__init__(events, headers=headers, media_type=EVENT_STREAM)
-        self._events = events
-        self._room = room
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        with self._room:
-            async with aclosing(self._events):
-                await super().__call__(scope, receive, send)
-
-
 class Events:
     """See the module."""
 
-    def __init__(self, context: Context, keys: KeyCheck) -> None:
-        self._keys = keys
+    def __init__(self, context: Context, streams: Streams) -> None:
+        self._streams = streams
         self._broker: Broker = context.broker
         self._stopping = context.stopping
         self._readers: set[_Reader] = set()
@@ -119,26 +95,12 @@ class Events:
         await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
-        events = self._while_valid(caller, rights, _Reader(queue, body_of(request).answer), place)
-        return _Stream(events, self._broker.event_stream(caller))
-
-    async def _while_valid(
-        self, caller: Caller, rights: Rights, reader: _Reader, place: bytes | None
-    ) -> AsyncGenerator[bytes, None]:
-        revoked = asyncio.create_task(self._keys.until_changed(caller, rights))
-        revoked.add_done_callback(lambda _: reader.end())
-        try:
-            async with aclosing(self._stream(reader, place)) as events:
-                async for event in events:
-                    if revoked.done():
-                        return
-                    yield event
-        finally:
-            revoked.cancel()
+        events = self._stream(_Reader(queue, body_of(request).answer), place)
+        return self._streams.response(events, caller, rights, self._broker.event_stream(caller))
 
     async def _stream(self, reader: _Reader, place: bytes | None) -> AsyncGenerator[bytes, None]:
         queue = reader.queue
-        yield _RETRY
+        yield RETRY + b"\n"
         try:
             joined = await self._join(reader)
             if place is None:
@@ -153,14 +115,7 @@ class Events:
                 del tasks
                 reader.answer.release()
             reader.answer.release()
-            while not self._stopping.is_set():
-                try:
-                    async with asyncio.timeout(QUIET_SECS):
-                        found = await reader.get()
-                except TimeoutError:
-                    found = b":\n\n"
-                if found is None:
-                    return
+            while (found := await reader.get()) is not None:
                 yield found
         except TaskqError as error:
             log.info("a stream of events ended", queue=queue, why=str(error))
@@ -248,9 +203,7 @@ def _dead(queue: str, tasks: list[TaskView], place: bytes) -> Iterator[bytes]:
 
 
 def _event(kind: str, view: QueueView | TaskView, place: bytes | None = None) -> bytes:
-    # JSON has no line feed outside of its texts, and escapes those inside.
-    where = "" if place is None else f"id: {place.hex()}\n"
-    return f"event: {kind}\n{where}data: ".encode() + finish(reply_text(view)) + b"\n\n"
+    return event_text(kind, finish(reply_text(view)), None if place is None else place.hex())
 
 
 async def _view_of(broker: Broker, queue: str) -> QueueView | None:

@@ -25,7 +25,6 @@ from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.http.proxies import prefix_of
 from cluster.gateway.interface import Context
-from cluster.gateway.keys import KeyCheck
 from cluster.gateway.rest.claims import Claims
 from cluster.gateway.rest.description.openapi import openapi
 from cluster.gateway.rest.description.try_page import TRY_HEADERS, TRY_PAGE
@@ -39,6 +38,7 @@ from cluster.gateway.rest.documents import (
 )
 from cluster.gateway.rest.encodings import JSON_TYPE
 from cluster.gateway.rest.events import Events
+from cluster.gateway.rest.output import Output, RunWrite, write_command
 from cluster.gateway.rest.repeats import repeatable
 from cluster.gateway.rest.requests import (
     bytes_wanted,
@@ -47,6 +47,7 @@ from cluster.gateway.rest.requests import (
     read_query,
     value_of,
 )
+from cluster.gateway.rest.streams import Streams, hung_up
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.warnings import warning_headers
 from taskq.client.forms import REST, converted
@@ -67,9 +68,9 @@ class _AnyText(PathConvertor):
 register_url_convertor("any", _AnyText())
 
 
-def rest_routes(context: Context, keys: KeyCheck) -> list[routing.BaseRoute]:
+def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     """The resources, in the order of `ROUTES`."""
-    answers = _Answers(context)
+    answers = _Answers(context, streams)
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
         methods.setdefault(route.pattern, {})[route.method] = partial(answers.answer, route)
@@ -86,7 +87,7 @@ def rest_routes(context: Context, keys: KeyCheck) -> list[routing.BaseRoute]:
     return [
         routing.Route("/openapi.json", Resource({"GET": described})),
         routing.Route("/try", Resource({"GET": tried})),
-        routing.Route("/v1/events", Resource({"GET": Events(context, keys).answer})),
+        routing.Route("/v1/events", Resource({"GET": Events(context, streams).answer})),
         *(routing.Route(path, Resource(found)) for path, found in methods.items()),
     ]
 
@@ -94,15 +95,17 @@ def rest_routes(context: Context, keys: KeyCheck) -> list[routing.BaseRoute]:
 class _Answers:
     """Makes commands of requests, and answers of replies."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, streams: Streams) -> None:
         self._broker = context.broker
         self._claims = Claims(context.broker, context.settings.node_id)
         self._submits = Submits(context.broker)
+        self._output = Output(context.broker, streams)
         self._ways: dict[Way, Callable[..., Awaitable[Response]]] = {
             Way.PLAIN: self._plain,
             Way.SUBMIT: self._submit,
             Way.CLAIM: self._claim,
             Way.LEASE: self._lease,
+            Way.WRITE: self._write,
             Way.ONE_OF_MANY: self._one_of_many,
             Way.ONE_KEY: self._one_key,
         }
@@ -110,6 +113,8 @@ class _Answers:
     async def answer(self, route: Route, request: Request) -> Response:
         """Answers a request for a route."""
         caller = caller_of(request)
+        if route.way is Way.STREAM:
+            return await self._output.answer(request, caller)
         await body_of(request).admit(caller)
         given = read_query(route, request) if route.in_query else await read_body(request)
         try:
@@ -147,12 +152,17 @@ class _Answers:
     async def _lease(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
-        found = _CLAIM.fullmatch(request.path_params["claim"])
-        if found is None or int(found[2]) >> 63:
-            raise Problem(404, ErrorCode.NOT_FOUND, "there is no such claim")
-        fixed = {**route.given, "task_id": UUID(found[1]).bytes, "token": int(found[2])}
+        task_id, token = _claim_in(request)
+        fixed = {**route.given, "task_id": task_id, "token": token}
         command = read_command(route.command, given, fixed)
         return await _response(request, route, await self._broker.call(caller, command))
+
+    async def _write(
+        self, _route: Route, request: Request, caller: Caller, given: dict[str, Any]
+    ) -> Response:
+        command = write_command(*_claim_in(request), read_command(RunWrite, given, {}))
+        only_answer(await self._broker.call(caller, command))
+        return Response(status_code=204)
 
     async def _one_of_many(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -215,7 +225,7 @@ class _Answers:
 async def _unless_gone(request: Request, call: Any) -> Any:
     """What the call gives, unless the client hangs up before. Then the call is cancelled."""
     answer = asyncio.ensure_future(call)
-    gone = asyncio.ensure_future(_hung_up(request))
+    gone = asyncio.ensure_future(hung_up(request.receive))
     try:
         await asyncio.wait({answer, gone}, return_when=asyncio.FIRST_COMPLETED)
         if gone.done():
@@ -227,9 +237,12 @@ async def _unless_gone(request: Request, call: Any) -> Any:
         await asyncio.gather(answer, gone, return_exceptions=True)
 
 
-async def _hung_up(request: Request) -> None:
-    while (await request.receive())["type"] != "http.disconnect":
-        pass
+def _claim_in(request: Request) -> tuple[bytes, int]:
+    """The task id and the token that the path's `claim` stands for. Raises Problem."""
+    found = _CLAIM.fullmatch(request.path_params["claim"])
+    if found is None or int(found[2]) >> 63:
+        raise Problem(404, ErrorCode.NOT_FOUND, "there is no such claim")
+    return UUID(found[1]).bytes, int(found[2])
 
 
 def _fixed(route: Route, path: Mapping[str, str]) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from click.shell_completion import CompletionItem
 
 from taskq.app.periodic import send_declaration
 from taskq.cli import exits
+from taskq.cli.apps import load_app
 from taskq.cli.command import (
     DURATION,
     CommandGroup,
@@ -23,7 +24,6 @@ from taskq.cli.command import (
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
-from taskq.cli.submit.app_submission import load_app
 from taskq.cli.submit.option_flags import task_flags
 from taskq.cli.submit.submit import payload_of, tell_joined
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show

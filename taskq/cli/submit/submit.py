@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any, BinaryIO
 
 import click
@@ -19,7 +20,9 @@ from taskq.cli.completion import queue_names
 from taskq.cli.submit.app_submission import app_spec
 from taskq.cli.submit.arguments import parse_arguments
 from taskq.cli.submit.option_flags import task_flags
+from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
+from taskq.cli.tasks.watch import Watch
 from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client.handle import TaskHandle
 from taskq.client.options import OPTION_OF_TERM
@@ -75,6 +78,7 @@ def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags()
 @click.option("--wait", is_flag=True, help="Wait for the task to end and write its result.")
+@click.option("--no-output", is_flag=True, help="With --wait, do not show output and progress.")
 @click.option("--timeout", type=DURATION, help="How long --wait waits. It does not limit a run.")
 @cluster_options
 def submit_command(
@@ -84,6 +88,7 @@ def submit_command(
     json_args: str | None,
     file: BinaryIO | None,
     wait: bool,
+    no_output: bool,
     timeout: float | None,
     url: str | None,
     request_timeout: float,
@@ -92,7 +97,8 @@ def submit_command(
 ) -> None:
     """Put a task into a queue and print its id.
 
-    The task is on disk when the id is printed.
+    The task is on disk when the id is printed. With --wait, its output and progress go to standard
+    error, and its result to standard output.
 
     \b
     taskq submit mails --json-args '["ann@example.org"]' --priority high
@@ -105,14 +111,18 @@ def submit_command(
     payload, headers = payload_of(json_args, file)
     if timeout is not None and not wait:
         raise click.UsageError("--timeout requires --wait.")
+    if no_output and not wait:
+        raise click.UsageError("--no-output requires --wait.")
     spec: TaskSpec | None = None
+    keys = Keys()
     if app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
         said = {option: value for option, value in options.items() if on_command_line(option)}
         arguments = [] if json_args is None else json_arguments(json_args)
-        spec, app_url = app_spec(app_name, (queue, name), arguments, said)
-        url = url if on_command_line("url") else app_url or url
+        spec, app = app_spec(app_name, (queue, name), arguments, said)
+        url = url if on_command_line("url") else app.worker_url() or url
+        keys = Keys(app.encryption)
     else:
         _check_terms(options)
         options["headers"] = headers | options["headers"]
@@ -128,7 +138,11 @@ def submit_command(
         # Printed in scripts, too: if the wait is interrupted, the id is known.
         note(f"Task {handle.id}: waiting for it to end.")
         concerns(handle.id)
-        result = wait_for_result(client, handle.id, timeout)
+        began = time.monotonic()
+        if not no_output:
+            Watch(client, handle.id, keys, request_timeout, timeout).show(stderr=True)
+        result = wait_for_result(client, handle.id, timeout, time.monotonic() - began)
+        result = keys.result(result, handle.id)
     if as_json:
         print_json(result_document(handle.id, result) | joined)
     else:

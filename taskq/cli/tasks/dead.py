@@ -22,6 +22,7 @@ from taskq.cli.command import (
     pass_client,
 )
 from taskq.cli.completion import queue_names
+from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.tasks.failures import show_dead_by_error, show_failures
 from taskq.cli.tasks.task import report_task, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
@@ -125,7 +126,7 @@ def show_dead(client: Client, given: Given, as_json: bool) -> None:
     if status.state is not TaskState.DEAD:
         text = f"Task {task_id} is not dead. Its state is {status.state.name.lower()}"
         raise Failure(f"{text}; taskq status {task_id} shows more.")
-    report_task(client, status, as_json=as_json)
+    report_task(client, status, Keys(), as_json=as_json)
     if not as_json:
         _show_earlier_errors(status)
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 import click
 
+from taskq import sealed
 from taskq.cli import exits
 from taskq.cli.command import (
     DURATION,
@@ -17,12 +20,16 @@ from taskq.cli.command import (
     cluster_options,
     concerns,
     connected,
-    pass_client,
 )
+from taskq.cli.tasks.app_keys import Keys, app_option, keys_and_url
+from taskq.cli.tasks.log import log_parts, read_log
 from taskq.cli.tasks.task_id import TASK_ID, Given, whole
+from taskq.cli.tasks.watch import Watch
+from taskq.cli.terminal.live_output import progress_text
 from taskq.cli.terminal.output import (
     note,
     print_json,
+    print_json_line,
     show,
     state_name,
     state_text,
@@ -34,6 +41,7 @@ from taskq.cli.terminal.quantity import count_text, date_text, moment_text, size
 from taskq.client import Client
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
+from taskq.errors import TaskError
 from taskq.functions.failure import first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
@@ -47,8 +55,10 @@ def tier_text(priority: int) -> str:
     return f"{priority} ({'normal' if priority >= TIER_NORMAL_MIN else 'low'})"
 
 
-def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
-    """Shows a task as tables: its fields, its `steps`, and its attempts."""
+def show_status(
+    status: TaskStatus, args: str | None, steps: Sequence[Any], log: Iterable[Any]
+) -> None:
+    """Shows a task as tables: its fields, its `steps`, and its attempts with their `log`."""
     from taskq.cli.terminal.table import pairs, table
 
     state = state_text(state_name(status))
@@ -61,6 +71,7 @@ def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
     shown = [
         ("state", state),
         ("why", status.waits.text if status.waits else ""),
+        ("progress", progress_text(status.progress) if status.progress else ""),
         ("reason", status.reason),
         ("queue", status.queue),
         ("name", status.name),
@@ -68,7 +79,7 @@ def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
         ("unique key", status.terms.get("unique", "")),
         ("tags", ", ".join(status.tags)),
         ("priority", tier_text(status.priority)),
-        ("arguments", "hidden" if status.payload_hidden else status.args or ""),
+        ("arguments", "hidden" if status.payload_hidden else args or ""),
         ("payload", size_text(status.size)),
         ("headers", ", ".join(f"{name}={value}" for name, value in status.headers.items())),
         ("submitted", date_text(status.submitted_at)),
@@ -80,6 +91,7 @@ def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
         ("retries", f"{status.retries} of {status.max_retries}"),
         ("lost leases", count_text(status.lease_expiries) if status.lease_expiries else ""),
         ("worker", status.worker),
+        ("output", f"yes: taskq status --watch {status.id}" if status.has_output else ""),
         ("result", "yes: taskq result " + str(status.id) if status.has_result else ""),
     ]
     parts: list[Any] = [pairs(f"Task {status.id}", shown)]
@@ -103,6 +115,7 @@ def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
         is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
         title = f"The last {len(rows)} attempts" if is_part else "Attempts"
         parts += ["", table(title, columns, rows, numbers=("#", "started", "ran for"))]
+    parts += log
     if not status.finished or status.state.name == "DEAD":
         last = status.attempts[-1].error.strip() if status.attempts else ""
         if "\n" in last:
@@ -114,24 +127,71 @@ def show_status(status: TaskStatus, steps: Sequence[Any] = ()) -> None:
 
 @click.command("status", cls=Command)
 @click.argument("given", metavar="ID", type=TASK_ID)
-@click.option("--no-args", is_flag=True, help="Do not show arguments, or the values of steps.")
+@click.option("--watch", is_flag=True, help="First show its output and progress until it ends.")
 @click.option(
-    "--all", "every", is_flag=True, help="Show every step of a workflow and its children."
+    "--no-args", is_flag=True, help="Do not show arguments, the values of steps, or the log."
 )
-@pass_client
-def status_command(client: Client, given: Given, no_args: bool, every: bool, as_json: bool) -> None:
+@click.option(
+    "--all", "every", is_flag=True, help="Show every step, also of children, and the whole log."
+)
+@app_option
+@cluster_options
+def status_command(
+    given: Given,
+    watch: bool,
+    no_args: bool,
+    every: bool,
+    app_name: str | None,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
     """Show the state and history of a task, and why it waits.
 
-    A unique prefix of the id is enough. A workflow is shown with its steps and children.
+    A unique prefix of the id is enough. A workflow is shown with its steps and children. With
+    --watch and --json, each line is a document, and the last one has the task.
     """
-    status = client.status(whole(client, given), args=not no_args)
-    report_task(client, status, as_json=as_json, every=every, values=not no_args)
+    keys, url = keys_and_url(app_name, url)
+    with connected(url, request_timeout) as client:
+        status = client.status(whole(client, given), args=not no_args)
+        if watch:
+            _watch(client, status, Watch(client, status.id, keys, request_timeout), as_json=as_json)
+            status = client.status(status.id, args=not no_args)
+        report_task(
+            client,
+            status,
+            keys,
+            as_json=as_json,
+            every=every,
+            values=not no_args,
+            print_document=_print_end if watch else print_json,
+        )
+
+
+def _print_end(document: dict[str, Any]) -> None:
+    print_json_line({"event": "end", "task": document})
+
+
+def _watch(client: Client, status: TaskStatus, watch: Watch, *, as_json: bool) -> None:
+    """Returns when the task has ended."""
+    if status.waits is not None and not as_json:
+        note(f"Task {status.id}: {status.waits.text}")
+    if not (watch.print_events() if as_json else watch.show(stderr=False)):
+        with suppress(TaskError):
+            client.result(status.id)
 
 
 def report_task(
-    client: Client, status: TaskStatus, *, as_json: bool, every: bool = False, values: bool = True
+    client: Client,
+    status: TaskStatus,
+    keys: Keys,
+    *,
+    as_json: bool,
+    every: bool = False,
+    values: bool = True,
+    print_document: Callable[[dict[str, Any]], None] = print_json,
 ) -> None:
-    """Prints a task with its steps."""
+    """Prints a task with its steps and its log."""
     steps: Any = {} if as_json else []
     if status.has_steps:
         from taskq.cli.tasks.tree import Reader, steps_document, steps_table
@@ -139,10 +199,14 @@ def report_task(
         with status_line() as tell:
             reader = Reader(client, tell, whole=every, values=values)
             steps = (steps_document if as_json else steps_table)(reader, status)
+    args = keys.arguments(client, status)
+    log = read_log(client, status, keys) if status.has_log and values else None
     if as_json:
-        print_json(task_document(status) | steps)
+        print_document(
+            task_document(status) | {"args": args} | steps | ({"log": log} if log else {})
+        )
     else:
-        show_status(status, steps)
+        show_status(status, args, steps, log_parts(log, whole=every) if log else ())
 
 
 def task_document(status: TaskStatus) -> dict[str, Any]:
@@ -156,10 +220,13 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
     }
 
 
-def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
-    """Waits for the result of a task. After a time-out it raises Failure with that exit code."""
+def wait_for_result(
+    client: Client, task_id: UUID, timeout: float | None, spent: float = 0.0
+) -> bytes | None:
+    """Waits for the result of a task; `spent` seconds of the time-out have passed. After the
+    time-out it raises Failure with that exit code."""
     try:
-        return client.result(task_id, timeout=timeout)
+        return client.result(task_id, timeout=timeout and max(timeout - spent, 0))
     except TimeoutError:
         text = f"Task {task_id} did not finish within {duration_text(timeout or 0)}."
         raise Failure(text, exits.TIMED_OUT) from None
@@ -184,13 +251,18 @@ def result_document(task_id: UUID, result: bytes | None) -> dict[str, Any]:
         except UnicodeDecodeError:
             text = None
     encoded = None if result is None else base64.b64encode(result).decode()
-    return {"id": task_id, "state": "completed", "result": text, "result_base64": encoded}
+    document = {"id": task_id, "state": "completed", "result": text, "result_base64": encoded}
+    return {**document, "encrypted": True} if sealed.key_id_of(result) else document
 
 
 def write_result(result: bytes | None) -> None:
     """Writes the bytes of a result unchanged. On a terminal it writes text with a line end."""
     if result is None:
         note("The task completed without a result.")
+    elif key_id := sealed.key_id_of(result):
+        note(f"The result is encrypted with the key {key_id}. Pass --app to decrypt it.")
+        if not sys.stdout.isatty():
+            write_bytes(result)
     else:
         write_bytes(result)
 
@@ -199,11 +271,13 @@ def write_result(result: bytes | None) -> None:
 @click.argument("given", metavar="ID", type=TASK_ID)
 @click.option("--wait", is_flag=True, help="Wait for the task to finish.")
 @click.option("--timeout", type=DURATION, help="Wait, but at most this long, e.g. 30s.")
+@app_option
 @cluster_options
 def result_command(
     given: Given,
     wait: bool,
     timeout: float | None,
+    app_name: str | None,
     url: str | None,
     request_timeout: float,
     as_json: bool,
@@ -215,6 +289,7 @@ def result_command(
     """
     if isinstance(given, UUID):
         concerns(given)
+    keys, url = keys_and_url(app_name, url)
     with connected(url, request_timeout) as client:
         task_id = whole(client, given)
         concerns(task_id)
@@ -224,6 +299,7 @@ def result_command(
             result = wait_for_result(client, task_id, timeout)
         else:
             result = result_now(client, task_id)
+    result = keys.result(result, task_id)
     if as_json:
         print_json(result_document(task_id, result))
     else:

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from taskq import sealed
 from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
@@ -108,6 +109,8 @@ def _document(step: StepStatus) -> dict[str, Any]:
                 ):
                     return document | {"value": value}
         document["value_base64"] = base64.b64encode(step.value).decode()
+        if sealed.key_id_of(step.value):
+            document["encrypted"] = True
     return document
 
 

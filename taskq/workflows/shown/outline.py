@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
+from taskq import sealed
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.functions.codec import codec_of
 from taskq.functions.failure import first_line
@@ -228,6 +229,8 @@ def value_text(step: StepStatus) -> str:
     """The value of a step as JSON, or its beginning; empty if it has none."""
     if not step.value:
         return ""
+    if mark := sealed.shown(step.value):
+        return mark
     codec, is_whole = codec_of(step.content_type or None), len(step.value) == step.size
     if codec is not None and is_whole:
         try:

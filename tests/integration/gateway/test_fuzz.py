@@ -42,7 +42,7 @@ def document() -> dict[str, Any]:
     """What the node serves, except that no request may wait for long, nor change the members."""
     found = openapi("test")
     paths = {path: one for path, one in found["paths"].items() if "/cluster/" not in path}
-    del paths["/v1/events"]  # it does not end
+    del paths["/v1/events"], paths["/v1/tasks/{task_id}/stream"]  # they need not end
     for schema in _schemas(paths):
         if "wait" in schema.get("properties", {}):
             schema["properties"]["wait"]["maximum"] = WAIT_SECS

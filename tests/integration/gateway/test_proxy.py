@@ -116,6 +116,20 @@ def test_a_large_body_without_a_key_gets_its_answer(site: Site) -> None:
     assert "X-API-Key" in answer.json()["detail"]
 
 
+def test_output_is_not_held_back(site: Site) -> None:
+    client = site.client
+    path = f"/v1/tasks/{client.post('/v1/queues/live/tasks', headers=BOSS).json()['task_id']}"
+    (run,) = client.post("/v1/queues/live/claims", headers=BOSS).json()["tasks"]
+    replace_keys(site, "boss", "guest")
+    with client.stream("GET", f"{path}/stream", headers={"X-API-Key": "guest"}) as stream:
+        told = {"sequence": 1, "pieces": ["word"]}
+        client.post(f"/v1/claims/{run['claim']}/write", json=told, headers=BOSS).raise_for_status()
+        arriving = stream.iter_lines()
+        assert any("word" in line for line in arriving)
+        replace_keys(site, "boss")
+        assert "event: end" not in list(arriving)  # it ends before the task
+
+
 def test_a_revoked_key_is_out_everywhere(site: Site) -> None:
     client, guest = site.client, {"X-API-Key": "guest"}
     replace_keys(site, "boss", "guest")  # the gateway was started without it

@@ -1,4 +1,4 @@
-"""One task: its life, its arguments, its result, why it waits, and its steps."""
+"""One task: its life, its arguments, its result, its log, why it waits, and its steps."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from cluster.gateway.page.asking import Asked, Asker, id_of
 from cluster.gateway.page.rows import brief, error_line
 from cluster.gateway.page.sentences import why_text
 from cluster.gateway.page.survey import Survey, level_of
+from cluster.gateway.page.views.log import log
 from cluster.gateway.page.views.workflow import workflow
 from cluster.gateway.rest.terms import shown_terms
+from taskq import sealed
 from taskq.client.forms import PAGE, converted
 from taskq.commands import DescribeTask, QueryStatus
 from taskq.functions.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
@@ -31,6 +33,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     if details.payload is not None:
         arguments = shown_arguments(details.payload, view.size, view.headers)
         cut = len(arguments) == ARGS_LENGTH_MAX or len(details.payload) < view.size
+        cut = cut and not sealed.is_shown(arguments)
     result = (await asker.ask(QueryStatus(task_id))).result if view.has_result else None
     found = {
         **converted(view, PAGE),
@@ -45,9 +48,11 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         "why": why_text(cause, details.wall_ms),
         "why_level": level_of(cause),
         "worker_name": cause.worker_name,
-        "result": None if result is None else _result_text(result),
-        "result_cut": len(result or b"") > SHOWN_SIZE_MAX,
+        "result": None if result is None else sealed.shown(result) or _result_text(result),
+        "result_cut": len(result or b"") > SHOWN_SIZE_MAX and not sealed.shown(result),
         "result_size": len(result or b""),
+        "has_output": details.has_output,
+        "log": await log(asker, view) if details.has_log else None,
     }
     steps = await workflow(asker, details, asked) if details.has_steps else None
     return {"task": found, "workflow": steps, "now": details.wall_ms}

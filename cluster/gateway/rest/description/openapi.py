@@ -17,9 +17,10 @@ from cluster.gateway.rest.description.schemas import (
 )
 from cluster.gateway.rest.documents import fields_by_name, is_content
 from cluster.gateway.rest.encodings import JSON_TYPE
-from cluster.gateway.rest.events import EVENT_STREAM
 from cluster.gateway.rest.fields import Schema
+from cluster.gateway.rest.output import END_SUFFIX, RunWrite
 from cluster.gateway.rest.requests import BYTES
+from cluster.gateway.rest.streams import EVENT_STREAM
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import file_of, kinds_of, record_in
@@ -58,7 +59,8 @@ def openapi(version: str) -> dict[str, Any]:
     schemas: dict[str, Schema] = {"Problem": _problem()}
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
+        operation = _stream(route) if route.way is Way.STREAM else _operation(route, schemas)
+        paths.setdefault(route.path, {})[route.method.lower()] = operation
     paths["/v1/events"] = {"get": _events()}
     errors = {
         str(status): {
@@ -82,7 +84,7 @@ def openapi(version: str) -> dict[str, Any]:
 
 
 def _events() -> dict[str, Any]:
-    """The one answer that does not end, and is no command."""
+    """The one answer that is no command."""
     place = {"type": "string", "pattern": f"^[0-9a-f]{{{2 * PLACE_SIZE}}}$"}
     return {
         "operationId": "get_events",
@@ -108,6 +110,37 @@ def _events() -> dict[str, Any]:
                 "description": "Events, until one side closes the connection",
                 "content": {EVENT_STREAM: {"schema": {"type": "string"}}},
             },
+            **_errors(),
+        },
+    }
+
+
+def _stream(route: Route) -> dict[str, Any]:
+    cursor = {"type": "string", "pattern": f"^([0-9]{{1,18}}-)?[0-9]{{1,18}}({END_SUFFIX})?$"}
+    about = "The last `id` that was read: the stream continues after it"
+    return {
+        "operationId": _name_of(route),
+        "summary": route.summary,
+        "description": "The data of each event is a JSON object. `piece`: `text` and `step`."
+        " `again`: discard the pieces of this `step`. `gap`: pieces are missing. `progress`: `done`"
+        " and `of`. `end`: the task has ended in this `state`. `problem`: an error.",
+        "tags": ["tasks"],
+        "parameters": [
+            _in_path(route, "task_id"),
+            {"name": "after", "in": "query", "schema": cursor, "description": about},
+            {
+                "name": "Last-Event-ID",
+                "in": "header",
+                "schema": cursor,
+                "description": "As `after`, which it overrides",
+            },
+        ],
+        "responses": {
+            "200": {
+                "description": "Events, until the task has ended",
+                "content": {EVENT_STREAM: {"schema": {"type": "string"}}},
+            },
+            "204": {"description": "The `id` is that of the event `end`"},
             **_errors(),
         },
     }
@@ -141,7 +174,7 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": _name_of(route),
         "summary": route.summary,
-        "description": about_of(route.command),
+        "description": about_of(RunWrite if route.way is Way.WRITE else route.command),
         "tags": [route.path.split("/")[2]],
         "responses": {
             **_good(route, schemas),
@@ -228,7 +261,7 @@ def fixed_fields(route: Route) -> set[str]:
 
 
 def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
-    shape = NewTask if route.way is Way.SUBMIT else route.command
+    shape = {Way.SUBMIT: NewTask, Way.WRITE: RunWrite}.get(route.way, route.command)
     schema = schema_of_request(shape, dict.fromkeys(fixed_fields(route)), schemas)
     if route.way is Way.SUBMIT:
         schemas["Submit"] = schema
@@ -254,7 +287,7 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
 
 def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     row = MESSAGE_OF[route.command]
-    if row.reply is Done or route.way is Way.ONE_OF_MANY:
+    if row.reply is Done or route.way in (Way.ONE_OF_MANY, Way.WRITE):
         return {"204": {"description": "Done"}}
     assert row.reply is not None, f"{row.name} in {file_of(row.shape)} needs `reply`"
     if row.reply is BatchReply:

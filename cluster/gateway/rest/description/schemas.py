@@ -8,7 +8,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.gateway.rest import terms
-from cluster.gateway.rest.documents import RATE_LENGTH_MAX, fields_by_name, is_content, makes_task
+from cluster.gateway.rest.documents import (
+    ENCRYPTED,
+    RATE_LENGTH_MAX,
+    fields_by_name,
+    is_content,
+    makes_task,
+)
 from cluster.gateway.rest.fields import Field, Schema
 from taskq.client.forms import REST, name_in
 from taskq.fields import ListOf, Maybe, TermTexts, Time, kinds_of, meaning_of, record_in
@@ -120,6 +126,8 @@ def schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
     for name, kind in kinds_of(shape).items():
         if is_content(kind):
             properties |= _content_schemas(shape, name)
+            about = f"true: `{name}_base64` is encrypted with a key of the app"
+            properties[ENCRYPTED] = {"type": "boolean", "description": about}
         elif inner := record_in(kind):
             properties[name] = {"type": "array", "items": schema_of_reply(inner, schemas)}
             required.append(name)

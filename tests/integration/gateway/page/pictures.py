@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+import httpx
 from PIL import Image
 
 import taskq
@@ -26,6 +27,7 @@ from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, 
 from tests.integration.gateway.page.scenes import SCENES, call, failing
 from tests.integration.gateway.page.stage import bad_day, held_back, staged, working
 from tests.integration.gateway.rest_node import rest_node
+from tests.integration.gateway.rest_run import Run
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -61,6 +63,18 @@ def workflows(url: str, size: int = 2_000) -> dict[str, str]:
         }
     views = {name: f"#/tasks/{one}" for name, one in ids.items()}
     return views | {"page": f"{views['children']}?page=2", "queue": "#/queues/shop?state=scheduled"}
+
+
+def importing(rest: httpx.Client) -> str:
+    """The address of a task that is writing, in its second attempt."""
+    run = Run(rest, queue="imports", name="shop.import_orders", args=["orders.csv"])
+    now = time.strftime("%Y-%m-%dT%H:%M:%S.120Z", time.gmtime())
+    run.write(lines=[f"{now} INFO shop.imports: reading orders.csv"])
+    run.again()
+    rows = [f"Rows {at + 1:,} to {at + 1_000:,} imported\n" for at in range(0, 8_000, 1_000)]
+    said = "INFO shop.imports: reading orders.csv", "WARNING shop.imports: row 4,711 has no address"
+    run.write(*rows, lines=[f"{now} {one}" for one in said], progress=8_000, progress_of=12_400)
+    return f"#/tasks/{run.id}"
 
 
 def visit(page: Page, url: str, views: dict[str, str]) -> Iterator[str]:
@@ -131,7 +145,7 @@ def for_docs(browser: Browser, folder: Path) -> None:
             page.screenshot(path=folder / "limits.png")
     with (
         tempfile.TemporaryDirectory() as data,
-        rest_node(Path(data), SETTINGS) as (node, _),
+        rest_node(Path(data), SETTINGS) as (node, rest),
         taskq.Client(f"taskq://{node.served['broker']}") as client,
     ):
         views = addresses(client, failing(client))
@@ -147,6 +161,9 @@ def for_docs(browser: Browser, folder: Path) -> None:
                 page.goto(f"{url}#/tasks/{dead_order(shop, 17)}")
             page.get_by_role("heading", name="Graph").wait_for()
             page.screenshot(path=folder / "workflow.png", full_page=True, clip=WORKFLOW_CLIP)
+            page.goto(url + importing(rest))
+            page.get_by_role("group", name="Output").wait_for()
+            page.screenshot(path=folder / "output.png")
 
 
 def main() -> None:

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from chaos.ports import free_ports
 from tests.integration.gateway.rest_node import until
@@ -16,16 +17,19 @@ NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 
 
 @contextmanager
-def under_sub_path(folder: Path, url: str) -> Iterator[str]:
-    """The address under which nginx serves `url`."""
+def under_sub_path(folder: Path, url: str, *spare: str) -> Iterator[str]:
+    """The address under which nginx serves `url`, and the `spare` ones while that is down."""
     assert NGINX is not None
     (port,) = free_ports(1)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = " ".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-    server = f"listen 127.0.0.1:{port}; location /ops/taskq/ {{ proxy_pass {url}; }}"
+    server = f"listen 127.0.0.1:{port}; location /ops/taskq/ {{ proxy_pass http://nodes/; }}"
+    nodes = "".join(
+        f"server {urlsplit(one).netloc}{' backup' * (one != url)}; " for one in (url, *spare)
+    )
     (folder / "nginx.conf").write_text(
         f"daemon off; master_process off; pid {folder}/nginx.pid; events {{}}"
-        f" http {{ access_log off; {temporary} server {{ {server} }} }}"
+        f" http {{ access_log off; {temporary} upstream nodes {{ {nodes}}} server {{ {server} }} }}"
     )
 
     def listens() -> bool:

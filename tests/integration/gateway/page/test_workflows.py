@@ -17,6 +17,7 @@ from tests.integration.gateway.page.looking import NARROW, WIDE, confirm, lookin
 from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album, working
 from tests.integration.gateway.page.test_actions import HOSTILE, Office, auth, log_in
 from tests.integration.gateway.rest_node import rest_node
+from tests.integration.gateway.rest_run import Run
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -147,6 +148,28 @@ def test_a_generated_client_of_grpc(site: SimpleNamespace, tmp_path: Any) -> Non
         stub.RedriveFrom(pb.RedriveFromRequest(task_id=task_id, step="mails"), **how)
         assert stub.QueryStatus(end, **how).result == b'"parcel-4"'
     assert site.charges.count(4) == 1
+
+
+def test_a_viewer_sees_what_grpc_writes(
+    browser: Browser, site: SimpleNamespace, tmp_path: Any
+) -> None:
+    pb, rpc = generate(tmp_path / "generated")
+    run = Run(site.rest, hide_args=True)
+    how = {"metadata": [("authorization", "Bearer boss")], "timeout": 30}
+    with grpc.insecure_channel(site.node.served["grpc"]) as channel:
+        stub = rpc.TaskqStub(channel)
+        told = {"parts": [pb.Part(pieces=[b"word"])], "lines": [b"secret"], "progress": 0.5}
+        write = pb.Write(task_id=run.id, token=run.token, sequence=1, **told)
+        (answer,) = stub.WriteOutput(pb.WriteOutputRequest(writes=[write]), **how).answers
+        assert answer.HasField("reply")
+        read = stub.ReadOutput(pb.ReadOutputRequest(task_id=run.id, wait_ms=9_000), **how)
+        assert (read.entries[0].data, read.progress) == (b"word", 0.5)
+        assert stub.ReadLog(pb.ReadLogRequest(task_id=run.id), **how).hidden
+    with looking(browser, f"{site.office.url}#/tasks/{run.id}") as page:
+        log_in(page, "guest")
+        for text in ("word", "0.5 done", "The log is hidden"):
+            page.get_by_text(text).wait_for()
+    run.complete()
 
 
 def test_suspended_workflows_are_listed_and_purged(browser: Browser, site: SimpleNamespace) -> None:

@@ -17,7 +17,15 @@ from taskq.client.views import (
     TaskStatus,
     WorkerStatus,
 )
-from taskq.errors import ConnectionFailed, NotFound, RequestRefused, TaskCancelled, TaskFailed
+from taskq.errors import (
+    ConnectionFailed,
+    ErrorCode,
+    InvalidRequest,
+    NotFound,
+    RequestRefused,
+    TaskCancelled,
+    TaskFailed,
+)
 from taskq.results import Purged, Stats, TaskState, TaskView
 
 ID = UUID("01a1ff6f-bbeb-731f-b19e-83b329d0fd11")
@@ -73,6 +81,8 @@ def queue(name: str = "mails", **counts: int) -> QueueStatus:
 @pytest.fixture
 def submits(fake: Any) -> Any:
     fake.answers["submit"] = SimpleNamespace(id=ID, joined=False)
+    # A node of an older version, which knows no output.
+    fake.answers["call"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
     return fake
 
 
@@ -170,7 +180,8 @@ def test_submit_and_wait_writes_the_result(submits: Any, taskq: Any) -> None:
     submits.answers["result"] = b"\xff\x00"
     outcome = taskq("submit", "mails", "--wait", "--timeout", "3s")
     assert outcome.stdout_bytes == b"\xff\x00"
-    assert submits.calls[-1] == ("result", (ID,), {"timeout": 3.0})
+    assert submits.calls[-1][:2] == ("result", (ID,))
+    assert 0 < submits.calls[-1][2]["timeout"] <= 3.0
 
 
 # --- one task -------------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from cluster.gateway.rest.documents import read_command, write_reply
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import flow, output, steps
+from taskq.messages import flow, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -41,9 +41,6 @@ LEFT_OUT = {
         ),
         "only the run of a workflow sends it",
     ),
-    output.WriteOutput: "only the runs of a Python worker send it",
-    output.ReadOutput: "it has no route yet",
-    output.ReadLog: "it has no route yet",
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,
     commands.ReadBackup: _BACKUP,

@@ -25,11 +25,31 @@ async function send(path, method, body) {
     cache: "no-store",
     signal: AbortSignal.timeout(method === "GET" ? VIEW_TIMEOUT_MS : ACTION_TIMEOUT_MS),
   });
-  if (answer.ok) return answer.json();
+  return answer.ok ? answer.json() : refuse(answer);
+}
+
+async function refuse(answer) {
   // A proxy answers in its own format.
   const problem = await answer.json().catch(() => null);
   if (!problem && answer.status >= 500) throw new Error("This node is not responding.");
   throw new Refused(answer.status, problem ?? { detail: `The request was refused with status ${answer.status}` });
+}
+
+// Server-sent events after the id `after`, as lists of {event, id, data}. An EventSource cannot set the header.
+export async function* listen(path, after, signal) {
+  const answer = await fetch(`page/${path}?${queryOf({ after })}`, { headers: { "Taskq-Page": location.origin }, cache: "no-store", signal });
+  if (!answer.ok) await refuse(answer);
+  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = "", read; !(read = await reader.read()).done;) {
+    const events = (rest + read.value).split("\n\n");
+    rest = events.pop();
+    yield events.map(eventOf);
+  }
+}
+
+function eventOf(text) {
+  const { event, id, data } = Object.fromEntries(text.split("\n").map((line) => line.split(/: (.*)/s)));
+  return { event, id, data: data && JSON.parse(data) };
 }
 
 export const look = (view, asked) => send(`view/${view}?${queryOf(asked)}`, "GET");

@@ -4,6 +4,7 @@ import { h, own } from "./dom.js";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const exact = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
 const year = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
@@ -60,6 +61,13 @@ export const causeOf = ({ error, message }) => own([error, message].filter(Boole
 
 // Arguments as Python writes them. Each string keeps its place, whatever its direction.
 export const argumentText = (text) => text.replace(/'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"/g, own);
+
+// What a program printed. Codes for colours are left out, and other control characters are shown as escapes.
+export const printed = (text) => text.replace(/\r+\n?/g, "\n").replace(/\x1b\[[0-9;]*m/g, "")
+  .replace(/[\0-\x08\x0b-\x1f\x7f-\x9f\ufdd0\ufdd1]/g, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+// A number that a task gave as its progress.
+export const amount = (value) => (Number.isInteger(value) ? whole : exact).format(value);
 
 export const rate = (value) => (value > 0 && value < 10 ? fine.format(value) : whole.format(value));
 

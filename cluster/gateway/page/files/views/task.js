@@ -1,4 +1,4 @@
-// One task: its life as a line of attempts, arguments, result, error, and why it waits.
+// One task: its output, its life as a line of attempts with their logs, arguments, result, error, and why it waits.
 // A workflow has its steps instead of that line.
 
 import { at, go, queueAt, taskAt } from "../parts/address.js";
@@ -6,10 +6,11 @@ import { act } from "../parts/ask.js";
 import { actOnOne, onTasks } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
 import { graph } from "../parts/graph.js";
+import { Output, outputSection } from "../parts/output.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
 import { signalButton, timeline } from "../parts/steps.js";
 import { tagList } from "../parts/task_table.js";
-import { argumentText, count, duration, ENDED, growth, moment, short, size, STATES, taskName, taskPill, upper } from "../parts/words.js";
+import { argumentText, count, duration, ENDED, growth, moment, printed, short, size, STATES, taskName, taskPill, upper } from "../parts/words.js";
 
 // The outcome of an attempt -> how it is drawn, and what is said of it.
 const OUTCOMES = {
@@ -33,7 +34,12 @@ function line(task, now) {
   return h("div", { class: "life", "aria-hidden": "true" }, parts.map(([look, ms]) => h("i", { class: look, grow: growth(ms) })));
 }
 
+function logOf({ text, count: lines }, title, open) {
+  return h("details", { key: "log", open }, h("summary", {}, `${title}, ${count(lines)} ${lines === 1 ? "line" : "lines"}`), h("pre", { class: "log", tabindex: 0 }, printed(text)));
+}
+
 function story(task, now) {
+  const { log } = task;
   const step = (key, when, look, ...text) => h("li", { key, class: look }, h("span", { class: "soft" }, when ? moment(when, now) : "now"), h("i", {}), h("div", {}, text));
   const attempt = (one) => {
     const [look, words] = outcomeOf(one);
@@ -42,7 +48,8 @@ function story(task, now) {
       `Attempt ${one.number} ${words} ${one.ended ? "after" : "for"} ${duration((one.ended || now) - one.started)}`,
       one.error && h("small", { class: "bad clamp" }, own(one.line)),
       (one.error.trim().includes("\n") || one.error.length > 200) && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
-      worker && h("small", { title: one.worker }, `Worker ${worker}`));
+      worker && h("small", { title: one.worker }, `Worker ${worker}`),
+      log?.attempts[one.number] && logOf(log.attempts[one.number], "Log", one === task.attempts.at(-1)));
   };
   const missing = task.attempt - task.attempts.length;
   return [
@@ -52,6 +59,9 @@ function story(task, now) {
       ENDED.includes(task.state) ? step("end", task.ended, task.state, upper(task.state))
         : task.state !== "leased" && step("end", 0, task.state, task.suspended ? "Suspended" : upper(STATES[task.state]), task.due > now && [", due at ", moment(task.due, now)])),
     missing > 0 && note(`${count(task.attempts.length)} of ${count(task.attempt)} attempts are shown. Only the latest are kept, and none that a worker released.`),
+    log?.others && logOf(log.others, task.attempts.length ? "Log of the other runs" : "Log", !task.attempts.length),
+    log?.dropped > 0 && note(`The ${log.dropped === 1 ? "oldest line of the log is" : `${count(log.dropped)} oldest lines of the log are`} no longer kept.`),
+    log?.hidden && note("The log is hidden, as the arguments are."),
   ];
 }
 
@@ -112,6 +122,9 @@ export const task = {
   tab: "tasks",
   title: (page) => (page.data ? taskName(page.data.task) : own(page.asked.id)),
   acts: (page) => page.data && acts(page),
+  open: () => new Output(),
+  close: (page) => page.local.close(),
+  refresh: (page) => page.local.follow(page),
   draw(page) {
     const { task: one, workflow, now } = page.data;
     const ended = ENDED.includes(one.state);
@@ -125,9 +138,10 @@ export const task = {
     return [
       summary(one),
       one.parent && h("p", { key: "parent", class: "soft" }, "This task is a step of ", link(taskAt(one.parent), "a workflow"), "."),
+      outputSection(page, one),
       workflow && [
         workflow.graph && graph(workflow.graph), timeline(page, one, workflow),
-        one.attempts.some((run) => run.error) && h("section", { key: "attempts" }, h("h2", {}, "Attempts"), story(one, now)),
+        (one.log || one.attempts.some((run) => run.error)) && h("section", { key: "attempts" }, h("h2", {}, "Attempts"), story(one, now)),
       ],
       !workflow && h("section", { key: "timeline" }, h("h2", {}, "Timeline", h("span", {}, duration((ended ? one.ended : now) - one.submitted))), line(one, now), story(one, now)),
       block("Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),

@@ -1,0 +1,192 @@
+"""The output of a task as server-sent events, and what a worker writes to it.
+
+    event: piece      text that the task has written
+    event: again      a step or the task has run again: its earlier pieces are void
+    event: gap        pieces are missing here
+    event: progress   how far the task has come
+    event: end        the task has ended; a reader that comes back with this `id` gets 204
+    event: problem    the stream cannot go on, because the task was deleted or the like
+
+An `id` is a cursor, which holds at every node. Each stream asks its node for the next page once its
+client has taken the last one, so nothing piles up for a slow client.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import AsyncGenerator
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+
+from cluster.gateway.broker import Broker, Caller
+from cluster.gateway.http.body import Body, body_of
+from cluster.gateway.http.pacing import Steps
+from cluster.gateway.http.problem import RETRY_STATUSES, Problem, problem_from
+from cluster.gateway.rest.documents import fields_by_name
+from cluster.gateway.rest.requests import check_accept
+from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams, event_text
+from taskq import sealed
+from taskq.client.forms import STATE_WORDS
+from taskq.client.output.follower import Follower, place_of
+from taskq.client.output.items import Again, Item, Piece, Progress
+from taskq.commands import Number
+from taskq.errors import ErrorCode, TaskqError
+from taskq.fields import ListOf, Text
+from taskq.messages.output import (
+    PIECE_SIZE_MAX,
+    PIECE_WEIGHT,
+    WRITE_WEIGHT_MAX,
+    OutputPage,
+    Part,
+    ReadOutput,
+    Write,
+    WriteOutput,
+)
+from taskq.messages.steps import MaybeName
+from taskq.results import ProgressDone, ProgressOf
+from taskq.text.visible import visible_json
+
+# How long one question waits at the node.
+WAIT_MS = 20_000
+# Follows the cursor in the id of the last event.
+END_SUFFIX = "-end"
+
+# A character takes up to four bytes.
+_Texts = Annotated[list[str], ListOf(Text(PIECE_SIZE_MAX // 4), WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
+
+
+class RunWrite(NamedTuple):
+    """What a run has told since its last write. A repeated write changes nothing."""
+
+    sequence: Annotated[Number, "1 for the first write of the run, and one more for each further"]
+    pieces: Annotated[_Texts, "its output"] = []  # noqa: RUF012
+    lines: Annotated[_Texts, "lines of its log"] = []  # noqa: RUF012
+    progress: Annotated[ProgressDone, "how much is done; nil: as before"] = None
+    progress_of: ProgressOf = None
+    step: Annotated[MaybeName, "the step that wrote the pieces; empty: the task itself"] = ""
+
+
+def write_command(task_id: bytes, token: int, told: RunWrite) -> WriteOutput:
+    """The command for one write. On the wire, an empty piece or line would stand for lost ones."""
+    pieces = [text.encode() for text in told.pieces if text]
+    lines = [text.encode() or b" " for text in told.lines]
+    parts = [Part(told.step, pieces)] if pieces else []
+    write = Write(task_id, token, told.sequence, parts, lines, told.progress, told.progress_of)
+    return WriteOutput([write])
+
+
+class Output:
+    """Serves the streams of tasks, for REST and for the page."""
+
+    def __init__(self, broker: Broker, streams: Streams) -> None:
+        self._broker = broker
+        self._streams = streams
+
+    async def answer(self, request: Request, caller: Caller) -> Response:
+        """The stream of the task `task_id` in the path. Raises Problem, or as `Broker.call`."""
+        body = body_of(request)
+        rights = await body.admit(caller)
+        check_accept(request, EVENT_STREAM)
+        task_id, cursor = _asked_in(request)
+        if cursor.endswith(END_SUFFIX):
+            return Response(status_code=204, headers=HEADERS)  # an EventSource gives up
+        follower = Follower(task_id, cursor, progress=True, decode=_lossless)
+        # Some clients forget their last id unless a new stream repeats it.
+        first = RETRY + f"id: {cursor}\n\n".encode()
+        try:
+            first += await self._next(caller, follower, body, 0)
+        except TaskqError as error:
+            # An EventSource tries again only after the status 200.
+            if "last-event-id" not in request.headers or not _is_passing(error):
+                raise
+            return Response(first, headers=HEADERS, media_type=EVENT_STREAM)
+        if request.method == "HEAD":
+            return Response(headers=HEADERS, media_type=EVENT_STREAM)
+        events = self._events(caller, follower, body, first)
+        return self._streams.response(events, caller, rights, self._broker.output_stream(caller))
+
+    async def _events(
+        self, caller: Caller, follower: Follower, body: Body, data: bytes
+    ) -> AsyncGenerator[bytes, None]:
+        while True:
+            if data:
+                yield data
+            data = b""
+            body.answer.release()
+            if follower.is_over:
+                return
+            try:
+                data = await self._next(caller, follower, body, WAIT_MS)
+            except TaskqError as error:
+                # Otherwise the client connects again, perhaps to a node that reaches the leader.
+                if not _is_passing(error):
+                    yield _event("problem", problem_from(error).document())
+                return
+
+    async def _next(self, caller: Caller, follower: Follower, body: Body, wait_ms: int) -> bytes:
+        """The events of the next page. They stay counted until the answer is released."""
+        room = body.answer.room
+        page = await self._broker.call_in_stream(caller, follower.request(wait_ms), room)
+        data = await body.paced(_events_of(follower, page))
+        room.count(len(data))
+        return data
+
+
+def _asked_in(request: Request) -> tuple[bytes, str]:
+    """The task and the cursor. A browser that connects again keeps its URL, so the header counts
+    before the query. Raises Problem."""
+    if [name for name, _ in request.query_params.multi_items()] not in ([], ["after"]):
+        raise Problem(400, ErrorCode.INVALID_REQUEST, "the only parameter is after")
+    try:
+        task_id = fields_by_name(ReadOutput)["task_id"].read(request.path_params["task_id"])
+    except ValueError as error:
+        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+    last = request.headers.get("last-event-id")
+    cursor = last or request.query_params.get("after") or "0"
+    try:
+        place_of(cursor.removesuffix(END_SUFFIX))
+    except ValueError:
+        text = f"{'Last-Event-ID' if last else 'after'}: must be the id of an event"
+        raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
+    return task_id, cursor
+
+
+def _is_passing(error: TaskqError) -> bool:
+    return problem_from(error).status in RETRY_STATUSES
+
+
+def _lossless(data: bytes, _content_type: str) -> str:
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _events_of(follower: Follower, page: OutputPage) -> Steps[bytes]:
+    events = []
+    for item in follower.take(page):
+        events.append(_event_of(item))
+        yield
+    if follower.is_over:
+        state = STATE_WORDS[page.state]
+        events.append(_event("end", {"state": state}, follower.cursor + END_SUFFIX))
+    return b"".join(events)
+
+
+def _event_of(item: Item) -> bytes:
+    if isinstance(item, Progress):
+        return _event("progress", {"done": item.done, "of": item.of})
+    if isinstance(item, Again):
+        return _event("again", {"step": item.step}, item.cursor)
+    if not isinstance(item, Piece):
+        return _event("gap", {}, item.cursor)
+    data = item.encode("utf-8", "surrogateescape")
+    said: dict[str, Any] = {"text": data.decode("utf-8", "replace")}
+    if sealed.key_id_of(data):
+        said = {"encrypted": True, "text_base64": base64.b64encode(data).decode()}
+    return _event("piece", {**said, "step": item.step}, item.cursor)
+
+
+def _event(kind: str, data: dict[str, Any], event_id: str | None = None) -> bytes:
+    # Some clients also end a line at U+0085 and U+2028, which JSON need not escape.
+    return event_text(kind, visible_json(msgspec.json.encode(data).decode()).encode(), event_id)

@@ -1,0 +1,26 @@
+"""Loads the app that `--app` names."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import click
+
+from taskq.app.application import App
+from taskq.functions.target import WorkerError, load, parse_target
+
+
+def load_app(target: str) -> App:
+    """The app that "module:name" names, with all its tasks. Raises click.UsageError."""
+    # As for a worker: the working folder comes first.
+    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
+    try:
+        found = load(parse_target(target))
+        if isinstance(found, App):
+            found.worker_functions()  # also the tasks of `include`
+    except WorkerError as error:
+        raise click.UsageError(str(error)) from None
+    if not isinstance(found, App):
+        raise click.UsageError(f"{target} is not an app: --app takes the name of a taskq.App.")
+    return found

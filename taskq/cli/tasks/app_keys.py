@@ -1,0 +1,71 @@
+"""Encrypted values on the command line: shown with the keys of `--app`, and otherwise named."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from uuid import UUID
+
+import click
+
+from taskq import sealed
+from taskq.cli.command import Function, on_command_line
+from taskq.client import Client
+from taskq.client.views import TaskStatus
+from taskq.commands import DescribeTask
+from taskq.functions.codec import CONTENT_TYPE_HEADER
+from taskq.functions.encryption import (
+    DecryptionError,
+    Encrypted,
+    decrypted,
+    opened,
+    place_of_payload,
+)
+from taskq.functions.shown_arguments import shown_arguments
+
+
+class Keys:
+    """The keys of an app, or none."""
+
+    def __init__(self, encryption: Encrypted | None = None) -> None:
+        self._encryption = encryption
+
+    def text(self, data: bytes, purpose: bytes, task_id: UUID) -> str:
+        """A piece of output or a line of a log, or the words for one that stays encrypted."""
+        with suppress(DecryptionError):
+            data = decrypted(self._encryption, data, purpose, task_id.bytes)
+        return sealed.shown(data) or data.decode("utf-8", "replace")
+
+    def result(self, data: bytes | None, task_id: UUID) -> bytes | None:
+        """The clear result, if there are keys. Raises DecryptionError."""
+        if data is None or self._encryption is None:
+            return data
+        return opened(self._encryption, data, sealed.RESULT, task_id.bytes)
+
+    def arguments(self, client: Client, status: TaskStatus) -> str | None:
+        """`status.args`, in the clear if the keys allow it. Raises DecryptionError."""
+        payload, headers = status.payload, status.headers
+        if self._encryption is None or payload is None or not sealed.is_encrypted(headers):
+            return status.args
+        if len(payload) < status.size:  # only a whole value can be decrypted
+            payload = client.call(DescribeTask(status.id.bytes, status.size)).payload
+        if payload is None:
+            return None
+        clear = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
+        clear_type = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
+        return shown_arguments(clear, len(clear), clear_type)
+
+
+def app_option(function: Function) -> Function:
+    """Adds `--app` as the argument `app_name`."""
+    about = "Decrypt with the keys of this app, and use its URL."
+    return click.option("--app", "app_name", metavar="MODULE:APP", help=about)(function)
+
+
+def keys_and_url(app_name: str | None, url: str | None) -> tuple[Keys, str | None]:
+    """The keys of `--app`, and its URL unless `--url` was typed. Raises click.UsageError."""
+    if app_name is None:
+        return Keys(), url
+    from taskq.cli.apps import load_app
+
+    app = load_app(app_name)
+    return Keys(app.encryption), url if on_command_line("url") else app.worker_url() or url

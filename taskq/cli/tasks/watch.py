@@ -1,0 +1,78 @@
+"""Follows a task to its end, for `taskq status --watch` and `taskq submit --wait`."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from uuid import UUID
+
+from taskq import sealed
+from taskq.cli.tasks.app_keys import Keys
+from taskq.cli.terminal.live_output import live_output
+from taskq.cli.terminal.output import print_json_line
+from taskq.cli.terminal.progress import LINE_INTERVAL_SECS
+from taskq.client import Client
+from taskq.client.output.follower import Follower
+from taskq.client.output.items import Again, Item, Piece, Progress
+from taskq.client.output.stream import WAIT_SECONDS
+from taskq.errors import ErrorCode, InvalidRequest
+
+
+class Watch:
+    """One task that is followed. Its methods return False if the task has not ended within
+    `timeout` seconds, or if a node is too old to know output."""
+
+    def __init__(
+        self,
+        client: Client,
+        task_id: UUID,
+        keys: Keys,
+        request_timeout: float,
+        timeout: float | None = None,
+    ) -> None:
+        self._client, self._task_id, self._keys = client, task_id, keys
+        self._request_timeout = request_timeout
+        self._deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        self._follower = Follower(task_id.bytes, progress=True, decode=self._text)
+
+    def show(self, *, stderr: bool) -> bool:
+        """Shows its output and progress to people."""
+        with closing(live_output(stderr=stderr)) as output:
+            return self._follow(output.show, lambda: output.is_behind)
+
+    def print_events(self) -> bool:
+        """Prints a JSON document on one line for each item of its stream."""
+        return self._follow(_print_events, lambda: False)
+
+    def _text(self, data: bytes, _content_type: str) -> str:
+        return self._keys.text(data, sealed.OUTPUT, self._task_id)
+
+    def _follow(self, show: Callable[[list[Item]], None], is_behind: Callable[[], bool]) -> bool:
+        follower = self._follower
+        while True:
+            longest = min(max(self._deadline - time.monotonic(), 0.0), WAIT_SECONDS)
+            wait = min(longest, LINE_INTERVAL_SECS) if is_behind() else longest
+            request = follower.request(math.ceil(wait * 1000))
+            try:
+                page = self._client.call(request, longest + self._request_timeout)
+            except InvalidRequest as error:
+                if error.code != ErrorCode.UNKNOWN_MESSAGE:
+                    raise
+                return False
+            show(follower.take(page))
+            if follower.is_over or time.monotonic() >= self._deadline:
+                return follower.is_over
+
+
+def _print_events(items: Iterable[Item]) -> None:
+    for item in items:
+        if isinstance(item, Piece):
+            print_json_line({"event": "piece", "text": str(item), "step": item.step})
+        elif isinstance(item, Progress):
+            print_json_line({"event": "progress", "done": item.done, "of": item.of})
+        elif isinstance(item, Again):
+            print_json_line({"event": "again", "step": item.step})
+        else:
+            print_json_line({"event": "gap"})
