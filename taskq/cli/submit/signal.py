@@ -10,6 +10,7 @@ import click
 
 from taskq import sealed
 from taskq.cli import exits
+from taskq.cli.apps import load_app
 from taskq.cli.command import (
     Command,
     Failure,
@@ -19,7 +20,6 @@ from taskq.cli.command import (
     on_command_line,
 )
 from taskq.cli.completion import queue_names
-from taskq.cli.submit.app_submission import load_app
 from taskq.cli.submit.arguments import parse_value
 from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import print_answer

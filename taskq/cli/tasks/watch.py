@@ -10,9 +10,8 @@ from uuid import UUID
 
 from taskq import sealed
 from taskq.cli.tasks.app_keys import Keys
-from taskq.cli.terminal.live_output import live_output
+from taskq.cli.terminal.live_output import PAUSE_SECS, live_output
 from taskq.cli.terminal.output import print_json_line
-from taskq.cli.terminal.progress import LINE_INTERVAL_SECS
 from taskq.client import Client
 from taskq.client.output.follower import Follower
 from taskq.client.output.items import Again, Item, Piece, Progress
@@ -53,7 +52,7 @@ class Watch:
         follower = self._follower
         while True:
             longest = min(max(self._deadline - time.monotonic(), 0.0), WAIT_SECONDS)
-            wait = min(longest, LINE_INTERVAL_SECS) if is_behind() else longest
+            wait = min(longest, PAUSE_SECS) if is_behind() else longest
             request = follower.request(math.ceil(wait * 1000))
             try:
                 page = self._client.call(request, longest + self._request_timeout)

@@ -10,15 +10,18 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from taskq import sealed
 from taskq.cli.terminal.output import console, note
 from taskq.cli.terminal.progress import LINE_INTERVAL_SECS
-from taskq.client.output.items import Again, Item, Piece, Progress
+from taskq.client.output.items import Again, Gap, Item, Piece, Progress
 from taskq.text.visible import visible, visible_line
 
 _BAR_WIDTH = 40
+# Steps that write at the same time take turns. A turn ends after such a pause, or after so long.
+PAUSE_SECS, _TURN_SECS = 0.5, 3.0
 
 
 def progress_text(progress: Progress) -> str:
@@ -51,6 +54,8 @@ class PlainOutput:
         self._told: Progress | None = None
         self._due = 0.0
         self._step: str | None = None
+        self._held: dict[str | None, list[Piece]] = {}  # of other steps, until the turn ends
+        self._wrote_at = self._held_at = 0.0
         self._writers: set[str | None] = set()  # whose pieces are shown and count
         self._is_in_line = self._is_after_return = False
         self._notice = ""  # the last one, unless text has followed it
@@ -58,23 +63,50 @@ class PlainOutput:
     @property
     def is_behind(self) -> bool:
         """Whether a later call of `show` has something to say even without new items."""
-        return self._told != self._progress
+        return bool(self._held) or self._has_untold_progress()
+
+    def _has_untold_progress(self) -> bool:
+        # It waits for the end of a line, because both streams may lead to one place.
+        return self._told != self._progress and not self._is_in_line
 
     def show(self, items: Iterable[Item]) -> None:
         """Shows what has arrived."""
+        now = time.monotonic()
         for item in items:
             if isinstance(item, Progress):
                 self._progress = None if item == Progress(0) else item
-            elif isinstance(item, Piece):
+            elif not isinstance(item, Piece):
+                self._release()
+                self._break(item)
+            elif item.step == self._step or not self._writers:
                 self._piece(item)
-            elif not isinstance(item, Again):
-                self._tell("Some output is missing here.")
-            elif item.step in self._writers:
-                self._writers.remove(item.step)
-                who = "The task" if item.step is None else f"The step {item.step}"
-                self._tell(f"{who} runs again. Its output above no longer counts.")
-                self._step = None
+            else:
+                self._held_at = self._held_at if self._held else now
+                self._held.setdefault(item.step, []).append(item)
+        if now - self._wrote_at >= PAUSE_SECS or now - self._held_at >= _TURN_SECS:
+            self._release()
         self._flush()
+
+    def close(self) -> None:
+        """Shows what is held back, ends the last line, and shows the last progress."""
+        self._release()
+        self._end_line()
+        self._due = 0.0
+        self._flush()
+
+    def _release(self) -> None:
+        held, self._held = self._held, {}
+        for piece in chain.from_iterable(held.values()):
+            self._piece(piece)
+
+    def _break(self, item: Again | Gap) -> None:
+        if isinstance(item, Gap):
+            self._tell("Some output is missing here.")
+        elif item.step in self._writers:
+            self._writers.remove(item.step)
+            who = "The task" if item.step is None else f"The step {item.step}"
+            self._tell(f"{who} runs again. Its output above no longer counts.")
+            self._step = None
 
     def _tell(self, text: str) -> None:
         """Says something that is no output. A notice that repeats the last one is left out."""
@@ -82,15 +114,7 @@ class PlainOutput:
             self._notice = text
             self._heading(f"--- {text} ---")
 
-    def close(self) -> None:
-        """Ends the last line, and shows the last progress."""
-        self._end_line()
-        self._due = 0.0
-        self._flush()
-
     def _piece(self, piece: Piece) -> None:
-        if not piece:
-            return
         if sealed.is_shown(piece):
             self._tell(f"The output is {piece[1:-1]}; --app shows it.")
             return
@@ -98,6 +122,7 @@ class PlainOutput:
             self._step = piece.step
             self._heading(f"--- {piece.step or 'the task'} ---")
         self._writers.add(piece.step)
+        self._wrote_at = time.monotonic()
         # A carriage return could overwrite what is shown, so it ends the line.
         text = piece.removeprefix("\n") if self._is_after_return else piece
         self._is_after_return, self._notice = piece.endswith("\r"), ""
@@ -124,8 +149,7 @@ class PlainOutput:
         (sys.stderr if self._stderr else sys.stdout).flush()
         if self._progress is None:
             self._told = None
-        # It waits for the end of a line, because both streams may lead to one place.
-        elif self.is_behind and not self._is_in_line and time.monotonic() >= self._due:
+        elif self._has_untold_progress() and time.monotonic() >= self._due:
             self._told, self._due = self._progress, time.monotonic() + LINE_INTERVAL_SECS
             note(f"Progress: {progress_text(self._progress)}")
 

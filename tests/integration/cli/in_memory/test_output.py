@@ -73,9 +73,10 @@ def test_a_task_is_watched_to_its_end(client: Client, taskq: Any) -> None:
     assert (end["event"], check("status", end["task"])["state"]) == ("end", "completed")
 
 
-def test_logs_stand_with_their_attempts(client: Client, taskq: Any) -> None:
+def test_logs_stand_with_their_attempts(broker: Broker, client: Client, taskq: Any) -> None:
     client.submit("q")
     run(client, b"x", lines=[b"[red]early\x1b"])
+    broker.advance(1)
     task = run(client, b"x", result=b"", lines=[b"line %d" % number for number in range(30)])
     shown = taskq("status", task).stdout
     assert "Log of attempt 1\n[red]early\\x1b\nLog of attempt 2\nline 10\n" in shown
@@ -84,7 +85,7 @@ def test_logs_stand_with_their_attempts(client: Client, taskq: Any) -> None:
     assert "early" not in taskq("status", task, "--no-args").stdout
     log = json.loads(taskq("status", task, "--json").stdout)["log"]
     assert (len(log["lines"]), log["lines"][1]) == (31, {"attempt": 2, "text": "line 0"})
-    client.submit("q", hide_args=True)
+    client.submit("q", headers={"taskq-hide-args": "yes"})
     hidden = taskq("status", run(client, b"x", result=b"", lines=[b"secret"])).stdout
     assert ("secret" in hidden, "The log is hidden" in hidden) == (False, True)
 
@@ -153,7 +154,7 @@ def test_notices_and_the_bar_keep_out_of_the_lines(
     output.show([Again(), piece("wro"), Progress(1, 4)])
     output.show([piece("ng"), Progress(2, 4)])
     output.show([Again(), Gap(), piece("ri", "ask"), Progress(3, 4)])
-    output.show([piece("ght", "ask")])
+    output.show([piece("al", "other"), piece("ght", "ask"), piece("so", "other")])
     output.close()
     *lines, last, _ = on_screen(written.getvalue())
     assert lines == [
@@ -162,5 +163,7 @@ def test_notices_and_the_bar_keep_out_of_the_lines(
         "--- Some output is missing here. ---",
         "--- ask ---",
         "right",
+        "--- other ---",
+        "also",
     ]
     assert re.fullmatch(r"(━+─+ |Progress:) 3 of 4 \(75%\)", last)

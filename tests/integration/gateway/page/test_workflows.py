@@ -154,7 +154,7 @@ def test_a_viewer_sees_what_grpc_writes(
     browser: Browser, site: SimpleNamespace, tmp_path: Any
 ) -> None:
     pb, rpc = generate(tmp_path / "generated")
-    run = Run(site.rest, hide_args=True)
+    run = Run(site.rest, headers={"taskq-hide-args": "yes"})
     how = {"metadata": [("authorization", "Bearer boss")], "timeout": 30}
     with grpc.insecure_channel(site.node.served["grpc"]) as channel:
         stub = rpc.TaskqStub(channel)
