@@ -13,6 +13,8 @@
 Delivery is at least once: a function may run twice; one completion is accepted.
 """
 
+from typing import TYPE_CHECKING
+
 from taskq import compiled as compiled  # first: it decides which build later imports find
 from taskq import messages as messages  # next: others make tables from the whole registry
 from taskq.app.application import App
@@ -195,3 +197,14 @@ __all__ = [
     "step_async",
     "uuid",
 ]
+
+
+if not TYPE_CHECKING:  # type checkers would allow every name
+
+    def __getattr__(name):
+        """Loads `taskq.outbox` at its first use."""
+        if name != "outbox":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        import taskq.outbox
+
+        return taskq.outbox

@@ -22,6 +22,7 @@ TENANTS_GOAL = 2
 LANES_GOAL = 0.7
 HELD_GOAL = 1.2
 BURST_GOAL_SECS = 1
+OUTBOX_GOAL_MS = 20
 STALL_GOAL_MS = 250
 OUTPUT_GOAL_MS = 100
 _PEERS_TITLES = {
@@ -43,6 +44,7 @@ def page(found: Mapping[str, str]) -> str:
         *map(_tenants, rows.get("tenants", ())),
         *map(_stalls, rows.get("stalls", ())),
         *(one for row in rows.get("flow", ()) for one in _flow(row)),
+        *(one for row in rows.get("outbox", ()) for one in _outbox(row)),
         *map(_schedules, rows.get("schedules", ())),
         *map(_output, rows.get("output", ())),
         "",
@@ -226,6 +228,26 @@ def _flow(row: Row) -> list[str]:
     return [
         line(command, lanes, goal(f"{LANES_GOAL} x", ratio >= LANES_GOAL), commit),
         line(command, held, goal(f"{HELD_GOAL} x", cost <= HELD_GOAL), commit),
+    ]
+
+
+def _outbox(row: Row) -> list[str]:
+    command, commit, delays = "`python -m bench.outbox`", row["commit"], row["delays_ms"]
+    each = "; ".join(f"{name} {p50:.1f}, {p99:.1f}" for name, (p50, p99) in delays.items())
+    wanted = goal(f"{OUTBOX_GOAL_MS} ms", all(p99 <= OUTBOX_GOAL_MS for _, p99 in delays.values()))
+    first, second = row["backlog_rates"]
+    backlog = (
+        f"{row['backlog']:,} rows in PostgreSQL: {first:,}/s in the first half, {second:,}/s in the"
+        f" second; the relay takes {row['relay_mib']} MiB"
+    )
+    return [
+        line(
+            command,
+            f"from a commit to the claim of its task (p50, p99 in ms): {each}",
+            wanted,
+            commit,
+        ),
+        line(command, backlog, "", commit),
     ]
 
 

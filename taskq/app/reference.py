@@ -27,6 +27,7 @@ BEGINNING = """\
 # Public names
 
 Everything that `import taskq` offers. Names that are not on this page may change without notice.
+`taskq.outbox` has [a page of its own](outbox.md).
 
 - `Duration` is a number of seconds or a `timedelta`.
 - `TaskIdLike` is a `UUID`, its text or its 16 bytes.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import re
 import selectors
-import sqlite3
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -58,7 +57,9 @@ def connector(url: str) -> tuple[Connect, str]:
     raise ValueError(f"database: must be {_FORMS}, not a URL that begins with {begin!r}")
 
 
-def _connect_sqlite(path: Path) -> sqlite3.Connection:
+def _connect_sqlite(path: Path) -> Any:
+    import sqlite3  # some builds of Python lack it
+
     if not path.exists():
         raise FileNotFoundError(f"there is no file {path}")
     return sqlite3.connect(path)
@@ -100,6 +101,8 @@ class Database:
         self._has_timed_out = False
         self._is_told = False  # whether new rows are announced
         if self._is_sqlite:
+            if hasattr(connection, "autocommit"):  # from Python 3.12 on
+                connection.autocommit = -1  # LEGACY_TRANSACTION_CONTROL: reads begin no transaction
             connection.isolation_level = "IMMEDIATE"
             return
         connection.commit()

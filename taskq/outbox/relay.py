@@ -119,8 +119,11 @@ class Relay:
             after = 0
             while (done := self._round(database, client, State.WAITING, after, wait=True)).last_id:
                 after = done.last_id if done.is_held_up else after
+            told_at = time.monotonic()
             while self._round(database, client, State.NEW, wait=True).last_id:
-                pass
+                if time.monotonic() >= told_at + _CENSUS_SECS:
+                    told_at = time.monotonic()
+                    _log.info("Sent %d rows so far.", self.sent_count - before)
             self._count(database)
         return self.sent_count - before
 

@@ -41,6 +41,8 @@ def run_round(
     rows = table.batch(state, after)
     if not rows:
         return Round(0, Counter(), None)
+    # Read before the cluster is asked: another relay may send that row meanwhile.
+    first_waiting, _ = table.first(State.WAITING) or (math.inf, 0.0)
     # The cluster has said of a waiting row that it does not have it, so its age does not matter.
     delivery = Delivery(channel, max_age if state is State.NEW else math.inf)
     try:
@@ -49,21 +51,20 @@ def run_round(
         return Round(rows[0].id, Counter(), error)
     settled = [(row, delivery.outcomes[row.id]) for row in rows if row.id in delivery.outcomes]
     last = settled[-1][0] if settled else rows[0]
-    return Round(last.id, _write(table, state, settled), delivery.failure)
+    return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure)
 
 
-def _write(table: Table, state: State, settled: list[tuple[Row, Outcome]]) -> Counter[Fate]:
-    first_waiting = min(
-        (row.id for row, one in settled if one.fate is Fate.WAITS), default=math.inf
-    )
+def _write(
+    table: Table, state: State, settled: list[tuple[Row, Outcome]], first_waiting: float
+) -> Counter[Fate]:
     table.delete([row.id for row, one in settled if one.fate is Fate.SENT])
-    if any(one.fate is Fate.UNRECEIVED for _, one in settled):
-        first_waiting = min(first_waiting, (table.first(State.WAITING) or (math.inf,))[0])
     fates: Counter[Fate] = Counter()
     changes: dict[Outcome, list[int]] = {}
     for row, (fate, text) in settled:
         if fate is Fate.UNRECEIVED:
             fate = Fate.WAITS if first_waiting < row.id else Fate.REFUSED
+        if fate is Fate.WAITS:
+            first_waiting = min(first_waiting, row.id)
         fates[fate] += 1
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)

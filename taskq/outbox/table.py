@@ -103,6 +103,16 @@ def _listed(ids: Iterable[int]) -> str:
     return ", ".join([str(int(one)) for one in ids])
 
 
+def _first_of_subject(state: State) -> str:
+    """The lowest id in a state among the rows with the subject of the row `mine`, or NULL. Only
+    the index of subjects can answer this form, however stale the planner's statistics are."""
+    return (
+        f"(SELECT CASE WHEN state = {state:d} THEN id END FROM {NAME}"
+        f" WHERE (subject, state) >= (mine.subject, {state:d}) AND subject <= mine.subject"
+        " ORDER BY subject, state, id LIMIT 1)"
+    )
+
+
 class Table:
     """The table as one connection sees it. Begins and ends no transaction.
 
@@ -133,22 +143,16 @@ class Table:
         which = f"= {state:d}" if self.dialect == SQLITE else f"BETWEEN {state:d} AND {state:d}"
         return f"WHERE state {which} AND id > {after:d} ORDER BY state, id"
 
-    def _earlier(self, condition: str) -> str:
-        """Whether the subject of a row has a row that meets a condition. Unlike EXISTS, it is never
-        planned as a scan of the table."""
-        where = f"subject = mine.subject AND {condition}"
-        return f"(SELECT 1 FROM {NAME} WHERE {where} ORDER BY subject, state, id LIMIT 1)"
-
     def batch(self, state: State, after: int = 0, count: int = BATCH_COUNT) -> list[Row]:
         """The first rows of a state behind the id `after`."""
-        waiting = f"state = {State.WAITING:d}"
-        held = self._earlier(waiting if state is State.NEW else f"{waiting} AND id <= {after:d}")
+        waiting = _first_of_subject(State.WAITING)
+        held = f"{waiting} > 0" if state is State.NEW else f"{waiting} <= {after:d}"
         return self._rows(held, f"{self._in_order(state, after)} LIMIT {count:d}")
 
     def own(self, ids: Iterable[int]) -> list[Row]:
         """Those of these rows that exist and are new."""
-        listed = _listed(ids)
-        held = self._earlier(f"state < {State.REFUSED:d} AND id < mine.id AND id NOT IN ({listed})")
+        listed, new, waiting = _listed(ids), *map(_first_of_subject, (State.NEW, State.WAITING))
+        held = f"({new} NOT IN ({listed}) OR {waiting} > 0)"
         return self._rows(held, f"WHERE id IN ({listed}) AND state + 0 = {State.NEW:d} ORDER BY id")
 
     def _rows(self, held: str, selection: str) -> list[Row]:

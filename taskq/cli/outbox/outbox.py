@@ -83,6 +83,8 @@ def relay_command(
 
     Several relays may run at once. `taskq worker --outbox URL` runs one inside a worker.
     """
+    if once and metrics is not None:
+        raise click.UsageError("--metrics cannot be combined with --once.")
     relays = make_relays(databases, url, **options)
     start_log(as_json)
     if once:

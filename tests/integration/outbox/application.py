@@ -1,9 +1,10 @@
 """Commits one order for each number of a range, among rollbacks. Goes on where it was killed.
 
-python application.py URL LIBRARY FIRST END PAUSE
+python application.py URL LIBRARY FIRST END
 """
 
 import random
+import sqlite3
 import sys
 import time
 from contextlib import closing
@@ -11,7 +12,7 @@ from contextlib import closing
 import taskq
 from taskq import outbox
 
-url, library, first, end, pause = *sys.argv[1:3], *map(int, sys.argv[3:5]), float(sys.argv[5])
+url, library, first, end = *sys.argv[1:3], *map(int, sys.argv[3:5])
 app = taskq.App()
 ship, paid = app.by_name("ship"), taskq.Signal("paid", int)
 is_sqlite = url.startswith("sqlite")
@@ -31,8 +32,10 @@ else:
 
     def connect():
         if is_sqlite:
-            return __import__("sqlite3").connect(url.removeprefix("sqlite:///"))
-        return __import__("psycopg").connect(url)
+            return sqlite3.connect(url.removeprefix("sqlite:///"))
+        import psycopg
+
+        return psycopg.connect(url)
 
 
 def write(connection, number):
@@ -59,9 +62,9 @@ def work(one, other):
         if numbers and not is_sqlite and random.random() < 0.3:  # a later id commits first
             write(other, numbers.pop())
             other.commit()
-            time.sleep(pause)
+            time.sleep(0.003)
         one.commit()
-        time.sleep(pause)
+        time.sleep(0.001)
 
 
 while True:

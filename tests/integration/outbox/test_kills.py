@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
 import random
 import subprocess
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 from uuid import UUID
@@ -39,6 +37,10 @@ class Program:
             self.process = subprocess.Popen(self._command, env=self._environment)
 
 
+def submitted(client):
+    return client.stats().totals["submitted"]
+
+
 def strikes(cluster, postgres, applications, relays):
     """Yields what it has killed: each kind once, in a random order, again and again."""
 
@@ -62,14 +64,19 @@ def strikes(cluster, postgres, applications, relays):
             yield kind
 
 
+THOROUGH = [pytest.mark.thorough, pytest.mark.timeout(600)]
+
+
 @pytest.mark.parametrize(
-    ("count", "pause"),
+    ("empty_url", "count", "kill_count"),
     [
-        pytest.param(400, 0.005, marks=pytest.mark.slow),
-        pytest.param(10_000, 0.002, marks=[pytest.mark.thorough, pytest.mark.timeout(600)]),
+        pytest.param("postgresql", 600, 4, marks=pytest.mark.slow),
+        pytest.param("postgresql", 10_000, 32, marks=THOROUGH),
+        pytest.param("sqlite", 10_000, 32, marks=THOROUGH),
     ],
+    indirect=["empty_url"],
 )
-def test_commits_make_tasks_through_kills(request, url, tmp_path, count, pause):
+def test_commits_make_tasks_through_kills(request, url, tmp_path, count, kill_count):
     postgres = None if url.startswith("sqlite") else request.getfixturevalue("postgres")
     if postgres is None:
         query(url, "PRAGMA journal_mode = WAL")
@@ -77,26 +84,23 @@ def test_commits_make_tasks_through_kills(request, url, tmp_path, count, pause):
     with whole_cluster(tmp_path) as cluster, taskq.Client(cluster.url) as client:
         script, half = Path(__file__).with_name("application.py"), count // 2
         applications = [
-            Program(cluster.url, script, url, "sqlalchemy", 0, half, pause),
-            Program(cluster.url, script, url, "driver", half, count, pause),
+            Program(cluster.url, script, url, "sqlalchemy", 0, half),
+            Program(cluster.url, script, url, "driver", half, count),
         ]
         command = ("-m", "taskq.cli", "outbox", "relay", "--database", url)
         relays = [Program(cluster.url, *command) for _ in range(2)]
         try:
-            until(lambda: client.stats().totals["submitted"], what="the first task")
-            striking = strikes(cluster, postgres, applications, relays)
-            kills = Counter(itertools.islice(striking, 4))
-            while any(one.process.poll() is None for one in applications):
-                time.sleep(random.uniform(0.2, 1.0))
-                if count > 1_000:
-                    kills[next(striking)] += 1
-            assert [one.process.returncode for one in applications] == [0, 0]
+            striking, kills = strikes(cluster, postgres, applications, relays), Counter()
+            for moment in sorted(random.sample(range(1, count * 3 // 4), kill_count)):
+                until(lambda: submitted(client) >= moment, 60, "further tasks")  # noqa: B023
+                kills[next(striking)] += 1
+            assert [one.process.wait() for one in applications] == [0, 0]
             until(lambda: 0 not in states(url), what="an empty outbox")
         finally:
             for one in (*applications, *relays):
                 one.kill()
         orders = dict(query(url, "SELECT number, task FROM orders"))
-        assert (len(orders), states(url), client.stats().totals["submitted"]) == (
+        assert (len(orders), states(url), submitted(client)) == (
             count,
             [],
             count,
