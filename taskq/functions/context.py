@@ -228,7 +228,7 @@ class TaskContext:
         if self.batch:
             return [output for member in self.batch for output in member._outputs()]
         if self._output is None:
-            self._output = Output(self, self._host and self._host.outlet)
+            self._output = Output(self, self._host.outlet if self._host else None)
         return [self._output]
 
     def _writing_step(self) -> str:

@@ -369,6 +369,8 @@ class Worker:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
             self._keeper.forget(token)
+            if stored is not None:  # no answer to a report will tell the keeper
+                stored.add_done_callback(lambda _: self.room_made())
         elif self._is_killing and not holding.cancel_requested:
             self.counts["dropped"] += 1
             self._keeper.report(Nack(holding.task.task_id, token), stored)

@@ -63,6 +63,7 @@ class _Waiting(deque[Item]):
     def _drop_oldest(self) -> None:
         self.has_dropped = True
         notices: dict[Item, None] = {}
+        step = ""
         while self.weight > self._weight_max * 3 // 4:
             step, data = self.take()
             if data is None:
