@@ -6,11 +6,13 @@ import asyncio
 import contextvars
 import logging
 import math
+import os
 import re
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ import pytest
 import taskq
 from taskq import Again, Gap, Progress, current_task
 from taskq.functions import output
+from taskq.messages.output import LOST
 from taskq.testing import Broker
 from taskq.worker.output import backlog
 from tests.integration.workflows.conftest import Work, error_of
@@ -367,6 +370,14 @@ class TestKeptLogs:
         for make in lambda: taskq.App(keep_logs=wrong), lambda: app.task(keep_logs=wrong)(write):
             with pytest.raises(ValueError, match="keep_logs: must be True, False or a level"):
                 make()
+
+    def test_the_copies_for_a_batch_are_bounded(self) -> None:
+        put = []
+        outlet = SimpleNamespace(process=os.getpid(), put=lambda *item: put.append(item[-1]))
+        member = output.Output(taskq.TaskContext(bytes(16), 1, "q", "f", 1, {}), outlet)
+        for _ in range(100):
+            member.log("x" * 1000, copies=1000)
+        assert put == [b"x" * 1000] * 4 + [LOST]
 
     def test_a_flood_keeps_the_end_and_the_output(self, broker: Broker, app: taskq.App) -> None:
         def flood() -> None:
