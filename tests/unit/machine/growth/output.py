@@ -22,13 +22,14 @@ class OutputWorld(World):
     def delete_most(self):
         written = self.things["written"]
         left = self.things["written"] = written[:: len(written) // LEFT_COUNT]
-        for at in range(0, len(written), 5):
-            self.do(*[c.DeleteDead([one]) for one in written[at : at + 5] if one not in left])
+        self.do(c.DeleteDead([one for one in written if one not in left]))
 
     def settle(self):
-        """Finishes the deletions that are under way."""
+        """Finishes the deletions that are under way. The last entries are small, as in `World`."""
         while self.machine.state.memory(Outputs).erasures.next() != NEVER:
             self.do(c.Advance(100_000))
+        for _ in range(2):
+            self._submit("ready", [self.task("ready") for _ in range(LEFT_COUNT)])
 
     def writer(self):
         """Id and token of the second run of a task in which many steps have written and logged.
