@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 from chaos.live import node
 from chaos.ports import free_port
+from taskq.workflows.apps import APPS
 from tests.integration import warm
 
 # Nodes start from a process that has imported them already.
 node.start = warm.Popen
+
+
+@pytest.fixture(autouse=True)
+def _forget_encrypted_apps() -> Iterator[None]:
+    """Until they are collected, a signal of a later test could not tell which app to use."""
+    yield
+    for app in [one for one in list(APPS) if one.encryption is not None]:
+        del APPS[app]
 
 
 @pytest.fixture

@@ -49,11 +49,15 @@ class BatchCall(Call):
         # In the order of the tasks; None for those that the function gets.
         self._ended: list[Ended | None] = []
         self._members: list[Call] = []
-        values = []
+        values, calls = [], []
         for task_id, token, queue, attempt, headers, payload in msgpack.unpackb(self.payload):
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
             run._host = self.run._host
-            member = Call(self.function, payload, headers, self.rules, run)
+            calls.append(Call(self.function, payload, headers, self.rules, run))
+        # Output and log may tell of any member, so one that is encrypted decides for all.
+        self.run._key = next(filter(None, (member.run._key for member in calls)), None)
+        for member in calls:
+            member.run._key = member.run._key or self.run._key
             member.failures = self.failures
             try:
                 values.append(self._value_of(member))
@@ -65,10 +69,6 @@ class BatchCall(Call):
         if not values:
             raise PayloadError("No task of the batch has a valid payload.")
         self.run.batch = tuple(member.run for member in self._members)
-        # Output and log may tell of any member, so one that is encrypted decides for all.
-        self.run._key = next(filter(None, (run._key for run in self.run.batch)), None)
-        for run in self.run.batch:
-            run._key = run._key or self.run._key
         self.run.args = [values]
         return [values], {}
 

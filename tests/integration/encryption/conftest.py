@@ -9,7 +9,6 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
-from taskq.workflows.apps import APPS
 
 OLD, NEW = taskq.Encrypted.create_key(), taskq.Encrypted.create_key()
 OLD_ID, NEW_ID = taskq.Encrypted([OLD, NEW]).key_ids
@@ -38,4 +37,3 @@ def make_app(broker: Broker) -> Iterator[MakeApp]:
     yield make
     for app in made:
         app.close()
-        del APPS[app]  # signals of other tests would find it
