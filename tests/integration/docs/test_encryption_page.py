@@ -17,4 +17,4 @@ def test_the_page(reader: Callable[..., Reader]) -> None:
     somebody.follow((DOCS / "encryption.md").read_text("utf-8"))
     assert somebody.commands[-1] == "taskq encryption usage"
     rows = re.findall(r"\b[0-9a-f]{8}\b\W+(\d+)\W+(\d+)\W+(\d+)", somebody.terminal.text)
-    assert sorted(rows) == [("1", "0", "0"), ("1", "0", "1")]
+    assert sorted(rows) == [("1", "0", "0"), ("1", "0", "2")]

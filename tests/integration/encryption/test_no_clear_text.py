@@ -198,14 +198,16 @@ def contents_of(folder: Path) -> Iterator[bytes]:
             yield from (key + value for key, value in database)
 
 
-def answers_of(http: httpx.Client, task_ids: list[str]) -> Iterator[tuple[str, bytes]]:
+def answers_of(http: httpx.Client, tasks: list[taskq.FoundTask]) -> Iterator[tuple[str, bytes]]:
     paths = [f"/v1/{name}" for name in ("search", "tasks", "dead", "failures", "schedules")]
     paths += [f"/page/view/{name}" for name in ("overview", "failures", "schedules")]
-    for task_id in task_ids:
+    for task in tasks:
         paths += [
-            f"/v1/tasks/{task_id}{more}" for more in ("", "/details", "/steps", "/output", "/log")
+            f"/v1/tasks/{task.id}{more}" for more in ("", "/details", "/steps", "/output", "/log")
         ]
-        paths.append(f"/page/view/task?id={task_id}")
+        paths.append(f"/page/view/task?id={task.id}")
+        if task.ended_at:  # else its stream would not end
+            paths += [f"/v1/tasks/{task.id}/stream", f"/page/output/{task.id}"]
     for path in paths:
         yield (
             "REST" if path.startswith("/v1") else "page",
@@ -231,11 +233,11 @@ def test_where_marked_text_is_found(tmp_path: Path, keys: str) -> None:
             assert worker.wait(30) == 0
             found["worker's log"] = marks_in(lab.log(0).encode()) - {"log"}
             found["outbox"] = marks_in((tmp_path / "rows.db").read_bytes())
-            task_ids = [str(task.id) for task in lab.client.search()]
+            tasks = list(lab.client.search())
         url, as_the_page = f"http://127.0.0.1:{port}", {"Taskq-Page": "1"}
         with httpx.Client(base_url=url, headers=as_the_page, trust_env=False) as http:
             until(lambda: "rest" in json.dumps(door.addresses()))
-            for place, answer in answers_of(http, task_ids):
+            for place, answer in answers_of(http, tasks):
                 found[place] |= marks_in(answer)
         asyncio.run(fetch(cluster.url, tmp_path / "backup"))
         for node in cluster.nodes.values():
