@@ -74,13 +74,14 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             return await self._operation.handler(params)
         run, runs = agent_runs()
         ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
-        name = runs.of(self._agent, ctx).name(_what(self._operation.operation_id, params, ctx))
+        own = runs.of(self._agent, ctx)
+        name = own.name(_what(self._operation.operation_id, params, ctx))
         has_run = False
 
         async def call() -> Data:
             nonlocal has_run
             has_run = True
-            return await self._run(run, params)
+            return await self._run(run, name, params)
 
         try:
             stored = await step(name, call)
@@ -88,6 +89,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             raise rebuilt(run, failed)  # noqa: B904 - it has its cause
         finally:
             record_durable_unit(executed=has_run)
+            own.is_replaying = not has_run and own.is_replaying is not False
         try:
             if "usage" in stored:
                 ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
@@ -95,7 +97,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         except (ValidationError, KeyError) as error:
             raise run.changed(name, f"cannot be decoded: its value{problem_of(error)}") from None
 
-    async def _run(self, run: Run, params: Any) -> Data:
+    async def _run(self, run: Run, name: str, params: Any) -> Data:
         operation, before = self._operation, None
         if isinstance(operation.operation_id, ToolsetCallToolId):
             # An agent inside the tool may add to the usage. Other tools run meanwhile, and later
@@ -107,6 +109,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             with durable_unit_scope():
                 stored = {"result": operation.result_codec.dump(await operation.handler(params))}
         except Exception as error:  # noqa: BLE001 - raised again
+            run.context._begin_again(name)  # a retry or a fallback gives another answer
             raise failure_of(run, error)  # noqa: B904 - it is that error, or has it as its cause
         finally:
             is_in_request.reset(token)

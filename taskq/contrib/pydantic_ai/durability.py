@@ -127,9 +127,12 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         assert self.agent is not None
         # In a plain workflow, a step that ends the run would interrupt those beside it.
         in_turn = self.agent.parallel_tool_call_execution_mode("sequential")
-        token = _current.set(runs.of(self.name, ctx))
+        own = runs.of(self.name, ctx)
+        # The span of a streamed request does not hear of its step, which runs in another task.
+        traced_once = replay_scope(is_replaying=lambda: bool(own.is_replaying))
+        token = _current.set(own)
         try:
-            with replay_scope(), in_turn if run.conductor is None else nullcontext():
+            with traced_once, in_turn if run.conductor is None else nullcontext():
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
             if is_non_retryable(error) and not run.is_final(error):

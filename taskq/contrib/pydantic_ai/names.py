@@ -11,6 +11,7 @@ do I/O between steps. Each stores a digest of its prompt, and finds its name aga
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import re
 from collections import Counter
@@ -24,11 +25,13 @@ from pydantic_core import to_json
 from taskq.functions.context import current_task
 from taskq.messages.steps import NAME_SIZE_MAX, is_name
 from taskq.workflows.blocking import workflow_run
+from taskq.workflows.history import OK, STEP
 from taskq.workflows.run import Run
 from taskq.workflows.steps import constant
 from taskq.workflows.values import Form
 from taskq.workflows.waits import Rest
 
+_LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
 _IN_TASK = re.compile(r"(.*)#task(\d+)")
 
 
@@ -36,8 +39,10 @@ class AgentRun:
     """Names the steps of one run of an agent."""
 
     def __init__(self, label: str) -> None:
-        self._label = label
+        self._label = fitted(label, _LABEL_SIZE_MAX)
         self._counts: Counter[str] = Counter()
+        # Whether its operations have only had stored results; None before the first.
+        self.is_replaying: bool | None = None
 
     def name(self, what: str) -> str:
         """A new name. A call that is made again, for example after its approval, is numbered."""
@@ -61,7 +66,7 @@ class AgentRuns:
         # The number of the latest stored result that an agent has got.
         self._reached = 0
         for step in sorted(run.history.steps.values(), key=lambda one: one.number):
-            if found := _IN_TASK.fullmatch(step.name):
+            if (step.kind, step.outcome) == (STEP, OK) and (found := _IN_TASK.fullmatch(step.name)):
                 digest = run.value(step, Form(run.codec))
                 self._stored.setdefault(found[1], {})[step.name] = step.number, digest
                 self._last_label = max(self._last_label, int(found[2]))
@@ -88,7 +93,7 @@ class AgentRuns:
         self._runs[agent, ctx.run_id] = AgentRun(label)
 
     async def _find(self, run: Run, agent: str, digest: str) -> str:
-        agent = fitted(agent, NAME_SIZE_MAX // 2)
+        agent = fitted(agent, _LABEL_SIZE_MAX)
         stored, reached = self._stored.get(agent, {}), self._reached
         label = next((label for label, one in stored.items() if one[1] == digest), None)
         if label is None and any(number > reached for number, _ in stored.values()):
@@ -118,6 +123,9 @@ _by_run: WeakKeyDictionary[Run, AgentRuns] = WeakKeyDictionary()
 def agent_runs() -> tuple[Run, AgentRuns]:
     """The run of the caller's workflow, and its agents."""
     run = workflow_run("TaskqDurability")
+    if run.conductor is not None and run.conductor.loop is not asyncio.get_running_loop():
+        text = "A durable agent cannot run in another thread than its workflow; await agent.run()"
+        raise run.final(RuntimeError(text))
     if run not in _by_run:
         _by_run[run] = AgentRuns(run)
     return run, _by_run[run]

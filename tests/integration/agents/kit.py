@@ -12,6 +12,7 @@ from pydantic_ai import (
     DeferredToolRequests,
     DeferredToolResults,
     FunctionToolset,
+    InstrumentationSettings,
     ModelMessagesTypeAdapter,
     ModelRequest,
     ModelResponse,

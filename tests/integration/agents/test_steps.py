@@ -234,7 +234,7 @@ def test_names_of_agents_and_runs(ai, app, broker):
     broker.run(app, replay=True)
     assert handle.result(0) == ["1", "1", "2", "1", "1"]
     names = [name.removesuffix(": model 1") for name in names_of(app, handle)]
-    assert (names[:2], len(names[2]), names[3:]) == (["a#id 2", "a"], 200, ["a#2", "a#t-7"])
+    assert (names[:2], len(names[2]), names[3:]) == (["a#id 2", "a"], 100, ["a#2", "a#t-7"])
 
 
 # --- failures -------------------------------------------------------------------------------------
@@ -293,7 +293,14 @@ def test_an_error_keeps_its_class_and_a_redrive_repeats_only_its_step(ai, app, w
 
 
 def test_a_fallback_follows_a_stored_error(ai, app, work):
-    first = ai.Script(failing(ai.exceptions.ModelConnectionError("m", "refused")))
+    requests = []
+
+    async def break_off(messages, info):
+        requests.append(messages)
+        yield "half of "
+        raise ai.exceptions.ModelConnectionError("m", "reset")
+
+    first = ai.FunctionModel(stream_function=break_off)
     second = ai.Script("from the second")
     durability = ai.TaskqDurability(models={"second": second})
     agent = ai.Agent(
@@ -301,7 +308,8 @@ def test_a_fallback_follows_a_stored_error(ai, app, work):
     )
     handle = asking(app, agent).submit()
     work()
-    assert (handle.result(0), len(first.requests)) == ("from the second", 1)
+    assert handle.result(0) == "from the second" == text_of(handle)
+    assert len(requests) == 1
 
 
 @BOTH_KINDS
@@ -328,12 +336,24 @@ def test_what_cannot_be_stored_or_wrapped_is_refused(ai, app, broker):
     agent = ai.agent(ai.Script([("thing", {})]))
     agent.tool_plain(name="thing")(lambda: object())  # noqa: PLW0108
     handle = asking(app, agent, options={"max_retries": 5}).submit()
-    late = ai.FunctionToolset([text_of], id="late")
+    late = ai.FunctionToolset([failing()], id="late")
     other = asking(app, agent, options={"name": "other"}, toolsets=[late]).submit()
     assert broker.run(app) == 2
     assert "cannot be stored as JSON" in error_of(handle)
     assert "'a: tool 1.1 thing'" in error_of(handle)
     assert "cannot be added at runtime with taskq" in error_of(other)
+
+
+def test_another_thread_is_refused(ai, app, broker):
+    agent = ai.agent(ai.Script("done"))
+
+    @app.workflow
+    async def ask():
+        await asyncio.to_thread(agent.run_sync, "go")
+
+    handle = ask.submit()
+    broker.run(app)
+    assert "cannot run in another thread" in error_of(handle)
 
 
 # --- sizes ----------------------------------------------------------------------------------------
@@ -411,6 +431,28 @@ def test_a_handler_gets_each_event_once(ai, app, work):
     handle = asking(app, agent).submit()
     work()
     assert (handle.result(0), text_of(handle), kinds) == ("done", "done", expected)
+
+
+def test_a_call_has_one_span(ai, app, work):
+    from opentelemetry.sdk.trace import TracerProvider
+    from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+    from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+    provider, spans = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(spans))
+    tracing = ai.capabilities.Instrumentation(ai.InstrumentationSettings(tracer_provider=provider))
+    agent = ai.agent(ai.Script([("int", {})], "done"), tracing)
+    agent.tool_plain(name="int")(lambda: 1)
+
+    @app.workflow
+    async def ask():
+        await agent.run("go")
+        await taskq.sleep_async("nap", 0)
+
+    ask.submit()
+    work()
+    names = [span.name.partition(" ")[0] for span in spans.get_finished_spans()]
+    assert (names.count("chat"), names.count("execute_tool")) == (2, 1)
 
 
 def test_a_dynamic_toolset(ai, app, work):

@@ -24,5 +24,9 @@ def names_of(app: taskq.App, handle: taskq.Handle) -> list[str]:
     return [step.name for step in app.client.steps.read(handle.id).steps]
 
 
-def text_of(handle):
-    return "".join(item for item in handle.stream() if isinstance(item, str))
+def text_of(handle: taskq.Handle) -> str:
+    pieces = []
+    for item in handle.stream():
+        is_again = isinstance(item, taskq.Again)
+        pieces = [one for one in pieces if one.step != item.step] if is_again else [*pieces, item]
+    return "".join(pieces)
