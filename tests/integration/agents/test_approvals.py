@@ -8,8 +8,7 @@ import pytest
 
 import taskq
 from taskq import sealed
-from taskq.functions.encryption import Encrypted
-from tests.integration.agents.workflows import BOTH_KINDS, asking
+from tests.integration.agents.workflows import BOTH_KINDS, asking, text_of
 from tests.integration.workflows.conftest import error_of, state_of
 
 
@@ -196,12 +195,13 @@ def test_the_handler_of_the_library_gets_a_token(ai, app, broker, is_answered):
     assert len(asked) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
 def test_an_encrypted_agent_with_a_large_call(ai, broker, codec):
     text = os.urandom(1_000_000).hex()
     agent = ai.agent(ai.Script([("send", {"text": text})], "{}"), ai.Approvals())
     agent.tool_plain(name="send", requires_approval=True)(lambda text: f"sent {len(text)}")
-    keys = Encrypted([Encrypted.create_key()], codec=codec)
+    keys = taskq.Encrypted([taskq.Encrypted.create_key()], codec=codec)
     with taskq.App(broker.url, codec=keys) as app:
         handle = asking(app, agent).submit()
         broker.run(app)
@@ -209,7 +209,7 @@ def test_an_encrypted_agent_with_a_large_call(ai, broker, codec):
         assert call.args == {"text": text}
         call.signal.send(handle, True)
         broker.run(app)
-        assert handle.result(0) == "sent 2000000"
+        assert handle.result(0) == "sent 2000000" == text_of(handle)
         steps = app.client.steps.read(handle.id).steps
         assert {bool(sealed.key_id_of(one.value)) for one in steps if one.kind == "step"} == {True}
 

@@ -359,7 +359,7 @@ def test_another_thread_is_refused(ai, app, broker):
 # --- sizes ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("codec", ["json", "msgpack"])
+@pytest.mark.parametrize("codec", [pytest.param("json", marks=pytest.mark.slow), "msgpack"])
 def test_large_and_odd_values(ai, broker, codec):
     data, calls = os.urandom(2_500_000), []
     agent = ai.agent(ai.Script([("scan", {}), ("odd", {})], "done"))
