@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
+from uuid import UUID
 
 import grpc
 import httpx
@@ -122,6 +123,11 @@ def _carries(route: Route, command: Any) -> bool:
 
 def _request_of(route: Route, command: Any) -> tuple[str, dict[str, Any]]:
     """The path, and the fields of the query or the body."""
+    if route.way is Way.WRITE:
+        task_id, token, sequence, *_ = command.writes[-1]
+        return route.path.format(claim=f"{UUID(bytes=task_id)}.{token}"), {"sequence": sequence}
+    if route.way is Way.STREAM:
+        return route.path.format(task_id=UUID(bytes=command.task_id)), {}
     fields = _fields_of(command, route.given)
     path: dict[str, Any] = {}
     if route.way is Way.CLAIM:

@@ -19,8 +19,8 @@ PAGE = (DOCS / "rest.md").read_text("utf-8")
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader]) -> None:
     somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
-    # tests/integration/gateway/test_proxy.py runs the configurations of nginx.
-    somebody.follow(PAGE.replace("```nginx", "```text"))
+    # In tests/integration/gateway, test_proxy.py runs nginx, and page/test_output.py the script.
+    somebody.follow(PAGE.replace("```nginx", "```text").replace("```js\n", "```text\n"))
     assert sum(line.startswith("curl ") for line in somebody.commands) >= 5
 
 

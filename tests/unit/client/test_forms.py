@@ -46,6 +46,8 @@ def test_in_rest() -> None:
         "submitted_at": "2026-01-01T12:00:00Z",
         "due_at": "2026-01-01T12:00:02Z",
         "result": [1],
+        "progress": None,
+        "progress_of": None,
         "attempts": [SHARED_RUN | times],
     }
 
@@ -64,6 +66,9 @@ def test_on_the_command_line() -> None:
         "tags": (),
         "parent": None,
         "has_steps": False,
+        "progress": None,
+        "has_output": False,
+        "has_log": False,
     }
 
 

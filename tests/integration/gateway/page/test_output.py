@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.gateway.page.looking import NARROW, looking
 from tests.integration.gateway.page.proxy import NGINX, under_sub_path
-from tests.integration.gateway.page.stage import Stage, staged
+from tests.integration.gateway.page.stage import ROOT, Stage, staged
 from tests.integration.gateway.page.test_actions import HOSTILE
 from tests.integration.gateway.rest_run import Run
 
@@ -26,6 +26,7 @@ LISTEN = """path => {
   source.addEventListener("piece", (event) => texts.push(JSON.parse(event.data).text));
   source.addEventListener("end", (event) => ends.push(JSON.parse(event.data).state));
 }"""
+EXAMPLE = (ROOT / "docs" / "rest.md").read_text("utf-8").split("```js\n")[1].partition("```")[0]
 HIDDEN_BELOW = "one => one.scrollHeight - one.scrollTop - one.clientHeight"
 
 
@@ -51,12 +52,15 @@ def test_output_and_logs_are_shown_as_text(browser: Browser, rest: httpx.Client)
     run.write("void", lines=["first try"])
     with looking(browser, f"{rest.base_url}#/tasks/{run.id}", viewport=NARROW) as page:
         output = page.get_by_role("group", name="Output")
+        page.evaluate(f"id => {{ window.answer = {{ textContent: '' }}; {EXAMPLE} }}", run.id)
+        page.wait_for_function("() => answer.textContent === 'void'")
         output.get_by_text("void").wait_for()
         run.again()
         pieces = HOSTILE, "\r", "\n  \x1b[31mred\x07\u202e"
         run.write(*pieces, lines=[HOSTILE], progress=40, progress_of=100)
         page.get_by_text("40 of 100").wait_for()
         assert output.locator("div").text_content() == f"{HOSTILE}\n  red\\u0007\\u202e"
+        page.wait_for_function("text => answer.textContent === text", arg="".join(pieces))
         assert "The task ran again" in output.inner_text()
         page.locator("li", has_text="Attempt 2").get_by_text(HOSTILE).wait_for()
         first = page.locator("li", has_text="Attempt 1")
