@@ -90,7 +90,10 @@ class Sender:
 
     def when_stored(self, token: int, done: Done) -> None:
         """See `Outlet`."""
-        self.put(token, _MARK, "", done)
+        if self._is_closed:
+            done()
+        else:
+            self.put(token, _MARK, "", done)
 
     def _wake(self) -> None:
         try:
@@ -191,6 +194,7 @@ class Sender:
     def close(self) -> None:
         """Sends nothing more."""
         self._is_closed = True
+        self._read_inbox()
         for backlog in [*self._backlogs.values(), *self._ended.values()]:
             backlog.answered(is_refused=True)
         self._waiting.clear()

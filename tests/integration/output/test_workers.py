@@ -142,7 +142,7 @@ def test_last_pieces_come_before_the_outcome(lab: Lab, executor: str) -> None:
     options = "--concurrency=2", "--cancel-grace=0.5", "--graceful-shutdown-timeout=0"
     worker = lab.work("shop:app", f"--executor={executor}", *options)
     stream = begun(handle := lab.submit("hangs"))
-    late = lab.submit("hangs", timeout=3)
+    late = lab.submit("hangs", soft_timeout=0.2)
     handle.cancel()
     assert list(stream) == ["y", "z"]
     assert ended(late) == [*"abyz"]
@@ -153,6 +153,14 @@ def test_last_pieces_come_before_the_outcome(lab: Lab, executor: str) -> None:
     assert handle.status().state.name == "READY"
     handle.cancel()
     assert list(stream) == ["y", "z"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_last_pieces_come_before_the_time_limit(lab: Lab, executor: str) -> None:
+    lab.write(shop=SHOP)
+    lab.work("shop:app", f"--executor={executor}", "--concurrency=1")
+    assert ended(lab.submit("hangs", timeout=10)) == [*"abyz"]
 
 
 def test_a_process_that_computes_or_dies_holds_nothing_back(lab: Lab) -> None:
