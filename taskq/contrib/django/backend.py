@@ -122,7 +122,9 @@ class Backend(BaseTaskBackend):
         """Uses the first of the databases that is in a transaction. If none is, the row waits for
         the transactions of other databases, as a submit does."""
         listed = [connections[alias] for alias in self.configured.databases]
-        inside = [one for one in listed if one.in_atomic_block or not one.get_autocommit()]
+        inside = [
+            one for one in listed if one.in_atomic_block or (one.connection and not one.autocommit)
+        ]
         connection = (inside or listed)[0]
 
         def write() -> None:
@@ -168,18 +170,18 @@ class Backend(BaseTaskBackend):
             task_id = UUID(str(result_id))
         except ValueError:
             raise TaskResultDoesNotExist(result_id) from None
-        if (unsent := self._in_outbox(task_id)) is not None:
+        if self.configured.databases:
             with contextlib.suppress(NotFound):
                 return self._result_of(self.client.status(task_id))
-            return unsent
-        try:
+            if (unsent := self._in_outbox(task_id)) is not None:
+                return unsent
+        try:  # also if a relay has sent and deleted the row meanwhile
             return self._result_of(self.client.status(task_id))
         except NotFound:
             raise TaskResultDoesNotExist(result_id) from None
 
     def _in_outbox(self, task_id: UUID) -> TaskResult[Any] | None:
-        """The result of a task whose row is still there. Asked before the cluster, because a row
-        is deleted only after its task has arrived."""
+        """The result of a task whose row is still to be sent."""
         for alias in self.configured.databases:
             row = join(connections[alias]).table.about(str(task_id))
             entry = None if row is None else decode(row.body)

@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -15,12 +16,13 @@ import pytest
 import taskq
 from chaos.ports import free_port
 from taskq import outbox
-from taskq.outbox import after_commit, relay
+from taskq.outbox import after_commit, database, relay
 from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import connect, need, query, states
 from tests.integration.serving import serving_node
 
 only_postgresql = pytest.mark.parametrize("empty_url", ["postgresql"], indirect=True)
+only_sqlite = pytest.mark.parametrize("empty_url", ["sqlite"], indirect=True)
 
 
 def engine_of(url):
@@ -184,16 +186,78 @@ def test_behind_pgbouncer_the_relay_polls(shop, url, postgres, caplog):
     assert "keeps trying" not in caplog.text
 
 
-@pytest.mark.parametrize("empty_url", ["sqlite"], indirect=True)
+@only_postgresql
 @pytest.mark.slow
-def test_a_node_refuses_one_row_of_a_batch(db, url, tmp_path):
-    with serving_node(tmp_path) as node, taskq.App(node.url) as app:
-        ship = app.by_name("ship")
-        for number in range(9):
-            notify = "http://127.0.0.1/hook" if number == 4 else None  # webhooks are off
-            outbox.add(db, ship.options(notify=notify).spec(number))
+def test_a_relay_that_hangs_loses_its_turn(shop, db, url, monkeypatch):
+    outbox.add(db, shop.ship.spec(1))
+    db.commit()
+    with closing(database.Database(connect(url))) as hanging:
+        with monkeypatch.context() as patch:
+            patch.setattr(database, "_TURN_MS", 100)
+            turn = hanging.turn()
+            assert turn.__enter__()
+        assert shop.drain(url) == 1
+
+
+@only_sqlite
+@pytest.mark.slow
+def test_a_node_refuses_single_rows_but_a_wrong_key_none(db, url, tmp_path):
+    keys = [
+        f"{{name: {role}, role: {role}, queues: 'shop*',"
+        f" hash: 'sha256:{sha256(role.encode()).hexdigest()}'}}"
+        for role in ("worker", "producer")
+    ]
+    settings = {"auth.enabled": "true", "auth.api_keys": f"[{', '.join(keys)}]"}
+    with serving_node(tmp_path, settings) as node, taskq.App(node.url, queue="shop") as app:
+        # Webhooks are off, and a node refuses the whole request that asks for one.
+        for options in [{}, {"notify": "http://127.0.0.1/hook"}, {}, {"queue": "other"}, {}]:
+            outbox.add(db, app.by_name("ship").options(**options).spec())
         db.commit()
-        assert (outbox.Relay(url, app).drain(), states(url)) == (8, [2])
+        for key in ("unknown", "worker"):
+            with pytest.raises(taskq.PermissionDenied):
+                outbox.Relay(url, node.url.replace("//", f"//{key}@")).drain()
+        assert states(url) == [0] * 5
+        assert outbox.Relay(url, node.url.replace("//", "//producer@")).drain() == 3
+        assert states(url) == [2, 2]
+
+
+TRACED_FORK = """
+import os, sys
+from opentelemetry import metrics, trace
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import TracerProvider
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.orm import Session
+import taskq
+
+trace.set_tracer_provider(TracerProvider())
+metrics.set_meter_provider(MeterProvider([reader := InMemoryMetricReader()]))
+app, engine = taskq.App(sys.argv[2]), create_engine(sys.argv[1], poolclass=NullPool)
+
+def commit():
+    with trace.get_tracer("shop").start_as_current_span("request") as span:
+        with Session(engine) as session, session.begin():
+            handle = taskq.outbox.add(session, app.by_name("ship").spec(1))
+    return handle, f"{span.get_span_context().trace_id:032x}"
+
+handle, trace_id = commit()
+if not (child := os.fork()):
+    commit()
+    sys.exit()
+os.waitpid(child, 0)
+taskq.outbox.after_commit._finish()
+assert app.client.stats().totals["submitted"] == 2, "a program that ends sends its rows"
+assert trace_id in handle.status().headers["traceparent"]
+assert taskq.outbox.Relay(sys.argv[1], app).drain() == 2
+assert "taskq.outbox.rows" in reader.get_metrics_data().to_json()
+"""
+
+
+@only_sqlite
+@pytest.mark.slow
+def test_a_forked_process_and_telemetry(shop, url):
+    subprocess.run([sys.executable, "-c", TRACED_FORK, url, shop.broker.url], check=True)
 
 
 @pytest.mark.slow
