@@ -115,9 +115,8 @@ class Dispatcher:
             commands.EndBackup: self.backups.end,
         }
         with_terms = {Enqueue: self._enqueue, PutSteps: self._put_steps, Wait: self._put_steps}
-        self.handlers |= _by_code({**cluster, **with_terms})
+        self.handlers |= _by_code({**cluster, **with_terms, WriteOutput: self._write_output})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
-        self.handlers |= _by_code({WriteOutput: self._write_output})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
         # Why a URL may not be notified, or None. Replaced if webhooks are configured.
         self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"

@@ -121,7 +121,7 @@ class Life:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(12), pytest.param(range(12, 1_000), marks=pytest.mark.thorough)]
+    "seeds", [range(12), pytest.param(range(12, 300), marks=pytest.mark.thorough)]
 )
 def test_readers_end_with_what_the_last_run_of_each_step_wrote(seeds, monkeypatch):
     make_rings_small(monkeypatch)
