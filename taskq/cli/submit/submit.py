@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import time
+from functools import partial
 from typing import Any, BinaryIO
 
 import click
@@ -138,10 +138,9 @@ def submit_command(
         # Printed in scripts, too: if the wait is interrupted, the id is known.
         note(f"Task {handle.id}: waiting for it to end.")
         concerns(handle.id)
-        began = time.monotonic()
-        if not no_output:
-            Watch(client, handle.id, keys, request_timeout, timeout).show(stderr=True)
-        result = wait_for_result(client, handle.id, timeout, time.monotonic() - began)
+        waiting = partial(wait_for_result, client, handle.id, timeout)
+        watch = Watch(client, handle.id, keys, request_timeout, timeout)
+        result = waiting() if no_output else watch.show_during(waiting)
         result = keys.result(result, handle.id)
     if as_json:
         print_json(result_document(handle.id, result) | joined)

@@ -220,13 +220,10 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
     }
 
 
-def wait_for_result(
-    client: Client, task_id: UUID, timeout: float | None, spent: float = 0.0
-) -> bytes | None:
-    """Waits for the result of a task; `spent` seconds of the time-out have passed. After the
-    time-out it raises Failure with that exit code."""
+def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
+    """Waits for the result of a task. After a time-out it raises Failure with that exit code."""
     try:
-        return client.result(task_id, timeout=timeout and max(timeout - spent, 0))
+        return client.result(task_id, timeout=timeout)
     except TimeoutError:
         text = f"Task {task_id} did not finish within {duration_text(timeout or 0)}."
         raise Failure(text, exits.TIMED_OUT) from None

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from concurrent.futures import Future
+from contextlib import closing, suppress
 from uuid import UUID
 
 from taskq import sealed
@@ -16,12 +18,12 @@ from taskq.client import Client
 from taskq.client.output.follower import Follower
 from taskq.client.output.items import Again, Item, Piece, Progress
 from taskq.client.output.stream import WAIT_SECONDS
-from taskq.errors import ErrorCode, InvalidRequest
+from taskq.errors import ErrorCode, InvalidRequest, NotFound
 
 
 class Watch:
-    """One task that is followed. Its methods return False if the task has not ended within
-    `timeout` seconds, or if a node is too old to know output."""
+    """One task that is followed. `show` and `print_events` return False if the task has not ended
+    within `timeout` seconds, or if a node is too old to know output."""
 
     def __init__(
         self,
@@ -40,6 +42,22 @@ class Watch:
         """Shows its output and progress to people."""
         with closing(live_output(stderr=stderr)) as output:
             return self._follow(output.show, lambda: output.is_behind)
+
+    def show_during(self, wait: Callable[[], bytes | None]) -> bytes | None:
+        """Shows them on standard error, and returns what `wait` does. That runs meanwhile, because
+        retention may delete a task as soon as it has ended."""
+        result: Future[bytes | None] = Future()
+
+        def keep() -> None:
+            try:
+                result.set_result(wait())
+            except Exception as error:  # noqa: BLE001 - raised in the caller's thread
+                result.set_exception(error)
+
+        threading.Thread(target=keep, daemon=True).start()
+        with suppress(NotFound):
+            self.show(stderr=True)
+        return result.result()
 
     def print_events(self) -> bool:
         """Prints a JSON document on one line for each item of its stream."""

@@ -13,13 +13,14 @@ from typing import Any
 
 import pytest
 
-from taskq import Again, App, Client, Gap, Piece, Progress, sealed
+from taskq import Again, App, Client, Gap, Piece, Progress, current_task, sealed
 from taskq.cli.terminal.live_output import live_output
 from taskq.commands import TaskResult
 from taskq.functions.encryption import Encrypted
 from taskq.messages.flow import RetryAfter
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.testing import Broker
+from tests.integration.gateway.rest_node import until
 from tests.unit.cli.documented import check
 
 
@@ -115,6 +116,25 @@ def test_encrypted_values_need_the_app(
         assert re.findall(r"pin-\w", shown) == ["pin-o", "pin-o", "pin-l", "pin-l"]
         waiting = str(app.tasks["keep"].submit("pin-a" + "." * 100_000).id)
         assert "'pin-a..." in taskq("status", waiting, "--app", "vault:app").stdout
+
+
+def test_a_submit_with_the_app_decrypts(
+    broker: Broker, taskq: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    with App(broker.url, codec=Encrypted([Encrypted.create_key()])) as app:
+        monkeypatch.setitem(sys.modules, "vault", SimpleNamespace(app=app))
+
+        @app.task(name="say")
+        def say() -> int:
+            current_task().write("word")
+            return 7
+
+        with ThreadPoolExecutor(1) as pool:
+            waiting = pool.submit(taskq, "submit", "--app", "vault:app", "say", "--wait")
+            until(lambda: broker.run(app) or waiting.done(), "the task has run")
+    outcome = waiting.result()
+    assert (outcome.stdout, outcome.stderr.splitlines()[1:]) == ("7", ["word"])
 
 
 def piece(text: str, step: str | None = None) -> Piece:

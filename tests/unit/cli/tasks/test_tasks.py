@@ -81,8 +81,6 @@ def queue(name: str = "mails", **counts: int) -> QueueStatus:
 @pytest.fixture
 def submits(fake: Any) -> Any:
     fake.answers["submit"] = SimpleNamespace(id=ID, joined=False)
-    # A node of an older version, which knows no output.
-    fake.answers["call"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
     return fake
 
 
@@ -178,13 +176,19 @@ def test_wrong_submit_names_the_option(
 
 def test_submit_and_wait_writes_the_result(submits: Any, taskq: Any) -> None:
     submits.answers["result"] = b"\xff\x00"
-    outcome = taskq("submit", "mails", "--wait", "--timeout", "3s")
+    outcome = taskq("submit", "mails", "--wait", "--no-output", "--timeout", "3s")
     assert outcome.stdout_bytes == b"\xff\x00"
-    assert submits.calls[-1][:2] == ("result", (ID,))
-    assert 0 < submits.calls[-1][2]["timeout"] <= 3.0
+    assert submits.calls[-1] == ("result", (ID,), {"timeout": 3.0})
 
 
 # --- one task -------------------------------------------------------------------------------------
+
+
+def test_a_node_that_knows_no_output_is_watched_too(fake: Any, taskq: Any) -> None:
+    unknown = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
+    fake.answers |= {"status": status(), "call": unknown, "result": TaskFailed(str(ID), "no")}
+    assert taskq("status", str(ID), "--watch").exit_code == 0
+    assert [name for name, *_ in fake.calls] == ["status", "call", "result", "status"]
 
 
 def test_status_for_people_shows_markup_as_text(fake: Any, taskq: Any) -> None:
@@ -248,11 +252,11 @@ def test_an_error_names_the_task_that_it_is_about(
     error: Exception, code: int, submits: Any, taskq: Any
 ) -> None:
     submits.answers["result"] = error
-    for arguments in (["submit", "mails", "--wait"], ["result", str(ID)]):
+    for arguments in (["submit", "mails", "--wait", "--no-output"], ["result", str(ID)]):
         outcome = taskq(*arguments, "--timeout", "1s", "--json")
         document = json.loads(outcome.stdout)["error"]
         assert (document["id"], document["exit"], outcome.exit_code) == (str(ID), code, code)
-    waited = taskq("submit", "mails", "--wait")
+    waited = taskq("submit", "mails", "--wait", "--no-output")
     assert waited.stderr.startswith(f"Task {ID}: waiting for it to end.\n")
 
 
