@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Literal
 from uuid import UUID
 
+import pydantic
 from pydantic_ai import (
     DeferredToolRequests,
     DeferredToolResults,
@@ -36,7 +37,8 @@ from taskq.workflows.signals import Signal
 _TIMED_OUT = "Nobody answered in time."
 
 
-@dataclass(frozen=True, slots=True)
+# A misspelt "args" must not approve the call as it is.
+@pydantic.dataclasses.dataclass(frozen=True, config=pydantic.ConfigDict(extra="forbid"))
 class Decision:
     """An answer to a request for approval, for which `True` or `False` is not enough.
 
@@ -44,7 +46,7 @@ class Decision:
     checked. `args` replace the arguments of an approved call.
     """
 
-    approved: bool
+    approved: pydantic.StrictBool
     reason: str = ""
     by: str = ""
     args: dict[str, Any] | None = None
@@ -154,6 +156,7 @@ async def _notify(notify: Callable[[PendingCall], object], call: PendingCall) ->
 
 async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall) -> None:
     is_approval = call.kind == "approval"
+    answer: Any
     try:
         answer = await wait(call.signal, call.until)
     except TimeoutError:
@@ -161,7 +164,7 @@ async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall)
     if not is_approval:
         results.calls[call_id] = answer
         return
-    decision = answer if isinstance(answer, Decision) else Decision(answer)
+    decision = answer if isinstance(answer, Decision) else Decision(answer is True)
     if decision.approved:
         results.approvals[call_id] = ToolApproved(override_args=decision.args)
     else:

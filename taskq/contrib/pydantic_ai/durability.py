@@ -162,9 +162,11 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run_event_stream(
         self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[AgentStreamEvent]
     ) -> AsyncIterable[AgentStreamEvent]:
-        # The base class makes a step of each event that is not the model's.
-        base = AbstractCapability if self._own_handler is None else BaseDurabilityCapability
-        events: Any = base.wrap_run_event_stream(self, ctx, stream=stream)
+        events: Any
+        if self._own_handler is None:
+            events = AbstractCapability[Any].wrap_run_event_stream(self, ctx, stream=stream)
+        else:  # it makes a step of each event that is not the model's
+            events = super().wrap_run_event_stream(ctx, stream=stream)
         async with aclosing(events):
             async for event in events:
                 yield event

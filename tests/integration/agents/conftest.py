@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import ModuleType
 
 import pytest
 
-from tests.integration.workflows.conftest import app, broker, work  # noqa: F401
+from tests.integration.workflows.conftest import app, broker  # noqa: F401
+
+
+@pytest.fixture(params=[pytest.param("once", marks=pytest.mark.slow), "replayed"])
+def work(request, broker, app):  # noqa: F811
+    return partial(broker.run, app, replay=request.param == "replayed")
 
 
 @pytest.fixture

@@ -84,7 +84,9 @@ def test_a_tool_asks_for_approval_or_an_external_result(ai, app, work):
     assert (handle.result(0), calls) == (["paid | {'pages': 3}", "Ann"], [False, True])
 
 
-@pytest.mark.parametrize("value", [b"null", b'"yes"', b"1", b'{"approved": "no"}'])
+@pytest.mark.parametrize(
+    "value", [b"null", b'"yes"', b"1", b'{"approved": "no"}', b'{"approved": true, "arg": {}}']
+)
 def test_an_unclear_answer_approves_nothing(ai, app, broker, value):
     handle = asking(app, refunding(ai, refunds := [], 1)).submit()
     broker.run(app)
