@@ -6,6 +6,9 @@
 One command is under way at a time. It has a write of each run that is due, so load makes commands
 larger. It is repeated unchanged until it is answered, which keeps each run's output in order and
 stores it once.
+
+Version 0.2.0 closes the connection if a command that it does not know has a long list. So until
+the cluster has accepted one, each command follows a short one that changes nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +29,13 @@ from taskq.client.leases.contact import PAUSE_SECS, is_temporary
 from taskq.errors import NotFound, Refusal, StaleToken, as_exception
 from taskq.functions.output import PIECE
 from taskq.limits import BATCH_COUNT_MAX
-from taskq.messages.output import COMMAND_WEIGHT_MAX, WRITE_WEIGHT_MAX, WriteOutput, weight_of
+from taskq.messages.output import (
+    COMMAND_WEIGHT_MAX,
+    WRITE_WEIGHT_MAX,
+    Write,
+    WriteOutput,
+    weight_of,
+)
 from taskq.worker.output.backlog import PIECES_WEIGHT_MAX, Backlog, Done
 
 _log = logging.getLogger("taskq.worker")
@@ -74,6 +83,7 @@ class Sender:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._is_sending = False
+        self._is_supported = False
         self._is_hurried = False
         self._is_closed = False
         self._warned: set[str] = set()
@@ -237,8 +247,11 @@ class Sender:
     def _send(self, backlogs: list[Backlog]) -> None:
         if self._is_closed:
             return
+        writes = [one.write for one in backlogs if one.write]
+        if not self._is_supported:  # a write that skips a number is refused by itself
+            writes = [Write(writes[0].task_id, writes[0].token, writes[0].sequence + 1)]
         try:
-            future = self._request(WriteOutput([one.write for one in backlogs if one.write]))
+            future = self._request(WriteOutput(writes))
         except Exception as error:  # noqa: BLE001 - no run may wait for ever
             future = self._loop.create_future()
             future.set_exception(error)
@@ -248,6 +261,10 @@ class Sender:
         if future.cancelled() or (future.exception() is None and self._is_closed):
             return
         errors: list[BaseException | None] = [future.exception()] * len(backlogs)
+        if errors[0] is None and not self._is_supported:
+            self._is_supported = True
+            self._send(backlogs)
+            return
         if errors[0] is None:
             answers = future.result().answers
             errors = [None if ok else as_exception(Refusal(*fields)) for ok, fields in answers]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from taskq.errors import ErrorCode, OutcomeUnknown, refuse
+from taskq.errors import ErrorCode, OutcomeUnknown, RequestRefused, refuse
 from taskq.functions.output import AGAIN, LINE, PIECE, PROGRESS
 from taskq.messages.output import (
     COMMAND_WEIGHT_MAX,
@@ -114,7 +114,9 @@ class Cluster:
 
     def __init__(self) -> None:
         self._asked: asyncio.Queue[tuple[WriteOutput, asyncio.Future[Any]]] = asyncio.Queue()
-        self.sender = Sender(asyncio.get_running_loop(), self._ask, lambda token: bytes([token]))
+        self.sender = Sender(
+            asyncio.get_running_loop(), self._ask, lambda token: token.to_bytes(16)
+        )
 
     def _ask(self, command: WriteOutput) -> asyncio.Future[Any]:
         self._asked.put_nowait((command, future := asyncio.Future()))
@@ -137,6 +139,7 @@ async def test_a_write_is_repeated_unchanged(monkeypatch: pytest.MonkeyPatch, ca
     cluster = Cluster()
     for token in 1, 2, 3:
         cluster.sender.add(token, PIECE, "", b"a")
+    await cluster.answer(ErrorCode.WRONG_STATE)
     first = await cluster.answer(OutcomeUnknown())
     for token in 1, 2, 3:
         cluster.sender.put(token, PIECE, "", b"b")
@@ -157,11 +160,25 @@ async def test_large_backlogs_take_turns_and_stop_claims() -> None:
             cluster.sender.add(token, PIECE, "", LARGE)
         cluster.sender.end(token)
     assert cluster.sender.is_behind()
+    await cluster.answer(ErrorCode.WRONG_STATE)
     commands = [await cluster.answer() for _ in range(3)]
     assert all(sum(map(weight_of, writes)) <= COMMAND_WEIGHT_MAX for writes in commands)
     assert [write.token for writes in commands for write in writes][:10] == [*range(10)]
     cluster.sender.close()
     assert not cluster.sender.is_behind()
+
+
+async def test_an_earlier_version_gets_no_long_list(caplog: Any) -> None:
+    cluster = Cluster()
+    for tokens in range(100), range(100, 200):
+        for token in tokens:
+            for _ in range(100):
+                cluster.sender.add(token, PIECE, "", b"a")
+        ends = [cluster.sender.end(token) for token in tokens]
+        (write,) = await cluster.answer(RequestRefused(ErrorCode.UNKNOWN_MESSAGE, "no"))
+        assert write.parts == []
+        await asyncio.gather(*ends)
+    assert caplog.text.count("feature level 3") == 1
 
 
 async def test_a_run_that_does_not_write_waits_for_nothing() -> None:
