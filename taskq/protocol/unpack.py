@@ -13,7 +13,7 @@ import msgpack
 
 from taskq.errors import ProtocolError
 from taskq.fields import Kind, ListOf, Maybe, Record, kinds_of
-from taskq.limits import BATCH_COUNT_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB
+from taskq.limits import BATCH_COUNT_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB, MIB
 
 # Twice the longest array of any message (tokens of a heartbeat) and twice the largest map (counts
 # of Stats), so that what is just too long is still refused by the name of its field.
@@ -22,8 +22,11 @@ MAP_COUNT_MAX = 2 * 100
 # No message is held to shorter arrays than these: the frame of a message is an array, too.
 ARRAY_COUNT_LEAST = 64
 # Up to here a payload is decoded without counting: at worst it becomes 18 MiB. Heartbeats and
-# their answers, 10,000 tokens of nine bytes twice, fit; beyond, batches have the longest arrays.
+# their answers, 10,000 tokens of nine bytes twice, fit.
 PLAIN_SIZE_MAX = 256 * KIB
+# Values are counted only when their array ends, and a thousand arrays may be open. Up to here the
+# payload's size bounds their members, and output fits; beyond, batches have the longest arrays.
+LONG_ARRAYS_SIZE_MAX = 2 * MIB
 LARGE_ARRAY_COUNT_MAX = 2 * BATCH_COUNT_MAX
 # Values in a larger payload: the largest legal one, a page of 1,000 tasks with their attempts and
 # headers, holds fewer than 800,000.
@@ -74,9 +77,9 @@ def unpack(
                 max_map_len=MAP_COUNT_MAX,
                 max_array_len=array_count,
             )
-        return _unpack_counted(
-            payload, min(array_count, LARGE_ARRAY_COUNT_MAX), value_count or VALUE_COUNT_MAX
-        )
+        if len(payload) > LONG_ARRAYS_SIZE_MAX:
+            array_count = min(array_count, LARGE_ARRAY_COUNT_MAX)
+        return _unpack_counted(payload, array_count, value_count or VALUE_COUNT_MAX)
     except (ValueError, TypeError, OverflowError, RecursionError, MemoryError) as error:
         reason = str(error) or type(error).__name__
         raise ProtocolError(f"not a msgpack value of this protocol: {reason}") from error

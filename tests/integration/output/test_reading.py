@@ -47,6 +47,16 @@ def test_a_stream_goes_on_after_an_item_a_cursor_or_a_number(task):
         next(task.handle.stream(4))
 
 
+def test_a_late_reader_gets_thousands_of_lines(task):
+    texts = [f"{number:059}\n" for number in range(4_000)]
+    for half in (texts[:2_000], texts[2_000:]):
+        task.write(*map(str.encode, half))
+        task.write(lines=[text.encode() for text in half])
+    task.worker.complete(task.run)
+    assert list(task.handle.stream()) == texts
+    assert [line.text for line in task.handle.logs().lines] == texts
+
+
 @pytest.mark.parametrize("after", [-1, "a word", "1-", 2**63, True, 1.0])
 def test_a_bad_place_is_refused_at_once(task, after):
     with pytest.raises((TypeError, ValueError), match="after: "):

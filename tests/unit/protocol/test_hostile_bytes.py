@@ -11,11 +11,14 @@ from hypothesis import strategies as st
 from taskq.commands import Heartbeat, SubmitTask, SubmitTasks
 from taskq.errors import ProtocolError
 from taskq.limits import BATCH_COUNT_MAX, FRAME_SIZE_MAX, HEARTBEAT_TOKEN_COUNT_MAX, MIB
+from taskq.messages.output import Part, Write, WriteOutput
+from taskq.messages.steps import STEP_COUNT_MAX, Restart
 from taskq.protocol import unpack as unpacking
 from taskq.protocol.codec import Rejected, Request, decode_answer, decode_request, make_pack
 from taskq.protocol.connection import ClientConnection, ServerConnection
 from taskq.protocol.frame import pack_frame
 from taskq.protocol.unpack import LARGE_ARRAY_COUNT_MAX, PLAIN_SIZE_MAX, unpack
+from taskq.registry import MESSAGE_OF
 from taskq.results import HelloReply
 from tests.unit.protocol.wire_values import legal_fields
 
@@ -169,6 +172,7 @@ BOMBS = {
     "empty maps": b"\xdc\x03\xe8" + (b"\xdc\x03\xe8" + b"\x80" * 1000) * 1000,
     "short texts": b"\xdc\x03\xe8" + (b"\xdc\x03\xe8" + b"\xa2ab" * 1000) * 1000,
     "open arrays": (b"\xdc\x07\xd0" + b"\xc0" * 1999) * 1000,
+    "long open arrays": (b"\xdc\x27\x10" + b"\xc0" * 9_999) * 1000,
     "announced": b"\xdd\x00\x0f\xff\xff" * 1000 + b"\xc0" * 1_000_000,
 }
 
@@ -210,6 +214,20 @@ def test_the_largest_legal_messages_are_within_what_is_unpacked() -> None:
     assert isinstance(decode_request(0x11, batch), Request)
     tokens = [(1 << 63) - 1] * HEARTBEAT_TOKEN_COUNT_MAX
     decode_answer(0x98, PACK([1, 1, [tokens, tokens]]))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        WriteOutput([Write(b"i" * 16, 1, 1, [Part("", [b"x" * 50] * 3_000)])] * 4),
+        Restart(b"i" * 16, 1, bytes(MIB), list(range(STEP_COUNT_MAX // 2))),
+    ],
+    ids=["output", "restart"],
+)
+def test_a_large_command_may_have_a_long_array(command: Any) -> None:
+    payload = PACK([1, 1, 0, command])
+    assert len(payload) > PLAIN_SIZE_MAX
+    assert isinstance(decode_request(MESSAGE_OF[type(command)].code, payload), Request)
 
 
 def test_the_largest_listing_is_within_what_is_unpacked() -> None:
