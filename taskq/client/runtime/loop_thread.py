@@ -112,7 +112,11 @@ class LoopThread:
     def _watch(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout, on_end: Callable[[], None]
     ) -> Watch[Reply]:
-        return Watch(self._loop_for_call(), coroutine, stall, on_end)
+        try:
+            return Watch(self._loop_for_call(), coroutine, stall, on_end)
+        except BaseException:  # Ctrl-C while the thread starts
+            coroutine.close()
+            raise
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Calls it on the loop. Without a thread that happens during the next call."""

@@ -1,6 +1,7 @@
 """A signal handler may raise an exception anywhere in a blocking call."""
 
 import asyncio
+import inspect
 import itertools
 import signal
 import subprocess
@@ -29,6 +30,17 @@ def test_a_handlers_timeout_error_reaches_the_caller():
             LoopThread().run(asyncio.sleep(5))
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_a_call_that_is_interrupted_while_the_thread_starts_closes_its_coroutine(monkeypatch):
+    def interrupt(*_):
+        raise Interrupt
+
+    monkeypatch.setattr("taskq.client.runtime.loop_thread.start_thread", interrupt)
+    coroutine = asyncio.sleep(5)
+    with pytest.raises(Interrupt):
+        LoopThread().run(coroutine)
+    assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
 
 
 def test_the_loop_goes_on_wherever_the_caller_is_interrupted():
