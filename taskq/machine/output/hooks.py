@@ -17,17 +17,24 @@ _WORK_SIZE: Final = 16 * KIB
 
 
 def started(state: State, task: Task) -> None:
-    """See `Output`. A workflow goes on after its stored steps, so it keeps its progress."""
+    """See `Output`. A workflow goes on after its stored steps, so it keeps their pieces and its
+    progress."""
     head = state.memory(Outputs).head_of(task)
     is_reset = not task.steps & BEGUN and set_progress(head, None, None)
-    if begin_again(state.view, head, "", task.token) or is_reset:
+    steps, head.unfinished = head.unfinished, []
+    for step in steps:
+        begin_again(state.view, head, step, task.token)
+    if begin_again(state.view, head, "", task.token) or is_reset or steps:
         _tell(state, task, head)
 
 
 def step_ended(state: State, task: Task, step: str) -> None:
     """See `Output`. The step may have run again without writing anything."""
     head = state.memory(Outputs).head_of(task)
-    if begin_again(state.view, head, step, task.token):
+    if step in head.unfinished:  # its pieces are of this run
+        head.unfinished.remove(step)
+        state.memory(Outputs).save(state, task, head)
+    elif begin_again(state.view, head, step, task.token):
         _tell(state, task, head)
 
 

@@ -19,6 +19,8 @@ from taskq.messages.steps import STEP_COUNT_MAX
 
 # Only a workflow that restarts has more steps. Then the oldest marks are forgotten.
 COUNT_MAX = STEP_COUNT_MAX + 1
+# So many steps without a result begin again with the next claim. Others do when they write or end.
+UNFINISHED_COUNT_MAX: Final = 16
 # What the two records of a step cost beside its name. For limits in bytes.
 _RECORDS_SIZE: Final = 60
 
@@ -44,6 +46,8 @@ def note_writer(view: View, head: Head, step: str, token: int) -> None:
     name = _name_key(head, step)
     record = view.get(name)
     head.step = step
+    if step and step not in head.unfinished and len(head.unfinished) < UNFINISHED_COUNT_MAX:
+        head.unfinished.append(step)
     if record is not None:
         view.put(name, pack(token, unpack(record)[1]))
         return

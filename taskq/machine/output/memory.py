@@ -30,7 +30,7 @@ OUTPUT, LOG, NAME, MARK = b"o", b"l", b"n", b"m"
 
 # What a head costs beside its rings. For limits in bytes.
 _HEAD_SIZE: Final = 100
-# Heads that stay decoded. Each takes 50 KiB at most.
+# Heads that stay decoded. Each takes 64 KiB at most.
 _KEPT_COUNT: Final = 512
 
 
@@ -50,6 +50,8 @@ class Head:
         self.progress_version = 0
         self.mark_count = self.mark_size = 0
         self.mark_low = 0  # no mark has a number up to here
+        # Steps that have pieces of the latest run, and no result; see `marks.py`.
+        self.unfinished: list[str] = []
         self.counted = 0  # its bytes in the counts; 0: it has no record yet
 
     @property
@@ -63,7 +65,7 @@ class Head:
         return pack(
             self.origin, self.output.fields, self.log.fields, self.phase, self.token,
             self.sequence, self.step, self.progress, self.progress_of, self.progress_version,
-            self.mark_count, self.mark_size, self.mark_low,
+            self.mark_count, self.mark_size, self.mark_low, self.unfinished,
         )
         # fmt: on
 
@@ -76,7 +78,7 @@ class Head:
         # fmt: off
         (
             head.phase, head.token, head.sequence, head.step, head.progress, head.progress_of,
-            head.progress_version, head.mark_count, head.mark_size, head.mark_low,
+            head.progress_version, head.mark_count, head.mark_size, head.mark_low, head.unfinished,
         ) = rest
         # fmt: on
         head.counted = head.size

@@ -66,24 +66,47 @@ def test_a_task_that_runs_again_says_so_once_even_if_it_writes_nothing(desk):
     assert desk.read(run.task_id) == ["a", Again(None)]
 
 
-def test_only_steps_that_run_again_say_so(desk):
+def test_steps_without_a_result_begin_again_with_the_claim(desk):
     run = desk.start()
-    for step in ("done", "loud", "silent", "never"):
+    for step in ("done", "loud", "silent"):
         desk.write(run, step, step=step)
     desk.put(run, "done")
-    run = again(desk, run)
-    assert desk.read(run.task_id, 4) == []
+    run = again(desk, again(desk, run))
+    assert desk.read(run.task_id, 3) == [Again("loud"), Again("silent")]
     desk.write(run, "new", step="loud")
     desk.put(run, "loud", "silent")
-    assert desk.read(run.task_id, 4) == [Again("loud"), "new", Again("silent")]
+    assert desk.read(again(desk, run).task_id, 5) == ["new"]
+
+
+def test_steps_whose_results_were_dropped_say_so_when_they_write_or_end(desk):
+    run = desk.start()
+    for step in ("loud", "silent", "never"):
+        desk.write(run, step, step=step)
+    desk.put(run, "loud", "silent", "never")
+    desk.do(Restart(run.task_id, run.token))
+    run = desk.run()
+    assert desk.read(run.task_id, 3) == []
+    desk.write(run, "new", step="loud")
+    desk.put(run, "loud", "silent")
+    assert desk.read(run.task_id, 3) == [Again("loud"), "new", Again("silent")]
+
+
+def test_a_claim_does_bounded_work_for_unfinished_steps(desk):
+    run, steps = desk.start(), [str(one) for one in range(marks.UNFINISHED_COUNT_MAX + 1)]
+    for step in steps:
+        desk.write(run, "old", step=step)
+    run = again(desk, run)
+    assert desk.read(run.task_id, len(steps)) == [*map(Again, steps[:-1])]
+    desk.put(run, *steps)
+    assert desk.read(run.task_id, len(steps)) == [*map(Again, steps)]
 
 
 def test_a_gap_does_not_hide_that_a_step_began_again(small):
     run = small.start()
     for step in "abcde":
         small.write(run, "old", step=step)
+    small.put(run, "b", "d")
     run = again(small, run)
-    small.put(run, "a", "c", "e")
     small.write(run, *["0123456789"] * 30, step="f")
     assert small.read(run.task_id, 5)[:5] == [*map(Again, "ace"), Gap(), "0123456789"]
     assert small.read(run.task_id)[:2] == [Gap(), "0123456789"]

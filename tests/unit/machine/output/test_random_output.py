@@ -35,7 +35,7 @@ class Reader:
 
 
 class Life:
-    """`written`: step -> what its last run has written. `running`: the steps of the present run."""
+    """`written`: step -> what its last run has written. `running`: begun, and without a result."""
 
     def __init__(self, seed):
         self.chance, self.desk = random.Random(seed), Writers(restart_every=7)
@@ -43,11 +43,14 @@ class Life:
         self.steps = list("abcde") if seed % 3 else [""]
         self.id = self.desk.new_id(name="flow", max_retries=1_000, backoff_ms=1, backoff_max_ms=1)
         self.written, self.sent, self.count = {}, [], 0
+        self.running = set()
         self.readers = [Reader(self.id, pace) for pace in (1.0, 0.3, 0.05, 0.0)]
         self.claim()
 
     def claim(self):
         (self.run,) = self.desk.claim(1, lease_ms=LEASE_MS)
+        for step in self.running:
+            self.written[step] = []
         self.running = set()
         if self.steps == [""]:
             self.begin("")
@@ -96,6 +99,7 @@ class Life:
         elif drawn < 0.45 and steps != [""]:
             self.begin(step := self.chance.choice(steps))
             self.desk.put(self.run, step)
+            self.running.remove(step)
         else:
             self.write(self.chance.choice(steps))
         for reader in self.readers:
