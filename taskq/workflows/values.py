@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import functools
+from contextlib import suppress
 from enum import Enum
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
+from taskq import sealed
 from taskq.functions.codec import Codec
-from taskq.functions.encryption import Encrypted
+from taskq.functions.encryption import DecryptionError, Encrypted, opened
+from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import difference
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
@@ -67,6 +70,14 @@ class Form(NamedTuple):
             if type(data) in _SCALARS:
                 scalars[name] = data
         return self.shape.read(data)
+
+
+def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
+    """The clear value of the stored signal `name`. Raises DecryptionError."""
+    place = sealed.SIGNAL, name.partition(SEPARATOR)[0].encode()
+    with suppress(DecryptionError):
+        return opened(encryption, data, *place, task_id)
+    return opened(encryption, data, *place, b"")  # its sender did not know the receiver
 
 
 def is_misannotated(form: Form, mismatch: Mismatch) -> bool:

@@ -23,6 +23,7 @@ from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_value
 from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import print_answer
+from taskq.client import Client
 from taskq.errors import OutcomeUnknown
 from taskq.functions.codec import JSON
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
@@ -35,6 +36,7 @@ from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_na
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
 @click.option("--app", "app_name", metavar="MODULE:APP", help="Encrypt VALUE with this app's key.")
+@click.option("--clear", "is_clear", is_flag=True, help="Send it unencrypted to an encrypted task.")
 @cluster_options
 def signal_command(
     words: tuple[str, ...],
@@ -43,6 +45,7 @@ def signal_command(
     key: str | None,
     is_text: bool,
     app_name: str | None,
+    is_clear: bool,
     url: str | None,
     request_timeout: float,
     as_json: bool,
@@ -63,6 +66,8 @@ def signal_command(
         raise click.UsageError("Specify ID or --unique, the signal's name, and at most one value.")
     if is_text and not rest[1:]:
         raise click.UsageError("--text requires a VALUE.")
+    if is_clear and app_name is not None:
+        raise click.UsageError("--clear and --app cannot be given together.")
     name, key = rest[0], uuid4().hex if key is None else key
     _check(name, key)
     encryption = None
@@ -80,6 +85,8 @@ def signal_command(
         concerns(task_id)
         if encryption is not None:
             value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), task_id.bytes)
+        elif not is_clear:
+            _refuse_if_encrypted(client, task_id)
         try:
             is_new = client.steps.signal(task_id, name, value, key=key)
         except OutcomeUnknown as error:
@@ -90,6 +97,15 @@ def signal_command(
     if not is_new:
         text = f"Task {task_id} already has the signal {name} with this key; nothing has changed."
     print_answer({"id": task_id, "name": name, "key": key, "known": not is_new}, text, as_json)
+
+
+def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:
+    """The cluster would store the value in the clear, and most such workflows would die of it."""
+    if sealed.is_encrypted(client.status(task_id, args=False).headers):
+        raise click.UsageError(
+            f"Task {task_id} is encrypted. Pass --app with its app, "
+            "or --clear if that app has accept_clear=True."
+        )
 
 
 def _check(name: str, key: str) -> None:

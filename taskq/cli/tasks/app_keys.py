@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from uuid import UUID
 
 import click
@@ -10,6 +11,7 @@ import click
 from taskq import sealed
 from taskq.cli.command import Function, on_command_line
 from taskq.client import Client
+from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask
 from taskq.functions.codec import CONTENT_TYPE_HEADER
@@ -17,10 +19,12 @@ from taskq.functions.encryption import (
     DecryptionError,
     Encrypted,
     decrypted,
+    find_key,
     opened,
     place_of_payload,
 )
 from taskq.functions.shown_arguments import shown_arguments
+from taskq.messages.steps import VALUE_SIZE_MAX, StepKind
 
 
 class Keys:
@@ -53,6 +57,38 @@ class Keys:
         clear = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
         clear_type = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
         return shown_arguments(clear, len(clear), clear_type)
+
+    def steps(self, client: Client, task_id: UUID, value_size: int) -> TaskSteps:
+        """The steps of a task, in the clear as far as the keys allow it. Raises NotFound."""
+        task = client.steps.read(task_id, value_size=value_size)
+        if any(self._has_key(one) and len(one.value or b"") < one.size for one in task.steps):
+            task = client.steps.read(task_id, value_size=VALUE_SIZE_MAX)
+        return replace(
+            task, steps=tuple(self._step(one, task_id, value_size) for one in task.steps)
+        )
+
+    def _has_key(self, step: StepStatus) -> bool:
+        return find_key(self._encryption, sealed.key_id_of(step.value)) is not None
+
+    def _step(self, step: StepStatus, task_id: UUID, value_size: int) -> StepStatus:
+        if self._has_key(step):
+            with suppress(DecryptionError):
+                clear = self._clear_value(step, task_id.bytes)
+                clear_type = sealed.clear_type({CONTENT_TYPE_HEADER: step.content_type}) or ""
+                step = replace(step, value=clear, size=len(clear), content_type=clear_type)
+        if step.value is not None and len(step.value) > value_size:
+            return replace(step, value=step.value[:value_size])
+        return step
+
+    def _clear_value(self, step: StepStatus, task_id: bytes) -> bytes:
+        from taskq.workflows.values import opened_signal
+
+        data = step.value or b""
+        if step.kind == StepKind.SIGNAL:
+            return opened_signal(self._encryption, data, task_id, step.name)
+        if step.child_id is not None:
+            return decrypted(self._encryption, data, sealed.RESULT, step.child_id.bytes)
+        return decrypted(self._encryption, data, sealed.STEP, task_id, step.name.encode())
 
 
 def app_option(function: Function) -> Function:

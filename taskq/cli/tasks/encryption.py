@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 
 import click
 
@@ -14,13 +17,17 @@ from taskq.cli.tasks.counting import Examined
 from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
-from taskq.client import Client
+from taskq.client import AsyncClient, Client
+from taskq.client.blocking_methods import run_for
 from taskq.client.operations.search import FoundTask
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted
+from taskq.limits import WEBHOOK_QUEUE
 from taskq.results import FINAL_STATES, TaskState
 
 _COLUMNS = ("unfinished", "dead", "ended")
+# So many tasks have their steps read side by side.
+_READ_COUNT = 100
 
 
 @click.group("encryption", cls=CommandGroup)
@@ -50,9 +57,8 @@ def usage(client: Client, queue: str | None, as_json: bool) -> None:
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     hidden_count = 0
     with status_line() as tell:
-        for task in client.search(queue=queue, progress=Examined("Reading", tell)):
-            column = _column_of(task.state)
-            key_ids, is_whole = _keys_of(client, task, may_run=column != "ended")
+        tasks = client.search(queue=queue, progress=Examined("Reading", tell))
+        for column, key_ids, is_whole in _needs(client, tasks):
             hidden_count += not is_whole
             for key_id in key_ids:
                 counts[key_id][column] += 1
@@ -82,12 +88,24 @@ def _column_of(state: TaskState) -> str:
     return "dead" if state is TaskState.DEAD else "ended" if state in FINAL_STATES else "unfinished"
 
 
-def _keys_of(client: Client, task: FoundTask, *, may_run: bool) -> tuple[set[str], bool]:
-    """The ids of the keys of a task, "" for none, and whether those are all."""
+def _needs(client: Client, tasks: Iterable[FoundTask]) -> Iterator[tuple[str, set[str], bool]]:
+    """`_need` of each task, except the deliveries of webhooks, which no app runs."""
+
+    async def of_all(some: list[FoundTask]) -> list[tuple[str, set[str], bool]]:
+        return await asyncio.gather(*(_need(client.core, one) for one in some))
+
+    left = (one for one in tasks if one.queue != WEBHOOK_QUEUE)
+    while some := list(islice(left, _READ_COUNT)):
+        yield from run_for(client.core, of_all(some))
+
+
+async def _need(client: AsyncClient, task: FoundTask) -> tuple[str, set[str], bool]:
+    """The column of a task, the ids of its keys, "" for none, and whether those are all."""
+    column = _column_of(task.state)
     found = {sealed.key_id_of(task.payload) or sealed.submitted_key_id(task.headers)}
-    if may_run:
+    if column != "ended":
         with suppress(NotFound):
-            read = client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
+            read = await client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
             found.update(filter(None, (sealed.key_id_of(step.value) for step in read.steps)))
-            return found, not (read.hidden and read.count)
-    return found, True
+            return column, found, not (read.hidden and read.count)
+    return column, found, True

@@ -197,7 +197,7 @@ def report_task(
         from taskq.cli.tasks.tree import Reader, steps_document, steps_table
 
         with status_line() as tell:
-            reader = Reader(client, tell, whole=every, values=values)
+            reader = Reader(client, keys, tell, whole=every, values=values)
             steps = (steps_document if as_json else steps_table)(reader, status)
     args = keys.arguments(client, status)
     log = read_log(client, status, keys) if status.has_log and values else None

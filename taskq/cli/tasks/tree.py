@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq import sealed
+from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
@@ -44,19 +45,19 @@ class Reader:
     `values=False` leaves values out. `tell` gets the progress."""
 
     def __init__(
-        self, client: Client, tell: Callable[[str], None], *, whole: bool, values: bool
+        self, client: Client, keys: Keys, tell: Callable[[str], None], *, whole: bool, values: bool
     ) -> None:
         self.client = client
         self.whole = whole
         # False once the steps of a child were left out.
         self.is_complete = True
-        self._tell = tell
+        self._keys, self._tell = keys, tell
         self._value_size = 0 if not values else VALUE_SIZE_MAX if whole else KIB
         self._child_count = self._nested_count = 0
 
     def read(self, task_id: UUID) -> TaskSteps:
         """Raises NotFound."""
-        return self.client.steps.read(task_id, value_size=self._value_size)
+        return self._keys.steps(self.client, task_id, self._value_size)
 
     def entries(self, task: TaskSteps, began: datetime | None, note: str = "") -> list[Entry]:
         """The outline; of a graph with the parts that have not started."""

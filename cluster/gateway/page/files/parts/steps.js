@@ -8,6 +8,7 @@ import { count, duration, ENDED, growth, lookOf, moment, short, size, STATES, st
 
 // They have a moment, and no duration.
 const MOMENTS = ["signal", "cancel"];
+const ENCRYPTED = "application/vnd.taskq.encrypted";
 
 export function signalButton(page, task, awaited) {
   const onclick = () => {
@@ -17,7 +18,10 @@ export function signalButton(page, task, awaited) {
       { label: "Name", name: "name", value: awaited[0] ?? "", required: true, maxlength: 200, autocomplete: "off" },
       { label: "Value, as JSON", name: "value", placeholder: "null", autocomplete: "off", spellcheck: "false" },
     ];
-    page.confirm({ title: "Send a signal?", text: "The workflow keeps the signal until it waits for it.", yes: "Send", fields }, async ({ typed }) => {
+    const text = task.headers["content-type"]?.startsWith(ENCRYPTED)
+      ? "This workflow is encrypted, and the page has no key. The signal is stored unencrypted, and makes the workflow a dead letter unless its app has accept_clear=True. To encrypt it, use taskq signal --app."
+      : "The workflow keeps the signal until it waits for it.";
+    page.confirm({ title: "Send a signal?", text, yes: "Send", fields }, async ({ typed }) => {
       const { known } = await act("signal", { task: task.id, key, ...typed });
       return known ? "The first attempt had already arrived, with the value that it had." : `The signal ${own(typed.name)} is sent.`;
     });
