@@ -12,6 +12,8 @@ import logging
 import sys
 from typing import Any
 
+from taskq import sealed
+
 _log = logging.getLogger("taskq.worker")
 _NO_SCOPE = contextlib.nullcontext()
 
@@ -38,17 +40,27 @@ def report(run: Any, error: BaseException) -> None:
         if not is_active():
             return
         sdk: Any = sys.modules["sentry_sdk"]
-        if not hasattr(sdk, "new_scope"):
-            sdk.capture_exception(error)
-            return
-        with sdk.new_scope() as scope:
-            scope.set_transaction_name(run.name)
+        is_new = hasattr(sdk, "new_scope")
+        with sdk.new_scope() if is_new else sdk.push_scope() as scope:
+            if run._key is not None or sealed.is_encrypted(run.headers):
+                scope.add_event_processor(_without_variables)
+            if is_new:
+                scope.set_transaction_name(run.name)
             scope.set_tag("taskq.task", run.name)
             scope.set_tag("taskq.id", str(run.id))
             scope.set_tag("taskq.attempt", run.attempt)
             sdk.capture_exception(error)
     except Exception:  # noqa: BLE001 - the outcome of the run must not depend on it
         _log.warning("Could not report a failed run to Sentry.", exc_info=True)
+
+
+def _without_variables(event: dict[str, Any], _hint: object) -> dict[str, Any]:
+    """The frames of an encrypted task hold its values in the clear."""
+    for part in ("exception", "threads"):
+        for one in event.get(part, {}).get("values", ()):
+            for frame in (one.get("stacktrace") or {}).get("frames", ()):
+                frame.pop("vars", None)
+    return event
 
 
 def ignore_log() -> None:
