@@ -206,6 +206,7 @@ class StepPage(NamedTuple):
     origin: Origin = 0
     waited_for: Annotated[Words, "in LoadSteps of the first run after a wait, its note"] = ""
     waited_wall_ms: Annotated[WallMs, "when that wait began; 0: there was none"] = 0
+    unknown_releases: Annotated[Count, "in LoadSteps, releases for an unknown name or key"] = 0
 
 
 class Signalled(NamedTuple):

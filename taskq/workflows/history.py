@@ -28,6 +28,11 @@ FIRST: Final = "first"
 _STEP_SIZE = 500
 
 
+def mark_of(signal: Step) -> str:
+    """The name of the step which records that a signal could not be read."""
+    return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
+
+
 class History:
     """All that has happened up to the number `last`, and nothing later."""
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from taskq import sealed
@@ -33,7 +32,7 @@ from taskq.functions.encryption import (
 from taskq.functions.failure import describe, first_line
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry, Retry, Rules
-from taskq.limits import NOTE_SIZE_MAX, UNKNOWN_DELAY_MS_DEFAULT
+from taskq.limits import NOTE_SIZE_MAX, UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
     SEPARATOR,
@@ -52,10 +51,18 @@ from taskq.messages.steps import (
 from taskq.telemetry.points import waited
 from taskq.typed.shape import Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
-from taskq.workflows.history import CANCEL_POINT, CHILD, SIGNAL, STEP, UNTYPED_STEP, History
+from taskq.workflows.history import (
+    CANCEL_POINT,
+    CHILD,
+    SIGNAL,
+    STEP,
+    UNTYPED_STEP,
+    History,
+    mark_of,
+)
 from taskq.workflows.host import Draining, Host
 from taskq.workflows.pending import Batch, Pending
-from taskq.workflows.values import Form, problem_of
+from taskq.workflows.values import Form, opened_signal, problem_of
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -131,6 +138,8 @@ class Run:
         self.numbers: dict[str, int] = {}
         # The signals that waits of this run have taken.
         self.taken: set[str] = set()
+        # By name, how waits of this run read signals.
+        self.signal_forms: dict[str, Form] = {}
         self.is_halted = False
         self.is_concluded = False
         self.report: Report | None = None
@@ -140,6 +149,7 @@ class Run:
         self._may_have_refusals = False  # of children, since that read
         self._pages: list[StepPage] = []
         self._has_read = False
+        self._is_last_try = False  # to find a worker with a key
         self._cancelled: CancelRequested | None = None
         # By id, errors that no retry would mend, each with the steps that hold it.
         self._final: dict[int, tuple[BaseException, Sequence[str]]] = {}
@@ -200,6 +210,20 @@ class Run:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None
 
+    def problem_with(self, signal: Step, form: Form) -> str:
+        """Why the value of a signal cannot be read; "" if it can."""
+        try:
+            form.read(self.opened(signal, form), signal.number, self.history.scalars)
+        except DecryptionError as error:
+            return str(error).replace("The signal", "it", 1).removesuffix(".")
+        except (ValueError, TypeError, RecursionError, Mismatch) as error:
+            return f"its value{problem_of(error)}"
+        return ""
+
+    def passes_over(self, signal: Step, form: Form) -> bool:
+        """Whether a signal has killed the task before a redrive, and still cannot be read."""
+        return mark_of(signal) in self.history.steps and bool(self.problem_with(signal, form))
+
     def changed(self, name: str, problem: str) -> Suspended:
         """Kills the task, because its code does not fit a stored step."""
         return self.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
@@ -221,9 +245,10 @@ class Run:
             raise self.fail(NoRetry(text)) from None
 
     def require_key(self, stored: Step, form: Form) -> None:
-        """Gives the task back if this worker lacks the key of a value. Another one may have it."""
+        """Gives the task back if this worker lacks the key of a value. Another one may have it.
+        The last try goes on, and fails with an error that names the key."""
         encryption = form.encryption if stored.kind == CHILD else self.encryption
-        if key_id := lacked_key(encryption, stored.value):
+        if not self._is_last_try and (key_id := lacked_key(encryption, stored.value)):
             context, text = self.context, "Task %s %s is released: its %s %r %s."
             about = stored.kind, stored.name, lacks(encryption, key_id)
             _log.warning(text, context.name, context.id, *about)
@@ -237,10 +262,7 @@ class Run:
             place = sealed.RESULT, stored.child_id or b""
             return None if value is None else opened(form.encryption, value, *place)
         if stored.kind == SIGNAL:
-            place = sealed.SIGNAL, stored.name.partition(SEPARATOR)[0].encode()
-            with suppress(DecryptionError):
-                return opened(self.encryption, value or b"", *place, task_id)
-            return opened(self.encryption, value or b"", *place, b"")
+            return opened_signal(self.encryption, value or b"", task_id, stored.name)
         if self.context._key is None:
             return value
         return decrypted(self.encryption, value or b"", sealed.STEP, task_id, stored.name.encode())
@@ -355,8 +377,11 @@ class Run:
             place = place_of_payload(self.context.name, self.context.headers)
             payload = self.encryption.first.seal(payload, *place)
         signals = self.history.signals
-        won = {name for kind, name in self.history.winners.values() if kind == SIGNAL}
-        read = sorted(signals[name].number for name in (won | self.taken) & signals.keys())
+        done = {name for kind, name in self.history.winners.values() if kind == SIGNAL}
+        for name, form in self.signal_forms.items():  # without their marks they would kill again
+            unread = self.history.unread(name).values()
+            done.update(one.name for one in unread if self.passes_over(one, form))
+        read = sorted(signals[name].number for name in (done | self.taken) & signals.keys())
         self._halt(Restart(self.context._id, self.context.token, payload, read))
         return Suspended()
 
@@ -504,6 +529,7 @@ class Run:
         if page.waited_wall_ms and not self._has_read:
             waited(self.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
         self._has_read = True
+        self._is_last_try = page.unknown_releases >= UNKNOWN_RELEASES_MAX - 1
         self._pages.append(page)
         if page.after is None:
             pages, self._pages = self._pages, []

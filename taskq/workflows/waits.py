@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
-from taskq.functions.encryption import DecryptionError
+from taskq.functions.encryption import lacked_key, lacks
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
-from taskq.typed.shape import Mismatch
-from taskq.workflows.history import CHILD, OK, SIGNAL, TIMER
+from taskq.workflows.history import CHILD, OK, SIGNAL, TIMER, mark_of
 from taskq.workflows.run import Run
-from taskq.workflows.values import Form, problem_of
+from taskq.workflows.values import Form
 
 
 class Need:
@@ -158,6 +157,8 @@ class Choice(_Timed):
     ) -> None:
         self.name = self.place = name
         self._kind, self._children, self._signal = kind, children, signal
+        if signal is not None:
+            run.signal_forms[signal[0]] = signal[1]
         self._stored = run.use(name, kind, is_checked)
         self.is_stored = self._stored is not None
         self.timer, self._unstarted = "", None
@@ -177,26 +178,8 @@ class Choice(_Timed):
     def _winner(self, run: Run) -> Step | None:
         found = [_ended(run, name) for name in (*self._children, self.timer)]
         if self._signal is not None:
-            unread = run.history.unread(self._signal[0]).values()
-            found.append(next((one for one in unread if self._may_take(run, one)), None))
+            found.append(next(_takeable(run, *self._signal), None))
         return min(filter(None, found), key=lambda one: one.number, default=None)
-
-    def _may_take(self, run: Run, signal: Step) -> bool:
-        """A signal whose value has killed the task is passed over after a redrive."""
-        if signal.name in run.taken:
-            return False
-        return _mark_of(signal) not in run.history.steps or not self._problem(run, signal)
-
-    def _problem(self, run: Run, signal: Step) -> str:
-        assert self._signal is not None
-        form = self._signal[1]
-        try:
-            form.read(run.opened(signal, form), signal.number, run.history.scalars)
-        except DecryptionError as error:
-            return str(error).replace("The signal", "it", 1).removesuffix(".")
-        except (ValueError, TypeError, RecursionError, Mismatch) as error:
-            return f"its value{problem_of(error)}"
-        return ""
 
     def take(self, run: Run) -> tuple[str, Any]:
         kind, name = run.history.winners[self.name] if self.is_stored else self._decide(run)
@@ -214,17 +197,39 @@ class Choice(_Timed):
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
         if winner.kind == SIGNAL:
-            run.require_key(winner, Form(None))
-            if problem := self._problem(run, winner):
-                run.store(StepResult(_mark_of(winner), error_type="TypeError", error=problem))
-                text = f"The signal {winner.name!r} cannot be decoded: {problem}."
-                raise run.fail(NoRetry(f"{text} After a redrive, {self.name!r} passes it over."))
+            self._check_signal(run, winner)
             run.taken.add(winner.name)
         loser = self.timer if self._unstarted is None and winner.kind != TIMER else ""
         value = json.dumps({winner.kind: winner.name}).encode()
         # Not urgent: until it is stored, every run finds the same winner.
         run.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
         return winner.kind, winner.name
+
+    def _check_signal(self, run: Run, signal: Step) -> None:
+        """Halts the run if the signal cannot be read."""
+        assert self._signal is not None
+        name, form = self._signal
+        run.require_key(signal, form)
+        problem = run.problem_with(signal, form)
+        if not problem:
+            return
+        if key_id := lacked_key(run.encryption, signal.value):
+            # All at once: each would take all releases, and a redrive of its own.
+            others = _takeable(run, name, form)
+            invalid = [one for one in others if lacked_key(run.encryption, one.value) == key_id]
+            text = (
+                f"The signal {name!r} {lacks(run.encryption, key_id)}. Add the key to all workers, "
+                f"or a redrive passes over the signals that need it ({len(invalid):,})."
+            )
+        else:
+            invalid = [signal]
+            text = (
+                f"The signal {signal.name!r} cannot be decoded: {problem}. "
+                f"After a redrive, {self.name!r} passes it over."
+            )
+        for one in invalid:
+            run.store(StepResult(mark_of(one), error_type="TypeError", error=problem))
+        raise run.fail(NoRetry(text))
 
     def open_children(self, run: Run) -> int:
         return 1 if self._children else 0
@@ -236,6 +241,13 @@ class Choice(_Timed):
         elif self._children:
             parts.append(f"the child {_quoted(self._children[0])}")
         return " or ".join(parts)
+
+
+def _takeable(run: Run, name: str, form: Form) -> Iterator[Step]:
+    """The signals that a wait may take, the oldest first."""
+    for one in run.history.unread(name).values():
+        if one.name not in run.taken and not run.passes_over(one, form):
+            yield one
 
 
 def _ended(run: Run, name: str) -> Step | None:
@@ -255,10 +267,6 @@ def _timer(run: Run, name: str, until: Duration | datetime, argument: str) -> Ti
         return Timer(name, duration_ms(until, argument))
     except (TypeError, ValueError) as error:
         raise run.final(type(error)(f"step {name!r}: {error}")) from None
-
-
-def _mark_of(signal: Step) -> str:
-    return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
 
 
 def _quoted(name: str) -> str:

@@ -41,6 +41,8 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
     head = _head_of(state, task)
     is_same = (question.origin, question.generation) == (head.origin, head.generation)
     page = _page(state, task, head, question.after if is_same else 0, LOAD_COUNT)
+    if task.unknown_releases:
+        page = page._replace(unknown_releases=task.unknown_releases)
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
     return page

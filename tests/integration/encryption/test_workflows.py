@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import json
+import sys
 from datetime import date
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import sentry_sdk
+from click.testing import CliRunner
 
 import taskq
 from taskq import sealed
+from taskq.cli.main import cli
+from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import VALUE_SIZE_MAX, PutSteps, StepResult, Wait
 from taskq.testing import Broker
 from tests.integration.encryption.conftest import NEW, NEW_ID, OLD, OLD_ID, SECRET, MakeApp
@@ -136,6 +143,139 @@ def test_signals_that_are_clear_or_for_another_task(broker: Broker, make_app: Ma
     go.send(second, "own")
     broker.run(lenient)
     assert (second.result(), third.result()) == ("own", "clear")
+
+
+def run_until_nobody_has_the_key(broker: Broker, app: taskq.App, handle: taskq.Handle) -> str:
+    for _ in range(UNKNOWN_RELEASES_MAX):
+        assert state_of(handle) != "DEAD"
+        broker.advance(64)
+        broker.run(app)
+    return error_of(handle)
+
+
+@pytest.mark.parametrize("own", [[OLD], []], ids=["encrypted", "clear"])
+@pytest.mark.parametrize("is_found", [False, True])
+def test_signals_whose_key_is_lost(
+    broker: Broker, make_app: MakeApp, own: list[str], is_found: bool
+) -> None:
+    app, both = make_app(*own), make_app(NEW, OLD, accept_clear=True)
+    handle, _ = (one.workflow(name="flow")(wait_for_go) for one in (app, both))
+    handle = handle.submit()
+    for value, sender in (("first", both), ("second", both), ("own", app)):
+        go.send(handle.id, value, app=sender)
+    error = run_until_nobody_has_the_key(broker, app, handle)
+    assert f"is encrypted with the key {NEW_ID}" in error
+    assert "passes over the signals that need it (2)" in error
+    app.client.redrive([handle.id])
+    broker.run(both if is_found else app)
+    assert handle.result(0) == ("first" if is_found else "own")
+
+
+@pytest.mark.parametrize("is_found", [False, True])
+def test_a_restart_drops_only_signals_that_are_passed_over(
+    broker: Broker, make_app: MakeApp, is_found: bool
+) -> None:
+    def flow(words: list[str]) -> list[str]:
+        words = [*words, go.wait()]
+        return words if len(words) == 2 else taskq.restart(words)
+
+    app, both = make_app(OLD), make_app(NEW, OLD)
+    handle, _ = (one.workflow(name="flow")(flow) for one in (app, both))
+    handle = handle.submit([])
+    for value, sender in zip("abcd", (both, both, app, app), strict=True):
+        go.send(handle.id, value, app=sender)
+    run_until_nobody_has_the_key(broker, app, handle)
+    app.client.redrive([handle.id])
+    broker.run(both if is_found else app)
+    assert both.handle(handle.id).result(0) == list("ab" if is_found else "cd")
+
+
+def test_a_signal_of_the_wrong_type_kills_once_despite_restarts(
+    broker: Broker, make_app: MakeApp
+) -> None:
+    app = make_app()
+    flow = app.workflow(name="flow")(lambda first: first + go.wait() if first else again())
+
+    def again() -> None:
+        taskq.restart(go.wait())
+
+    handle = flow.submit("")
+    for value in (b"1", b'"a"', b'"b"'):
+        app.client.steps.signal(handle.id, "go", value)
+    broker.run(app)
+    assert "passes it over" in error_of(handle)
+    app.client.redrive([handle.id])
+    broker.run(app)
+    assert handle.result(0) == "ab"
+
+
+def test_a_taken_signal_whose_key_is_lost(broker: Broker, make_app: MakeApp) -> None:
+    def flow() -> str:
+        word = go.wait()
+        taskq.sleep("nap", 1)
+        return word
+
+    app, both = make_app(OLD), make_app(NEW, OLD)
+    handle, _ = (one.workflow(name="flow")(flow) for one in (app, both))
+    handle = handle.submit()
+    go.send(handle.id, "lost", app=both)
+    broker.run(both)
+    assert f"with the key {NEW_ID}" in run_until_nobody_has_the_key(broker, app, handle)
+    app.client.steps.redrive(handle.id, from_step="go")
+    run_until_nobody_has_the_key(broker, app, handle)
+    app.client.redrive([handle.id])
+    go.send(handle, "again")
+    for _ in range(2):
+        broker.run(app)
+        broker.advance(2)
+    assert handle.result(0) == "again"
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_steps_and_signals_on_the_command_line(
+    broker: Broker, make_app: MakeApp, monkeypatch: pytest.MonkeyPatch, codec: str
+) -> None:
+    def command(*words: str) -> Any:
+        environment = {"TASKQ_URL": broker.url, "COLUMNS": "200"}
+        return CliRunner().invoke(cli, [words[0], str(handle.id), *words[1:]], env=environment)
+
+    app = make_app(OLD, codec=codec)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setitem(sys.modules, "vault", SimpleNamespace(app=app))
+    handle = with_order(app).submit("pin")
+    refused = command("signal", "go", '"clear"')
+    assert (refused.exit_code, "Pass --app" in refused.stderr) == (2, True)
+    long = "long" * 500
+    assert command("signal", "go", "--text", long, "--app=vault:app").exit_code == 0
+    assert command("signal", "other", "--clear").exit_code == 0
+    broker.run(app)
+    shown = command("status", "--app=vault:app").stdout
+    assert "(encrypted" not in shown
+    assert all(text in shown for text in ('"pin"', '"PIN"', 'signal go: "longlong'))
+    assert "pin" not in command("status").stdout + command("status", "--no-args").stdout
+    steps = json.loads(command("status", "--app=vault:app", "--all", "--json").stdout)["steps"]
+    values = {step["name"].partition("/")[0]: step["value"] for step in steps}
+    assert [values[name] for name in ("before", "go", "upper")] == ["pin", long, "PIN"]
+
+
+@pytest.mark.parametrize("keys", [[OLD], []], ids=["encrypted", "clear"])
+def test_sentry_gets_no_variables(broker: Broker, make_app: MakeApp, keys: list[str]) -> None:
+    app, events = make_app(*keys), []
+    flow = app.workflow(name="flow", max_retries=0)(
+        lambda text: taskq.step("divide", lambda word: 1 / 0, text)
+    )
+    client = sentry_sdk.Client(
+        "http://key@127.0.0.1:1/1",
+        before_send=lambda event, _: events.append(json.dumps(event)),
+        default_integrations=False,
+        auto_enabling_integrations=False,
+    )
+    with sentry_sdk.isolation_scope() as scope:
+        scope.set_client(client)
+        flow.submit(SECRET)
+        broker.run(app)
+    client.close()
+    assert [SECRET in event for event in events] == [not keys]
 
 
 def test_a_signal_does_not_guess_its_app(make_app: MakeApp) -> None:
