@@ -36,6 +36,7 @@ class Branch(Coroutine[Any, Any, Any]):
         self._coroutine = coroutine
         self._moved = moved
         self._awaited: Any = None
+        self.has_begun = False
 
     def send(self, value: Any) -> Any:
         return self._resume(self._coroutine.send, value)
@@ -44,7 +45,7 @@ class Branch(Coroutine[Any, Any, Any]):
         return self._resume(self._coroutine.throw, *error)
 
     def _resume(self, how: Callable[..., Any], *arguments: Any) -> Any:
-        self._awaited = None
+        self._awaited, self.has_begun = None, True
         try:
             self._awaited = how(*arguments)
             return self._awaited

@@ -327,8 +327,11 @@ class Conductor:
             self._unwound.set()
             if self._poll is not None:
                 self._poll.cancel()
-            for task in self._branches:
-                task.cancel()
+            for task, branch in self._branches.items():
+                if branch.has_begun:
+                    task.cancel()
+                else:  # it may wrap another coroutine, as in anyio, which would never be awaited
+                    self.loop.call_soon(task.cancel)
 
     # --- requests ---------------------------------------------------------------------------------
 

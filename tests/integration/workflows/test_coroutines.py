@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import threading
 
 import anyio
@@ -422,6 +423,28 @@ def test_a_task_group_of_anyio_is_suspended(app, broker, work):
         broker.advance(61)
     work()
     assert handle.result(timeout=0) == [0, 1]
+
+
+def test_a_task_of_anyio_that_has_not_begun_at_a_halt_is_awaited(app, broker):
+    made = []
+
+    async def spawning():
+        async with anyio.create_task_group() as group:
+            for _ in range(50):
+                made.append(later(0))
+                group.create_task(made[-1])
+                await asyncio.sleep(0)
+
+    @app.workflow
+    async def leaving():
+        await asyncio.wait(
+            [asyncio.create_task(spawning()), asyncio.create_task(later(0))],
+            return_when=asyncio.FIRST_COMPLETED,
+        )
+
+    leaving.submit()
+    assert broker.run(app) == 1
+    assert {inspect.getcoroutinestate(one) for one in made} == {inspect.CORO_CLOSED}
 
 
 def test_a_branch_that_keeps_the_run_from_its_suspension_is_named(app, broker, monkeypatch, caplog):
