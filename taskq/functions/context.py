@@ -259,6 +259,11 @@ class TaskContext:
             if run._output is not None:
                 run._output.begin_again(step)
 
+    def _take_back(self, step: str) -> None:
+        """What a step has written no longer counts, even if an earlier run has written it."""
+        for output in self._outputs():
+            output.take_back(step)
+
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
     def wait_begins(self) -> None:

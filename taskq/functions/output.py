@@ -99,7 +99,12 @@ class Output:
     def begin_again(self, step: str) -> None:
         """The function of a step, or of the task, is called. Readers discard what an earlier call
         in this run has written."""
-        if step in self._steps and (outlet := self._own_outlet()):
+        if step in self._steps:
+            self.take_back(step)
+
+    def take_back(self, step: str) -> None:
+        """Readers discard what a step has written, in whichever run."""
+        if outlet := self._own_outlet():
             outlet.put(self._context.token, AGAIN, step, None)
             self._steps.discard(step)
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any, Literal
 
 from pydantic import ValidationError
-from pydantic_ai import RunContext, RunUsage
+from pydantic_ai import ModelMessage, ModelResponse, RetryFeedbackPart, RunContext, RunUsage
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BoundDurableOperation,
@@ -29,7 +29,7 @@ from pydantic_ai.durable_exec import (
 
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
-from taskq.contrib.pydantic_ai.names import agent_runs, place_of
+from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.steps import Data, step
 from taskq.functions.context import current_task
 from taskq.workflows.errors import StepFailed
@@ -41,13 +41,14 @@ is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=Fals
 
 
 class StepBackend(DurableOperationBackend[None]):
-    """The backend of the agent with this name. Steps have no options but those of their task."""
+    """The backend of the agent with this name. Steps have no options but those of their task.
+    `streams`: whether its requests write their text."""
 
-    def __init__(self, agent: str) -> None:
-        self._agent = agent
+    def __init__(self, agent: str, *, streams: bool) -> None:
+        self.agent, self.streams = agent, streams
 
     def bind(self, operation: DurableOperation[Any, Any, Any]) -> _Operation:
-        return _Operation(self._agent, operation)
+        return _Operation(self, operation)
 
     def config_for_tool(
         self, operation: DurableOperation[Any, Any, Any], *, tool: object | None, tool_name: str
@@ -62,8 +63,9 @@ class StepBackend(DurableOperationBackend[None]):
 
 
 class _Operation(BoundDurableOperation[Any, Any, Any]):
-    def __init__(self, agent: str, operation: DurableOperation[Any, Any, Any]) -> None:
-        self._agent, self._operation = agent, operation
+    def __init__(self, backend: StepBackend, operation: DurableOperation[Any, Any, Any]) -> None:
+        self._backend, self._operation = backend, operation
+        self._is_request = isinstance(operation.operation_id, ModelRequestId)
 
     @property
     def operation(self) -> DurableOperation[Any, Any, Any]:
@@ -74,14 +76,20 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             return await self._operation.handler(params)
         run, runs = agent_runs()
         ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
-        own = runs.of(self._agent, ctx)
+        own = runs.of(self._backend.agent, ctx)
         name = own.name(_what(self._operation.operation_id, params, ctx))
+        rejected = _note_request(own, name, ctx, params.messages) if self._is_request else []
         has_run = False
 
         async def call() -> Data:
             nonlocal has_run
             has_run = True
-            return await self._run(run, name, params)
+            for earlier in rejected if self._backend.streams else ():
+                run.context._take_back(earlier)
+            data = await self._run(run, name, params)
+            if self._is_request and ctx.run_step == 1 and own.digest:
+                data["prompt"] = own.digest
+            return data
 
         try:
             stored = await step(name, call)
@@ -104,7 +112,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             # runs do not call this one, so it counts on a copy, and the difference is stored.
             before = copy.deepcopy(params.ctx.usage)
             params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(before)))
-        token = is_in_request.set(isinstance(operation.operation_id, ModelRequestId))
+        token = is_in_request.set(self._is_request)
         try:
             with durable_unit_scope():
                 stored = {"result": operation.result_codec.dump(await operation.handler(params))}
@@ -116,6 +124,21 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         if before is not None and params.ctx.usage != before:
             stored["usage"] = JSON_CODEC.dump(RunUsage, params.ctx.usage - before)
         return stored
+
+
+def _note_request(
+    own: AgentRun, name: str, ctx: RunContext[Any], sent: list[ModelMessage]
+) -> list[str]:
+    """The step `name` asks the model. Returns the steps of the response that it replaces, because a
+    validator or a hook has rejected that."""
+    if sent and isinstance(sent[-1], ModelResponse):  # the provider continues it
+        own.response.append(name)
+        return []
+    parts = [part for message in ctx.messages[-1:] for part in message.parts]
+    is_retry = any(isinstance(part, RetryFeedbackPart) for part in parts)
+    rejected = own.response if is_retry or ctx.run_step == own.turn else []
+    own.response, own.turn = [name], ctx.run_step
+    return rejected
 
 
 def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> str:

@@ -32,12 +32,14 @@ from pydantic_ai.durable_exec import (
     is_non_retryable,
     replay_scope,
 )
+from pydantic_ai.exceptions import OutputRetriesExceeded
 from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
 
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, signal_name
+from taskq.contrib.pydantic_ai.order import check_order
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.context import current_task
 from taskq.workflows.errors import CancelRequested, Suspended
@@ -99,7 +101,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         return current_workflow.get(None) is not None
 
     def get_durable_operation_backend(self) -> StepBackend:
-        return StepBackend(self.name)
+        return StepBackend(self.name, streams=self._streams)
 
     # --- a run ------------------------------------------------------------------------------------
 
@@ -115,7 +117,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     async def for_run(self, ctx: RunContext[AgentDepsT]) -> Self:
         if self.in_durable_context:
             run, runs = agent_runs()
-            await runs.begin(run, self.name, ctx)
+            check_order(run, runs, await runs.begin(run, self.name, ctx))
         return self
 
     async def wrap_run(
@@ -136,7 +138,13 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
             if is_non_retryable(error) and not run.is_final(error):
-                run.final(error)  # a retry would come to it again, from the same steps
+                # A retry would come to it again, from the same steps. A redrive asks anew for
+                # an answer that was rejected.
+                is_rejected = isinstance(error, OutputRetriesExceeded)
+                rejected = own.response if is_rejected and own.last_name in own.response else []
+                run.final(error, rejected)
+                for name in rejected if self._streams else ():
+                    run.context._take_back(name)
             raise
         finally:
             _current.reset(token)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import re
 from collections import Counter
 from typing import Any
@@ -33,13 +34,25 @@ from taskq.workflows.waits import Rest
 
 _LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
 _IN_TASK = re.compile(r"(.*)#task(\d+)")
+_CHANGED = (
+    "Task %s %s: the run %r of an agent has another prompt than before, and gets the answers to "
+    "the old one. If a run was added or removed, those are another run's answers. To rule that "
+    "out, name the runs: agent.run(..., run_id=...)."
+)
+
+_log = logging.getLogger("taskq.worker")
 
 
 class AgentRun:
-    """Names the steps of one run of an agent."""
+    """Names the steps of one run of an agent. One that is known only by its place among the runs
+    has the `digest` of its prompt."""
 
-    def __init__(self, label: str) -> None:
-        self._label = fitted(label, _LABEL_SIZE_MAX)
+    def __init__(self, label: str, digest: str | None) -> None:
+        self.label, self.digest = fitted(label, _LABEL_SIZE_MAX), digest
+        # The steps of the model's latest response, and the turn that it belongs to.
+        self.response: list[str] = []
+        self.turn = 0
+        self.last_name = ""
         self._counts: Counter[str] = Counter()
         # Whether its operations have only had stored results; None before the first.
         self.is_replaying: bool | None = None
@@ -48,7 +61,8 @@ class AgentRun:
         """A new name. A call that is made again, for example after its approval, is numbered."""
         self._counts[what] += 1
         count = self._counts[what]
-        return fitted(f"{self._label}: {what}" + ("" if count == 1 else f" ({count})"))
+        self.last_name = fitted(f"{self.label}: {what}" + ("" if count == 1 else f" ({count})"))
+        return self.last_name
 
 
 class AgentRuns:
@@ -63,6 +77,10 @@ class AgentRuns:
         # the number of the step that has their digest, and that digest.
         self._stored: dict[str, dict[str, tuple[int, str]]] = {}
         self._last_label = 0
+        # By label, the digests of counted runs that have not come again; None until they are read.
+        self.prompts: dict[str, str] | None = None
+        # The labels of those whose steps a run with another prompt has got.
+        self.displaced: set[str] = set()
         # The number of the latest stored result that an agent has got.
         self._reached = 0
         for step in sorted(run.history.steps.values(), key=lambda one: one.number):
@@ -83,14 +101,18 @@ class AgentRuns:
         self._counts[label] += 1
         return label if self._counts[label] == 1 else f"{label}#{self._counts[label]}"
 
-    async def begin(self, run: Run, agent: str, ctx: RunContext[Any]) -> None:
+    async def begin(self, run: Run, agent: str, ctx: RunContext[Any]) -> AgentRun:
         """Gives a run its name."""
-        if ctx.run_id in self._labels:
-            label = self._labels[ctx.run_id] or await self._find(run, agent, _digest_of(ctx))
+        digest = None
+        if label := self._labels.get(ctx.run_id):
+            digest = _digest_of(agent, ctx)
+        elif ctx.run_id in self._labels:
+            label = await self._find(run, agent, _digest_of(agent, ctx))
         else:  # the mark keeps it from the names that are made here
             is_taken = re.fullmatch(r"(task)?\d+", ctx.run_id or "")
             label = self._numbered(f"{agent}#{'id ' if is_taken else ''}{ctx.run_id}")
-        self._runs[agent, ctx.run_id] = AgentRun(label)
+        self._runs[agent, ctx.run_id] = own = AgentRun(label, digest)
+        return own
 
     async def _find(self, run: Run, agent: str, digest: str) -> str:
         agent = fitted(agent, _LABEL_SIZE_MAX)
@@ -101,6 +123,8 @@ class AgentRuns:
             assert run.conductor is not None
             await run.conductor.wait(Rest())
             label = next((label for label, one in stored.items() if one[0] > reached), None)
+            if label is not None:
+                warn_of_change(run, label)
         if label is None:
             self._last_label += 1
             label = f"{agent}#task{self._last_label}"
@@ -131,10 +155,15 @@ def agent_runs() -> tuple[Run, AgentRuns]:
     return run, _by_run[run]
 
 
-def _digest_of(ctx: RunContext[Any]) -> str:
+def warn_of_change(run: Run, label: str) -> None:
+    """A run gets the steps that one with another prompt has stored."""
+    _log.warning(_CHANGED, run.context.name, run.context.id, label)
+
+
+def _digest_of(agent: str, ctx: RunContext[Any]) -> str:
     parts = (part for message in reversed(ctx.messages) for part in message.parts)
     before = next((part.content for part in parts if isinstance(part, UserPromptPart)), None)
-    data = to_json([ctx.prompt, len(ctx.messages), before], bytes_mode="hex", fallback=repr)
+    data = to_json([agent, ctx.prompt, len(ctx.messages), before], bytes_mode="hex", fallback=repr)
     return hashlib.sha256(data).hexdigest()[:16]
 
 

@@ -11,6 +11,7 @@ import json
 import zlib
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 from taskq.contrib.pydantic_ai.names import agent_runs, fitted
@@ -39,14 +40,21 @@ async def step(name: str, function: Callable[[], Awaitable[Data]]) -> Data:
     async def call() -> Any:
         return _packed(run, name, await function(), made)
 
-    def part(name: str) -> str:
-        return made.get(name) or run.value(run.history.steps[name], Form(run.codec))
-
     try:
         stored = await (step_on_own_loop if run.conductor is None else step_async)(name, call)
     finally:
         runs.reach(0 if earlier is None else earlier.number)
-    return unpacked(stored, part)
+    return unpacked(stored, lambda part: made.get(part) or _value(run, part))
+
+
+def stored_data(run: Run, name: str) -> Data:
+    """What a step of an earlier run has returned; nothing, if that is no data of an agent."""
+    value = _value(run, name)
+    return unpacked(value, partial(_value, run)) if isinstance(value, dict) else {}
+
+
+def _value(run: Run, name: str) -> Any:
+    return run.value(run.history.steps[name], Form(run.codec))
 
 
 def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:

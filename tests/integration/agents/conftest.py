@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from functools import partial
 from types import ModuleType
 
@@ -15,10 +16,14 @@ def work(request, broker, app):  # noqa: F811
     return partial(broker.run, app, replay=request.param == "replayed")
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
 def ai() -> ModuleType:
-    from tests.integration.agents import kit
-
+    gc.disable()  # as during the collection of tests: modules live to the end
+    try:
+        from tests.integration.agents import kit
+    finally:
+        gc.freeze()
+        gc.enable()
     return kit
 
 

@@ -11,10 +11,15 @@ from taskq import sealed
 from tests.integration.agents.workflows import BOTH_KINDS, asking, text_of
 from tests.integration.workflows.conftest import error_of, state_of
 
+# These workflows are replayed when they wake. A replay after each step takes much longer.
+WAKES_ANYWAY = pytest.mark.parametrize(
+    "work", ["once", pytest.param("replayed", marks=pytest.mark.slow)], indirect=True
+)
 
-def refunding(ai, refunds, *amounts, **options):
+
+def refunding(ai, refunds, *amounts, stream=False, **options):
     model = ai.Script([("refund", {"amount": one}) for one in amounts], "{}")
-    agent = ai.agent(model, ai.Approvals(**options))
+    agent = ai.agent(model, ai.Approvals(**options), stream=stream)
 
     @agent.tool_plain(requires_approval=True)
     def refund(amount: int) -> str:
@@ -25,9 +30,21 @@ def refunding(ai, refunds, *amounts, **options):
 
 
 @BOTH_KINDS
+@WAKES_ANYWAY
 def test_calls_are_approved_changed_denied_and_timed_out(ai, app, broker, work, kind):
     refunds, told = [], []
-    agent = refunding(ai, refunds, 1, "2", 3, 4, 5, timeout=timedelta(days=3), notify=told.append)
+    agent = refunding(
+        ai,
+        refunds,
+        1,
+        "2",
+        3,
+        4,
+        5,
+        timeout=timedelta(days=3),
+        notify=told.append,
+        stream=kind == "async",
+    )
     handle = asking(app, agent, kind).submit()
     work()
     calls = ai.pending_calls(handle)
@@ -54,8 +71,10 @@ def test_calls_are_approved_changed_denied_and_timed_out(ai, app, broker, work, 
     assert ai.pending_calls(handle) == []
 
 
+@WAKES_ANYWAY
 def test_a_tool_asks_for_approval_or_an_external_result(ai, app, work):
-    agent, calls = ai.agent(ai.Script([("pay", {}), ("scan", {})], "{}"), ai.Approvals()), []
+    model, calls = ai.Script([("pay", {}), ("scan", {})], "{}"), []
+    agent = ai.agent(model, ai.Approvals(), stream=False)
 
     @agent.tool
     def pay(ctx: ai.RunContext) -> str:
@@ -84,17 +103,15 @@ def test_a_tool_asks_for_approval_or_an_external_result(ai, app, work):
     assert (handle.result(0), calls) == (["paid | {'pages': 3}", "Ann"], [False, True])
 
 
-@pytest.mark.parametrize(
-    "value", [b"null", b'"yes"', b"1", b'{"approved": "no"}', b'{"approved": true, "arg": {}}']
-)
-def test_an_unclear_answer_approves_nothing(ai, app, broker, value):
+def test_an_unclear_answer_approves_nothing(ai, app, broker):
     handle = asking(app, refunding(ai, refunds := [], 1)).submit()
     broker.run(app)
     (call,) = ai.pending_calls(handle)
-    app.client.steps.signal(handle.id, call.signal_name, value)
-    broker.run(app)
-    assert call.signal_name in error_of(handle)
-    app.client.redrive([handle.id])
+    for value in (b"null", b'"yes"', b"1", b'{"approved": "no"}', b'{"approved": true, "arg": {}}'):
+        app.client.steps.signal(handle.id, call.signal_name, value)
+        broker.run(app)
+        assert call.signal_name in error_of(handle)
+        app.client.redrive([handle.id])
     broker.run(app)
     assert (ai.pending_calls(handle), refunds) == ([call], [])
 
@@ -114,8 +131,9 @@ def test_an_old_approval_does_not_count_after_a_redrive(ai, app, broker):
 
 
 @BOTH_KINDS
+@WAKES_ANYWAY
 def test_a_cancel_while_it_waits(ai, app, work, kind):
-    handle = asking(app, refunding(ai, refunds := [], 1, 2), kind).submit()
+    handle = asking(app, refunding(ai, refunds := [], 1, 2, stream=True), kind).submit()
     work()
     handle.cancel()
     assert ai.pending_calls(handle) == []
@@ -162,7 +180,9 @@ def test_two_agents_wait_side_by_side(ai, app, broker):
 
 
 def test_without_approvals_the_run_ends_with_its_requests(ai, app, work):
-    agent = ai.agent(ai.Script([("pay", {})], "{}"), output_type=[str, ai.DeferredToolRequests])
+    agent = ai.agent(
+        ai.Script([("pay", {})], "{}"), output_type=[str, ai.DeferredToolRequests], stream=False
+    )
     agent.tool_plain(name="pay", requires_approval=True)(lambda: "paid")
 
     @app.workflow
@@ -184,7 +204,7 @@ def test_the_handler_of_the_library_gets_a_token(ai, app, broker, is_answered):
         asked.append((token, requests.approvals[0].tool_call_id))
 
     handler = ai.capabilities.HandleDeferredToolCalls(hand_on, timeout=timedelta(hours=1))
-    agent = ai.agent(ai.Script([("pay", {})], "{}"), handler)
+    agent = ai.agent(ai.Script([("pay", {})], "{}"), handler, stream=False)
     agent.tool_plain(name="pay", requires_approval=True)(lambda: "paid")
     handle = asking(app, agent).submit()
     broker.run(app)

@@ -64,7 +64,7 @@ def test_the_test_model_with_structured_output_and_history(ai, app, work):
 
 
 def test_a_history_goes_through_a_restart(ai, app, broker):
-    agent = ai.agent(ai.Script("fine"))
+    agent = ai.agent(ai.Script("fine"), stream=False)
 
     @app.workflow(max_retries=0)
     async def chat(history: str = "[]"):
@@ -100,6 +100,49 @@ def test_retries_that_the_model_is_asked_for(ai, app, work):
     assert (handle.result(0), picked, len(model.requests)) == ("good", [1], 4)
     assert "too small" in model.requests[2]
     assert "try harder" in model.requests[3]
+    assert text_of(handle) == "good"
+
+
+def test_text_before_a_tool_call_stays_and_a_rejected_response_does_not(ai, app, broker):
+    texts = iter(["Let me look. ", "rude", "Found."])
+
+    async def respond(messages, info):
+        yield next(texts)
+        if len(messages) == 1:
+            yield {1: ai.DeltaToolCall("look", "{}")}
+
+    class Polite(ai.capabilities.AbstractCapability):
+        async def after_model_request(self, ctx, *, request_context, response):
+            if response.text == "rude":
+                raise ai.exceptions.RetryModelRequest
+            return response
+
+    agent = ai.agent(ai.FunctionModel(stream_function=respond), Polite())
+
+    @agent.tool_plain
+    async def look():
+        raise ai.ModelRetry("not there")
+
+    handle = asking(app, agent).submit()
+    broker.run(app)
+    assert (handle.result(0), text_of(handle)) == ("Found.", "Let me look. Found.")
+
+
+def test_a_redrive_asks_anew_after_the_last_rejected_answer(ai, app, broker):
+    agent = ai.agent(ai.Script(*[iter(["bad", "worse", "good"]).__next__] * 2))
+
+    @agent.output_validator
+    async def check(text: str) -> str:
+        if text != "good":
+            raise ai.ModelRetry("try harder")
+        return text
+
+    handle = asking(app, agent).submit()
+    broker.run(app)
+    assert ("OutputRetriesExceeded" in error_of(handle), text_of(handle)) == (True, "")
+    app.client.redrive([handle.id])
+    broker.run(app)
+    assert handle.result(0) == "good" == text_of(handle)
 
 
 def test_usage_counts_once_with_agents_inside_tools(ai, app, work):
@@ -123,7 +166,7 @@ def test_usage_counts_once_with_agents_inside_tools(ai, app, work):
 
 def test_a_tool_that_is_code_of_the_workflow(ai, app, work):
     inner = ai.agent(ai.Script("inner words"), name="inner", stream=False)
-    outer = ai.agent(ai.Script([("ask", {}), ("ask", {})], "{}"))
+    outer = ai.agent(ai.Script([("ask", {}), ("ask", {})], "{}"), stream=False)
 
     @outer.tool(durable=False)
     async def ask(ctx: ai.RunContext) -> str:
@@ -148,7 +191,7 @@ def test_a_limit_kills_the_task_without_retries(ai, app, broker):
 
 
 def test_runs_side_by_side_find_their_steps_in_any_order(ai, app, broker):
-    agent, slow = ai.agent(ai.Script("re {}")), ["x"]
+    agent, slow = ai.agent(ai.Script("re {}"), stream=False), ["x"]
 
     @agent.output_validator
     async def ask_a_database(text: str) -> str:
@@ -173,7 +216,7 @@ def test_runs_side_by_side_find_their_steps_in_any_order(ai, app, broker):
 
 
 def test_a_new_run_leaves_the_steps_of_a_slower_one_alone(ai, app, broker):
-    agent, delays = ai.agent(ai.Script("re {}")), {"x": 0, "y": 0}
+    agent, delays = ai.agent(ai.Script("re {}"), stream=False), {"x": 0, "y": 0}
 
     async def one(prompt):
         await asyncio.sleep(delays[prompt])
@@ -194,7 +237,7 @@ def test_a_new_run_leaves_the_steps_of_a_slower_one_alone(ai, app, broker):
 
 
 @pytest.mark.parametrize("is_side_by_side", [False, True])
-def test_a_deploy_changes_prompts_models_and_tools(ai, app, broker, is_side_by_side):
+def test_a_deploy_changes_prompts_models_and_tools(ai, app, broker, caplog, is_side_by_side):
     calls = []
 
     def version(word, tools, **options):
@@ -220,20 +263,68 @@ def test_a_deploy_changes_prompts_models_and_tools(ai, app, broker, is_side_by_s
     go.send(handle)
     broker.run(app)
     assert (sorted(handle.result(0)), len(calls)) == (["first 1", "first 2", "second 3"], 3)
+    assert caplog.text.count("has another prompt than before") == 2
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ("wxy", "'a#2' of an agent has the prompt that is stored for 'a':"),
+        ("y", "'a' of an agent has the prompt that is stored for 'a#2':"),
+    ],
+)
+def test_a_deploy_that_adds_or_removes_a_run_kills_the_task(ai, app, broker, change, problem):
+    agent, prompts = ai.agent(ai.Script("re {}"), stream=False), ["x", "y"]
+
+    @app.workflow(max_retries=5)
+    async def ask():
+        done = [await agent.run(one, run_id=one if one == "named" else None) for one in prompts]
+        await go.wait_async()
+        return [one.output for one in done]
+
+    handle = ask.submit()
+    broker.run(app)
+    prompts[:] = change
+    go.send(handle)
+    broker.run(app)
+    assert problem in error_of(handle)
+    prompts[:] = "named", "x", "y"
+    app.client.redrive([handle.id])
+    broker.run(app)
+    assert (handle.result(0), len(agent.model.requests)) == (["re named", "re x", "re y"], 3)
+
+
+def test_a_failed_run_may_be_repeated_with_its_prompt(ai, app, broker, caplog):
+    agent = ai.agent(ai.Script(failing(ValueError())), stream=False)
+
+    @app.workflow(max_retries=0)
+    async def ask():
+        with pytest.raises(taskq.StepFailed):
+            await agent.run("go")
+        return (await agent.run("go")).output
+
+    handle = ask.submit()
+    broker.run(app, replay=True)
+    assert (handle.result(0), "another prompt" in caplog.text) == ("done", False)
 
 
 def test_names_of_agents_and_runs(ai, app, broker):
-    one, other = ai.agent(ai.Script("1")), ai.agent(ai.Script("2"), name="long\n" * 60)
+    one = ai.agent(ai.Script("1"), stream=False)
+    other = ai.agent(ai.Script("2"), name="long\n" * 60, stream=False)
 
     @app.workflow(max_retries=0)
     async def several():
         runs = [(one, "2"), (one, None), (other, None), (one, None), (one, "t-7")]
-        return [(await agent.run("", run_id=run_id)).output for agent, run_id in runs]
+        outputs = [(await agent.run("", run_id=run_id)).output for agent, run_id in runs]
+        await go.wait_async()
+        return outputs
 
     handle = several.submit()
-    broker.run(app, replay=True)
+    broker.run(app)
+    go.send(handle)
+    broker.run(app)
     assert handle.result(0) == ["1", "1", "2", "1", "1"]
-    names = [name.removesuffix(": model 1") for name in names_of(app, handle)]
+    names = [name.removesuffix(": model 1") for name in names_of(app, handle)[:5]]
     assert (names[:2], len(names[2]), names[3:]) == (["a#id 2", "a"], 100, ["a#2", "a#t-7"])
 
 
@@ -333,7 +424,7 @@ def test_a_tool_that_fails_lets_the_others_end(ai, app, broker, kind):
 
 
 def test_what_cannot_be_stored_or_wrapped_is_refused(ai, app, broker):
-    agent = ai.agent(ai.Script([("thing", {})]))
+    agent = ai.agent(ai.Script([("thing", {})]), stream=False)
     agent.tool_plain(name="thing")(lambda: object())  # noqa: PLW0108
     handle = asking(app, agent, options={"max_retries": 5}).submit()
     late = ai.FunctionToolset([failing()], id="late")
@@ -359,7 +450,8 @@ def test_another_thread_is_refused(ai, app, broker):
 # --- sizes ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("codec", [pytest.param("json", marks=pytest.mark.slow), "msgpack"])
+@pytest.mark.slow
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
 def test_large_and_odd_values(ai, broker, codec):
     data, calls = os.urandom(2_500_000), []
     agent = ai.agent(ai.Script([("scan", {}), ("odd", {})], "done"))
@@ -433,6 +525,7 @@ def test_a_handler_gets_each_event_once(ai, app, work):
     assert (handle.result(0), text_of(handle), kinds) == ("done", "done", expected)
 
 
+@pytest.mark.slow
 def test_a_call_has_one_span(ai, app, work):
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -463,7 +556,7 @@ def test_a_dynamic_toolset(ai, app, work):
         return 2 * n
 
     toolset = ai.DynamicToolset(lambda ctx: ai.FunctionToolset([double]), id="own")
-    agent = ai.agent(ai.Script([("double", {"n": 4})], "{}"), toolsets=[toolset])
+    agent = ai.agent(ai.Script([("double", {"n": 4})], "{}"), toolsets=[toolset], stream=False)
     handle = asking(app, agent).submit()
     work()
     assert (handle.result(0), calls) == ("8", [4])
