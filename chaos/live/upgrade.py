@@ -38,7 +38,9 @@ from chaos.live.released import RELEASES, NoHistory
 from chaos.live.stamp import stamp
 from chaos.live.verdict import judged
 from taskq import AsyncClient, NotFound, RequestRefused
+from taskq.client.identifier import new_task_id
 from taskq.commands import GetCluster, ResumeQueue, UpgradeCluster
+from taskq.messages.actions import ActOnTasks
 from taskq.results import ClusterStatus, MemberView
 
 SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
@@ -92,6 +94,7 @@ class Run:
     acks: list[float] = field(default_factory=list)
     features: Counter[str] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
+    too_new: list[str] = field(default_factory=list)
     raised: Any = None
     old_code: int | None = None
     old_said: str = ""
@@ -160,6 +163,7 @@ class _Rolling:
                 if not number and name == names[0]:
                     await self._look("one new")
                     await self._try_to_raise()
+                    await self._send_long_lists()
             if not number:
                 await self._look("all new")
             for name in names:
@@ -212,6 +216,16 @@ class _Rolling:
             await self._ask(UpgradeCluster(status.level + 1))
         except RequestRefused as error:
             self._run.refusals.append(error.message)
+
+    async def _send_long_lists(self) -> None:
+        """A command that the old nodes do not know, to each node: the new one forwards it."""
+        command = ActOnTasks("cancel", [new_task_id() for _ in range(100)])
+        for url in self._cluster.urls:
+            async with AsyncClient(url) as client:
+                try:
+                    await client.call(command)
+                except RequestRefused as error:
+                    self._run.too_new.append(error.code)
 
     async def _start_old(self, name: str) -> None:
         """The old version where the state is of the new level: it must end by itself."""

@@ -109,6 +109,15 @@ class FeatureLevel:
             return _BEING_RAISED
         return refusal
 
+    def too_new_for(self, node_id: str, command: Any) -> Refusal | None:
+        """Refuses a command that the version of that member does not know. If it has a long list,
+        that member would drop it unanswered, with all that was forwarded beside it."""
+        refusal = too_early(command, self._machine().level)
+        if refusal is None:
+            return None
+        build = self._last_builds().get(node_id)  # this node may only lag behind a raise
+        return refusal if build is not None and LATER[type(command)] > build.level_max else None
+
     def _raise(self, level: int, done: Callable[[Any], None]) -> None:
         """`done(value)`: None, or a `Refusal`."""
 

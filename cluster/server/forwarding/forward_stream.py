@@ -83,7 +83,7 @@ class Forwarded:
 class Stream:
     """See the module. `post(message)` returns false if the message was not sent. `clock` watches
     requests that wait here. `is_over()`: this node holds so much that it should get no more
-    answers."""
+    answers. `refusal_of(command)`: why the other node must not get it, or None."""
 
     def __init__(
         self,
@@ -91,6 +91,7 @@ class Stream:
         post: Callable[[bytes], bool],
         clock: WaitClock,
         is_over: Callable[[], bool],
+        refusal_of: Callable[[Any], Refusal | None],
     ) -> None:
         self.number = number
         self.under_way: dict[int, Forwarded] = {}
@@ -98,6 +99,7 @@ class Stream:
         self._post_message = post
         self._clock = clock
         self._is_over = is_over
+        self._refusal_of = refusal_of
         self._last_number = 0
         self._dropped: list[int] = []  # numbers to tell the other node
         self._handed = 0  # bytes of answers that were handed to clients
@@ -126,6 +128,15 @@ class Stream:
             self.under_way[one.number] = one
         return True
 
+    def _frame_of(self, one: Forwarded, now: float, number: int) -> bytes | Refusal:
+        refusal = self._refusal_of(one.tag.request.command)
+        if refusal is not None:
+            return refusal
+        try:
+            return encode_request(_pack, *_as_of(one, now, number))
+        except ProtocolError as error:
+            return refuse(ErrorCode.PAYLOAD_TOO_LARGE, str(error))
+
     def _encode(self, queue: deque[Forwarded], now: float) -> tuple[list[Forwarded], list[bytes]]:
         batch: list[Forwarded] = []
         frames: list[bytes] = []
@@ -140,12 +151,11 @@ class Stream:
                 break
             queue.popleft()
             number = self._last_number + 1
-            try:
-                frame = encode_request(_pack, *_as_of(one, now, number))
-            except ProtocolError as error:
+            frame = self._frame_of(one, now, number)
+            if not isinstance(frame, bytes):
                 self._clock.remove(one)
                 one.session.forwarded.discard(one)
-                one.session.answer(one.tag, refuse(ErrorCode.PAYLOAD_TOO_LARGE, str(error)))
+                one.session.answer(one.tag, frame)
                 continue
             self._last_number = one.number = number
             one.size = len(frame)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
+from typing import Any
 
 from cluster.server.forwarding.forward_messages import Answers, Reset
 from cluster.server.forwarding.forward_stream import Forwarded, Stream
@@ -188,8 +189,11 @@ class Forwarding:
             def post(message: bytes) -> bool:
                 return self._replica.send(peer_id, message)
 
+            def refusal_of(command: Any) -> Refusal | None:
+                return self._replica.level.too_new_for(peer_id, command)
+
             number = secrets.randbits(63)
-            stream = Stream(number, post, self._held.clock, self._is_over)
+            stream = Stream(number, post, self._held.clock, self._is_over, refusal_of)
             self._streams[peer_id] = stream
         return stream
 

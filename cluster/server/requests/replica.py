@@ -52,6 +52,9 @@ class Level(Protocol):
         """On the leader: raises it to `level`, 0: to the highest that all members can run. Delivers
         (the level before, the level), or a `Refusal`."""
 
+    def too_new_for(self, node_id: str, command: Any, /) -> Refusal | None:
+        """Refuses a command that the version of that member does not know."""
+
 
 class ReplicaPort(Protocol):
     """One node's replica of the state machine."""

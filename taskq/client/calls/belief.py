@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from taskq.commands import Ack, TaskResult
-from taskq.errors import ErrorCode, Refusal
+from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.messages.flow import Enqueue
-from taskq.registry import GROWN, MESSAGE_OF, Sort
+from taskq.registry import GROWN, LATER, MESSAGE_OF, Sort
 
 # These refusals hold for every attempt of a request, even for one that is still on its way.
 _PROVING = frozenset(
@@ -35,6 +36,9 @@ _FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
 # How a node begins its answer to a request of a type that it does not know.
 _NO_SUCH = "message type"
+NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, _NO_SUCH)
+# If such a request has a long list, the node closes the connection with these words instead.
+_LONG_LIST = "exceeds max_array_len(64)"
 
 
 class Earlier(NamedTuple):
@@ -76,6 +80,15 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
         f"an earlier attempt may have been carried out; the last one was refused: {refusal.message}"
     )
     return refusal._replace(message=f"{text} [{refusal.code}]", unknown=True)
+
+
+def not_known(farewell: Refusal, commands: Iterable[Any]) -> set[type]:
+    """The types of unanswered commands that a node does not know, by its reason for closing the
+    connection. Whichever it has met, it does not know those of the highest feature level."""
+    if _LONG_LIST not in farewell.message:
+        return set()
+    levels = {type(one): LATER[type(one)] for one in commands if type(one) in LATER}
+    return {shape for shape, level in levels.items() if level == max(levels.values())}
 
 
 def _too_old(refusal: Refusal, command: Any, how: str) -> Refusal:

@@ -13,6 +13,7 @@ import asyncio
 from collections import deque
 from typing import Any, Protocol, cast
 
+from taskq.client.calls.belief import NOT_KNOWN, not_known
 from taskq.client.calls.call import Call
 from taskq.client.calls.joining import join, split
 from taskq.client.calls.unsent import Unsent
@@ -254,6 +255,11 @@ class Connection(asyncio.Protocol):
         """Handles a message without a request: the node closes the connection, or names the new
         leader."""
         if isinstance(value, Refusal):
+            calls = [call for some in self._in_flight.values() for call in some]
+            shapes = not_known(value, [call.command for call in calls])
+            for call in calls:
+                if type(call.command) in shapes:
+                    call.refuse(NOT_KNOWN)
             self.abort(as_exception(value))
         elif isinstance(value, HelloReply):
             self.hello = value

@@ -30,6 +30,7 @@ def rolled(old: str, home: Path) -> Run:
     assert ("one new", {"n1": new, "n2": old, "n3": old}, level, level) in run.seen
     assert ("all new", {"n1": new, "n2": new, "n3": new}, level, LEVEL_MAX) in run.seen
     assert ("all old again", {"n1": old, "n2": old, "n3": old}, level, level) in run.seen
+    assert run.too_new == ["UNKNOWN_MESSAGE"] * 3
     (why,) = run.refusals
     assert f"stays at {level}: n2 is taskq {old}" in why
     assert run.raised == Upgraded(level, LEVEL_MAX)

@@ -267,3 +267,13 @@ def test_an_entry_of_a_later_level_stops_the_applier_before_it() -> None:
         applier.apply(later)
     assert applier.index == 2
     assert (applier.machine.elapsed_ms, applier.machine.level) == (5, 1)
+
+
+def test_a_follower_forwards_no_command_that_the_leader_cannot_know() -> None:
+    level, command = Rig(OLD, NEW, None).level, PutLimit("one", concurrency=1)
+    refusal = level.too_new_for("n1", command)
+    assert refusal is not None
+    assert "needs feature level 2" in refusal.message
+    assert level.too_new_for("n1", RaiseLevel(2)) is None
+    # These may have raised the level already.
+    assert [level.too_new_for(one, command) for one in ("n2", "n3")] == [None, None]

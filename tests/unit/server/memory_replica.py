@@ -176,6 +176,9 @@ class MemoryReplica:
     def raise_to(self, level: int, sink: Sink, tag: Any) -> None:
         sink.deliver(tag, (self.machine.level, self.machine.level))
 
+    def too_new_for(self, node_id: str, command: Any) -> Refusal | None:
+        return None
+
     def transfer(self, target: str, sink: Sink, tag: Any) -> None:
         sink.deliver(tag, refuse(ErrorCode.WRONG_STATE, "there is nobody else"))
 

@@ -41,6 +41,17 @@ def requests_to(group: Group, node: str) -> list[Requests]:
 # --- the way there and back -----------------------------------------------------------------------
 
 
+def test_a_command_that_the_leader_cannot_know_is_refused_and_others_go_on() -> None:
+    group = led_by()
+    too_new = refuse(ErrorCode.UNKNOWN_MESSAGE, "it needs a higher level")
+    group["n2"].replica.too_new_for = lambda _, command: too_new if command == submit(1) else None
+    peer = group["n2"].peer()
+    first, second = peer.send(submit(1), submit(2))
+    group.settle()
+    assert (peer.answer(first), peer.answer(second)) == (too_new, Submitted(task_id(2)))
+    assert group["n2"].server.counters.forwarded == 1
+
+
 def test_a_follower_passes_commands_and_reads_on_and_the_answers_back() -> None:
     group = led_by()
     peer = group["n2"].peer()
