@@ -30,7 +30,7 @@ from cluster.gateway.grpc.schema import (
     states,
 )
 from taskq.errors import ErrorCode, InvalidRequest, Refusal
-from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Record, Text, kinds_of
+from taskq.fields import Id, Kind, ListOf, MapOf, Maybe, NodeAddress, Real, Record, Text, kinds_of
 from taskq.limits import ERROR_SIZE_MAX, FRAME_SIZE_MAX, KIB
 from taskq.protocol.revive import revive
 from taskq.registry import Message
@@ -177,6 +177,8 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
         return lambda text: text[-ERROR_SIZE_MAX:]
     if isinstance(kind, Text):
         return partial(_text_of, name, kind)
+    if isinstance(kind, Real):  # protobuf has one type for both, and readers should see 4, not 4.0
+        return lambda value: int(value) if value.is_integer() and abs(value) < 2**53 else value
     return lambda value: value
 
 
