@@ -29,9 +29,13 @@ def program(name: str) -> Path | None:
 
 
 class Postgres:
-    """Serves while its block runs. It refuses to run as root, so root runs it as `nobody`."""
+    """Serves while its block runs. It refuses to run as root, so root runs it as `nobody`.
 
-    def __init__(self) -> None:
+    Without `fsync` it is faster, and still loses no commit by `kill`.
+    """
+
+    def __init__(self, *, fsync: bool = True) -> None:
+        self._options = ["-k", "", "-c", f"fsync={fsync}"]
         self._home = Path(tempfile.mkdtemp(prefix="taskq-postgres-"))
         self._user: dict[str, Any] = {}
         if psutil.POSIX and psutil.Process().uids().effective == 0:
@@ -80,7 +84,7 @@ class Postgres:
     def start(self) -> None:
         """Starts the server, also after `kill`, and waits until it serves."""
         self._server = self._spawn(
-            "postgres", "-D", "data", "-h", "127.0.0.1", "-p", str(self._port), "-k", ""
+            "postgres", "-D", "data", "-h", "127.0.0.1", "-p", str(self._port), *self._options
         )
         self._wait(self.url(), self._server)
 
@@ -107,11 +111,13 @@ class Postgres:
                 while child.status() != psutil.STATUS_ZOMBIE:
                     time.sleep(0.005)
 
-    def new_database(self) -> str:
+    def new_database(self, encoding: str = "UTF8") -> str:
         """The URL of a new, empty database."""
         self._count += 1
         with psycopg.connect(self.url(), autocommit=True) as connection:
-            connection.execute(f"CREATE DATABASE db{self._count}")
+            connection.execute(
+                f"CREATE DATABASE db{self._count} TEMPLATE template0 ENCODING '{encoding}'"
+            )
         return self.url(f"db{self._count}")
 
     def pooled(self, url: str) -> str:

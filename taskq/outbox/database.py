@@ -35,6 +35,13 @@ _TIME_LIMITS = {
     "tcp_user_timeout": 30_000,
 }
 _FORMS = "postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS"
+# What follows "postgresql:". If an @, / or % in a password is not encoded, libpq takes parts of the
+# password for something else, and quotes them in its errors.
+_HOST = r"(?:\[[^\]@/]*\]|[^\[:,/?@]*)(?::\d*)?"
+_POSTGRESQL_URL = re.compile(
+    rf"(?!.*%(?![0-9a-fA-F]{{2}}))//(?:[^@/]*@)?(?P<place>{_HOST}(?:,{_HOST})*(?:/[^?@]*)?)(?:\?.*)?",
+    re.DOTALL,
+)
 
 
 def connector(url: str) -> tuple[Connect, str]:
@@ -50,7 +57,12 @@ def connector(url: str) -> tuple[Connect, str]:
         path = Path(rest[3:].partition("?")[0]).absolute()
         return partial(_connect_sqlite, path), url
     if scheme in ("postgresql", "postgres") and rest.startswith("//"):
-        shown = "postgresql://" + rest[2:].rpartition("@")[2].partition("?")[0]
+        if not (parts := _POSTGRESQL_URL.fullmatch(rest)):
+            raise ValueError(
+                "database: must be postgresql://USER:PASSWORD@HOST:PORT/NAME; within these, write"
+                " %40 for @, %2F for / and %25 for %"
+            )
+        shown = f"postgresql://{parts['place']}"
         limits = {key: one for key, one in _TIME_LIMITS.items() if f"{key}=" not in rest}
         return partial(_driver().connect, f"postgresql:{rest}", **limits), shown
     begin = re.sub(r"(?s)[^\w+].*", "", url)

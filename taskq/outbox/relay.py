@@ -62,8 +62,9 @@ class Relay:
             raise TypeError(f"database: must be a URL or a function, not {type(database).__name__}")
         self._max_age = seconds_of(max_age, "max_age")
         self._poll_secs = seconds_of(poll, "poll")
-        if not self._poll_secs:
-            raise ValueError("poll: must be more than 0 seconds")
+        for name, secs in (("max_age", self._max_age), ("poll", self._poll_secs)):
+            if not secs:
+                raise ValueError(f"{name}: must be more than 0 seconds")
         self._url = cluster.worker_url() if isinstance(cluster, App) else cluster
         self._new_client().close()
         # What the metrics show. `census` is empty while the database cannot be read.

@@ -103,6 +103,11 @@ def _listed(ids: Iterable[int]) -> str:
     return ", ".join([str(int(one)) for one in ids])
 
 
+def _text(value: str | bytes) -> str:
+    """psycopg returns bytes for the text of a database in SQL_ASCII."""
+    return value if isinstance(value, str) else value.decode(errors="replace")
+
+
 def _first_of_subject(state: State) -> str:
     """The lowest id in a state among the rows with the subject of the row `mine`, or NULL. Only
     the index of subjects can answer this form, however stale the planner's statistics are."""
@@ -172,7 +177,8 @@ class Table:
                 body = large[0][0]
                 size += len(body)
             body = body.encode() if isinstance(body, str) else bytes(body)
-            rows.append(Row(row_id, subject, receiver, error, age_ms / 1000, bool(is_held), body))
+            texts = _text(subject), _text(receiver), _text(error)
+            rows.append(Row(row_id, *texts, age_ms / 1000, bool(is_held), body))
         return rows
 
     def first(self, state: State) -> tuple[int, float] | None:
@@ -187,12 +193,12 @@ class Table:
         counts: dict[int, int] = dict(self.run(f"SELECT state, count(*) FROM {NAME} GROUP BY 1"))
         return {one: Census(counts.get(one, 0), (self.first(one) or (0, 0.0))[1]) for one in State}
 
-    def about(self, subject: str) -> Row | None:
-        """A row of a subject that is still to be sent."""
-        where = f"WHERE subject = :subject AND state + 0 < {State.REFUSED:d}"
-        found = self.run(f"SELECT id FROM {NAME} {where} LIMIT 1", subject=subject)
+    def about(self, subject: str) -> tuple[Row, State] | None:
+        """A row of a subject, with its state."""
+        sql = f"SELECT id, state FROM {NAME} WHERE subject = :subject LIMIT 1"
+        found = self.run(sql, subject=subject)
         rows = self._rows("0", f"WHERE id = {found[0][0]:d}") if found else []
-        return rows[0] if rows else None
+        return (rows[0], State(found[0][1])) if rows else None
 
     # --- changing ---------------------------------------------------------------------------------
 
@@ -202,10 +208,11 @@ class Table:
             self.run(f"DELETE FROM {NAME} WHERE id IN ({_listed(ids)})")
 
     def mark(self, ids: list[int], state: State, error: str) -> None:
-        """These rows stay, for a reason."""
+        """These rows stay, for a reason. It is stored as ASCII, which every database can hold."""
+        text = error.replace("\0", " ").encode("ascii", "backslashreplace").decode()
         self.run(
             f"UPDATE {NAME} SET state = {state:d}, error = :error WHERE id IN ({_listed(ids)})",
-            error=error[:_ERROR_SIZE_MAX].replace("\0", " "),
+            error=text[:_ERROR_SIZE_MAX],
         )
 
     def pin(self, ids: list[int], receiver: str) -> None:

@@ -13,7 +13,14 @@ from taskq.cli.command import DURATION, CommandGroup, Failure, confirm, json_opt
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.quantity import counted
-from taskq.cli.workers.relays import DATABASE_VARIABLE, make_relays, metrics_option, running
+from taskq.cli.workers.relays import (
+    DATABASE_VARIABLE,
+    DATABASES,
+    make_relays,
+    max_age_option,
+    metrics_option,
+    running,
+)
 from taskq.cli.workers.worker import start_log
 from taskq.errors import TaskqError
 from taskq.outbox.database import Database, connector, problem_of
@@ -61,11 +68,10 @@ def _opened(url: str) -> Iterator[Database]:
 
 @outbox_command.command("relay")
 @click.option("--database", "databases", required=True, multiple=True, envvar=DATABASE_VARIABLE,
-              show_envvar=True, metavar="URL",
+              show_envvar=True, type=DATABASES, metavar="URL",
               help=f"{_DATABASE_HELP} May be repeated.")  # fmt: skip
 @click.option("--once", is_flag=True, help="Send the rows that are there, then exit.")
-@click.option("--max-age", type=DURATION, default="1d", show_default=True,
-              help="Mark older submits as refused, unless the cluster has them.")  # fmt: skip
+@max_age_option("--max-age")
 @click.option("--poll", type=DURATION, default="100ms", show_default=True,
               help="How often to read PostgreSQL if it announces no commits.")  # fmt: skip
 @metrics_option("--metrics")

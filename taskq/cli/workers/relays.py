@@ -3,18 +3,35 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskq.cli.command import Failure, Function
+from taskq.cli.command import DURATION, Failure, Function
 
 if TYPE_CHECKING:
     from taskq.outbox import Relay
 
 DATABASE_VARIABLE = "TASKQ_OUTBOX"
+
+
+class _Databases(click.types.StringParamType):
+    """URLs. Spaces separate them in the variable, but a path may have some too."""
+
+    def split_envvar_value(self, rv: str) -> Sequence[str]:
+        return [one for one in re.split(r"\s+(?=[\w+]+:)", rv.strip()) if one]
+
+
+DATABASES = _Databases()
+
+
+def max_age_option(name: str) -> Callable[[Function], Function]:
+    """The option for a relay's `max_age`."""
+    text = "Mark older submits in the outbox as refused, unless the cluster has them."
+    return click.option(name, type=DURATION, default="1d", show_default=True, help=text)
 
 
 def metrics_option(name: str) -> Callable[[Function], Function]:

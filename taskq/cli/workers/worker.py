@@ -15,7 +15,14 @@ from taskq.cli import exits
 from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
 from taskq.cli.terminal.output import json_text, note, print_json_line
-from taskq.cli.workers.relays import DATABASE_VARIABLE, make_relays, metrics_option, running
+from taskq.cli.workers.relays import (
+    DATABASE_VARIABLE,
+    DATABASES,
+    make_relays,
+    max_age_option,
+    metrics_option,
+    running,
+)
 from taskq.cli.workers.size import SIZE
 from taskq.cli.workers.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.functions.target import WorkerError
@@ -57,8 +64,9 @@ from taskq.worker.worker import Worker
 @click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
               help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
-@click.option("--outbox", multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
+@click.option("--outbox", type=DATABASES, multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
               help="Also relay the outbox in this database. May be repeated.")  # fmt: skip
+@max_age_option("--outbox-max-age")
 @metrics_option("--outbox-metrics")
 @click.option("--reload", is_flag=True,
               help="Restart when a source file changes. For development.")  # fmt: skip
@@ -78,6 +86,7 @@ def worker_command(
     as_json: bool,
     reload: bool,
     outbox: tuple[str, ...],
+    outbox_max_age: float,
     outbox_metrics: str | None,
     **options: Any,
 ) -> None:
@@ -104,7 +113,7 @@ def worker_command(
         raise click.UsageError(str(error)) from None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint=f"--url / {URL_VARIABLE}") from None
-    relays = make_relays(outbox, worker._url)
+    relays = make_relays(outbox, worker._url, max_age=outbox_max_age)
     # After the app's modules were loaded: they may have configured logging.
     asked = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
     start_log(as_json, log_level.upper() if asked else None)

@@ -38,14 +38,17 @@ from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.codec import JSON
 from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
-from taskq.limits import FRAME_SIZE_MAX, KIB, PRIORITY_DEFAULT
+from taskq.limits import FRAME_SIZE_MAX, KIB, MIB, PRIORITY_DEFAULT
 from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode
+from taskq.outbox.table import State
 from taskq.results import TaskState
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
-_CHECKED_SIZE_MIN = 64 * KIB
+_ASKED_SIZE_MIN = 64 * KIB
+# With the outbox, a transaction must not wait for the cluster for what its default limit allows.
+_OUTBOX_ASKED_SIZE_MIN = MIB
 _CHECK_TIMEOUT_SECS = 2.0
 
 
@@ -112,9 +115,10 @@ class Backend(BaseTaskBackend):
         if not self.configured.of(task, "enqueue_on_commit"):
             submit()
         elif self.configured.databases:
+            self._check_size(len(spec.payload), _OUTBOX_ASKED_SIZE_MIN)
             self._add_to_outbox(spec, tell)
         else:
-            self._check_size(len(spec.payload))
+            self._check_size(len(spec.payload), _ASKED_SIZE_MIN)
             after_commit(submit)
         return result
 
@@ -133,12 +137,11 @@ class Backend(BaseTaskBackend):
 
         write() if inside else after_commit(write)
 
-    def _check_size(self, size: int) -> None:
-        """Raises now what the commit would raise. There it would also stop the later submits."""
-        if size <= _CHECKED_SIZE_MIN:
-            return
+    def _check_size(self, size: int, asked_size_min: int) -> None:
+        """Raises while the transaction can still be rolled back. After the commit, the error would
+        stop the later submits, or leave a refused row."""
         channel = self.client.core.channel
-        if not channel.connected:
+        if size > asked_size_min and not channel.connected:
             with contextlib.suppress(TaskqError):  # the submit reports it
                 self.client.ping(timeout=_CHECK_TIMEOUT_SECS)
         if (size_max := channel.payload_size_max) is not None and size > size_max:
@@ -181,10 +184,17 @@ class Backend(BaseTaskBackend):
             raise TaskResultDoesNotExist(result_id) from None
 
     def _in_outbox(self, task_id: UUID) -> TaskResult[Any] | None:
-        """The result of a task whose row is still to be sent."""
+        """The result of a task whose row is still to be sent. Raises TaskResultDoesNotExist with
+        the reason if the row was refused."""
         for alias in self.configured.databases:
-            row = join(connections[alias]).table.about(str(task_id))
-            entry = None if row is None else decode(row.body)
+            if (found := join(connections[alias]).table.about(str(task_id))) is None:
+                continue
+            row, state = found
+            if state is State.REFUSED:
+                raise TaskResultDoesNotExist(
+                    f"{task_id}: row {row.id} of the outbox was refused: {row.error}"
+                )
+            entry = decode(row.body)
             if isinstance(entry, SubmitTask | NewTask) and (
                 task := discovery.find_task(entry.name, self.configured.include)
             ):

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from taskq.app.tags import Tags
@@ -15,6 +14,7 @@ from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task
+from taskq.contrib.django.outbox import check_database
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
 from taskq.functions.encryption import Encrypted
@@ -104,13 +104,12 @@ def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
             raise TypeError(f"codec: must be taskq.Encrypted([key]), not {kind}")
         options.spec(None).command()
         duration_ms(options.request_timeout, "request_timeout")
+        if not isinstance(options.outbox, bool | str | list | tuple):
+            raise TypeError(f"outbox: must be True, False or aliases, not {options.outbox!r}")
+        for database in options.databases:
+            check_database(database, "outbox")
     except (TypeError, ValueError, InvalidRequest) as error:
         raise ImproperlyConfigured(f"{place}: {error}") from None
-    is_valid = isinstance(options.outbox, bool | str | list | tuple)
-    if not is_valid or any(one not in list(settings.DATABASES) for one in options.databases):
-        raise ImproperlyConfigured(
-            f"{place}: outbox: must be True, False or aliases in DATABASES, not {options.outbox!r}"
-        )
     if isinstance(options.include, str):
         return replace(options, include=[options.include])
     return options

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connections
 from django.utils.connection import ConnectionProxy
 
@@ -17,7 +16,7 @@ from taskq.outbox.adding import flush_table
 from taskq.outbox.after_commit import Added
 from taskq.outbox.connections import Joined, on_cursor
 from taskq.outbox.database import Connect
-from taskq.outbox.table import Table
+from taskq.outbox.table import DIALECTS, Table
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -54,15 +53,22 @@ def _committed(connection: Any, table: Table, added: Added) -> None:
             _log.warning("The new rows of the outbox are left to the relay: %s", error)
 
 
+def check_database(alias: str, name: str) -> None:
+    """Raises ValueError, which begins with `name`, unless this database can have an outbox."""
+    aliases = list(connections)
+    if alias not in aliases:
+        raise ValueError(f"{name}: DATABASES has no {alias!r}; it has {', '.join(aliases)}")
+    if (own := connections[alias]).vendor not in DIALECTS:
+        engine = own.settings_dict["ENGINE"]
+        raise ValueError(f"{name}: DATABASES[{alias!r}] must be PostgreSQL or SQLite, not {engine}")
+
+
 def connector(alias: str) -> Connect:
     """What makes a connection of the driver to one of `DATABASES`. Raises ValueError."""
     prepare_django()
-    try:
-        aliases = list(settings.DATABASES)
-    except ImproperlyConfigured:
-        raise ValueError(f"database: django:{alias} needs DJANGO_SETTINGS_MODULE") from None
-    if alias not in aliases:
-        raise ValueError(f"database: DATABASES has no {alias!r}; it has {', '.join(aliases)}")
+    if not settings.configured:
+        raise ValueError(f"database: django:{alias} needs DJANGO_SETTINGS_MODULE")
+    check_database(alias, "database")
 
     def connect() -> Any:
         own = connections.create_connection(alias)

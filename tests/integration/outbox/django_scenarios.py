@@ -31,6 +31,7 @@ settings.configure(
             "PORT": server.port,
         },
         "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": "other.sqlite3"},
+        "none": {},
     },
     TASKS={
         "default": {
@@ -39,19 +40,23 @@ settings.configure(
         }
     },
 )
+ALIASES = ["default", "other"]
 django.setup()
-for alias in settings.DATABASES:
+for alias in ALIASES:
     call_command("migrate", database=alias, verbosity=0)
 
-from django_tasks import task  # noqa: E402
+if django.VERSION < (6,):
+    from django_tasks import task
+else:
+    from django.tasks import task
 
 from taskq.contrib.django import Backend  # noqa: E402
-from taskq.contrib.django.framework import signals  # noqa: E402
+from taskq.contrib.django.framework import TaskResultDoesNotExist, signals  # noqa: E402
 from taskq.contrib.django.models import OutboxRow  # noqa: E402
 
 app = taskq.App(broker.url)
 ship = app.by_name("ship")
-both = pytest.mark.parametrize("alias", ["default", "other"])
+both = pytest.mark.parametrize("alias", ALIASES)
 
 
 @task()
@@ -66,7 +71,7 @@ def arrived(*ids):
 
 @pytest.fixture(autouse=True)
 def _empty():
-    for alias in settings.DATABASES:
+    for alias in ALIASES:
         OutboxRow.objects.using(alias).all().delete()
 
 
@@ -145,6 +150,27 @@ def test_in_a_test_case():
     assert outcome.wasSuccessful(), outcome.errors + outcome.failures
 
 
-def test_a_wrong_alias_is_named():
-    with pytest.raises(ImproperlyConfigured, match="outbox: must be True, False or aliases"):
-        Backend("default", {"OPTIONS": {"outbox": "missing"}})
+def test_arguments_that_are_too_large_fail_the_transaction():
+    with pytest.raises(taskq.InvalidRequest, match="payload_size_max"), transaction.atomic():
+        mail.enqueue("x" * 2**21)
+    assert not OutboxRow.objects.exists()
+
+
+def test_the_result_of_a_refused_row_tells_why(monkeypatch):
+    monkeypatch.setattr(after_commit, "_begin", lambda *_: None)
+    result = mail.enqueue("ann")
+    OutboxRow.objects.update(added_ms=0)
+    call_command("taskq_outbox", "relay", "--once")
+    with pytest.raises(TaskResultDoesNotExist, match="outbox was refused: the row is older"):
+        result.refresh()
+
+
+@pytest.mark.parametrize(
+    ("alias", "reason"),
+    [("missing", "has no 'missing'"), ("none", "must be PostgreSQL or SQLite, not django.db")],
+)
+def test_a_database_that_cannot_have_an_outbox_is_named(alias, reason):
+    with pytest.raises(ImproperlyConfigured, match=f"outbox: DATABASES.*{reason}"):
+        Backend("default", {"OPTIONS": {"outbox": alias}})
+    with pytest.raises(ValueError, match=reason):
+        outbox.Relay(f"django:{alias}")

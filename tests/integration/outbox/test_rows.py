@@ -7,6 +7,7 @@ import logging
 import urllib.request
 from contextlib import closing
 from datetime import timedelta
+from functools import partialmethod
 
 import msgpack
 import pytest
@@ -159,10 +160,12 @@ def test_a_submit_does_not_overtake_a_signal_to_its_key(shop, db, url):
 
 
 @small
-def test_a_full_cluster_is_temporary_and_starves_nobody(shop, db, url):
+def test_a_full_cluster_is_temporary_and_starves_nobody(shop, db, url, monkeypatch):
+    batch_count = BATCH_COUNT if url.startswith("sqlite") else 10
+    monkeypatch.setattr(Table, "batch", partialmethod(Table.batch, count=batch_count))
     running = shop.order.submit(1)
     shop.run()
-    for number in range(2 * BATCH_COUNT + 5):
+    for number in range(2 * batch_count + 5):
         outbox.add(db, shop.ship.spec(number))
     late = outbox.add(db, shop.order.options(unique="k").spec(2))
     outbox.add(db, shop.paid.spec(late.id, 1, app=shop.app))
@@ -172,7 +175,7 @@ def test_a_full_cluster_is_temporary_and_starves_nobody(shop, db, url):
     assert (shop.drain(url), set(states(url))) == (3, {WAITING})
     shop.run()
     assert running.result(timeout=0) == [5]
-    query(url, f"DELETE FROM taskq_outbox WHERE id BETWEEN 6 AND {2 * BATCH_COUNT + 5}")
+    query(url, f"DELETE FROM taskq_outbox WHERE id BETWEEN 6 AND {2 * batch_count + 5}")
     while shop.drain(url):
         shop.run()
     assert (shop.ran, late.result(timeout=0), states(url)) == ([0, 1, 2, 3, 4], [1, 1], [])
@@ -303,4 +306,54 @@ def test_bad_arguments(shop, tmp_path):
         outbox.add("default", shop.ship.spec(1))
     with pytest.raises(ValueError, match=r"begins with 'mysql'$"):
         outbox.Relay("mysql://root:secret@db/shop")
-    assert outbox.Relay("postgresql+asyncpg://a:secret@db/x?password=b").name == "postgresql://db/x"
+    with pytest.raises(ValueError, match="max_age: must be more than 0"):
+        outbox.Relay("sqlite:///shop.db", max_age=0)
+
+
+@pytest.mark.parametrize(
+    ("given", "place"),
+    [
+        ("postgresql+asyncpg://a:secret@db/x?password=b", "db/x"),
+        ("postgres://db/x?user=a@corp&password=b@secret", "db/x"),
+        ("postgresql://a:se%40c?r:et@one:5432,[::1]:5433/x", "one:5432,[::1]:5433/x"),
+        ("postgresql://%2Fvar%2Frun/x", "%2Fvar%2Frun/x"),
+        ("postgresql:///x?host=/var/run", "/x"),
+        ("postgresql://", ""),
+    ],
+)
+def test_the_name_of_a_relay_has_no_credentials(given, place):
+    assert outbox.Relay(given).name == f"postgresql://{place}"
+
+
+@pytest.mark.parametrize("password", ["a%secret", "a@secret", "a/secret", "1/secret", "a/b?secret"])
+def test_a_password_that_the_driver_would_quote_is_refused(password):
+    with pytest.raises(ValueError, match="write %40 for @") as raised:
+        outbox.Relay(f"postgresql://shop:{password}@db/x")
+    assert "secret" not in str(raised.value)
+
+
+def test_the_variable_takes_several_urls_with_spaces(shop, tmp_path, monkeypatch):
+    urls = [f"sqlite:///{tmp_path}/{name}" for name in ("my shop.db", "other.db")]
+    for one in urls:
+        with closing(connect(one)) as db, db:
+            outbox.create_table(db)
+            outbox.add(db, shop.ship.spec(one))
+    monkeypatch.setenv("TASKQ_OUTBOX", " ".join(urls))
+    assert (run(["outbox", "relay", "--once", "--url", shop.broker.url]), shop.run()) == (0, urls)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("encoding", ["SQL_ASCII", "LATIN1"])
+def test_a_database_that_is_not_in_utf_8(shop, postgres, encoding):
+    url = postgres.new_database(encoding)
+    spec = shop.order.options(unique="заказ").spec(1)
+    with connect(url) as db:
+        outbox.create_table(db)
+        order = outbox.add(db, spec)
+        outbox.add(db, shop.paid.spec(spec, 7))
+        outbox.add(db, shop.ship.spec("refused"))
+        table = outbox.connections.join(db).table
+        table.mark([3], outbox.table.State.REFUSED, "нет €")
+        (refused,) = table.batch(outbox.table.State.REFUSED)
+    assert refused.error == r"\u043d\u0435\u0442 \u20ac"
+    assert (shop.drain(url), shop.run(), order.result(timeout=0)) == (2, [], [7])
