@@ -31,7 +31,7 @@ def postgres() -> Iterator[Any]:
     need("initdb")
     from chaos.postgres import Postgres
 
-    with Postgres() as server:
+    with Postgres(fsync=False) as server:
         yield server
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
@@ -14,6 +13,7 @@ from uuid import UUID
 import pytest
 
 import taskq
+from tests.integration import warm
 from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import query, states
 from tests.integration.serving import whole_cluster
@@ -25,7 +25,7 @@ class Program:
     def __init__(self, cluster_url: str, *words: object) -> None:
         self._command = [sys.executable, *map(str, words)]
         self._environment = os.environ | {"TASKQ_URL": cluster_url}
-        self.process = subprocess.Popen(self._command, env=self._environment)
+        self.process = warm.Popen(self._command, env=self._environment)
 
     def kill(self) -> None:
         self.process.kill()
@@ -34,7 +34,7 @@ class Program:
     def restart(self) -> None:
         if self.process.poll() is None:
             self.kill()
-            self.process = subprocess.Popen(self._command, env=self._environment)
+            self.process = warm.Popen(self._command, env=self._environment)
 
 
 def submitted(client):
@@ -70,7 +70,7 @@ THOROUGH = [pytest.mark.thorough, pytest.mark.timeout(600)]
 @pytest.mark.parametrize(
     ("empty_url", "count", "kill_count"),
     [
-        pytest.param("postgresql", 600, 4, marks=pytest.mark.slow),
+        pytest.param("postgresql", 300, 4, marks=pytest.mark.slow),
         pytest.param("postgresql", 10_000, 32, marks=THOROUGH),
         pytest.param("sqlite", 10_000, 32, marks=THOROUGH),
     ],

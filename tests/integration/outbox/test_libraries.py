@@ -17,6 +17,7 @@ import taskq
 from chaos.ports import free_port
 from taskq import outbox
 from taskq.outbox import after_commit, database, relay
+from tests.integration.django_backend.test_project import PYTHON
 from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import connect, need, query, states
 from tests.integration.serving import serving_node
@@ -264,8 +265,8 @@ def test_a_forked_process_and_telemetry(shop, url):
 def test_django(postgres, tmp_path):
     variables = {"SHOP_DB": postgres.new_database(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "--tb=short", "-c", os.devnull, "-pno:cacheprovider",
-         str(Path(__file__).with_name("django_scenarios.py"))],
+        [PYTHON, "-m", "pytest", "-q", "--tb=short", "-c", os.devnull, "-pno:cacheprovider",
+         "--noconftest", str(Path(__file__).with_name("django_scenarios.py"))],
         cwd=tmp_path,
         env=os.environ | variables,
         capture_output=True,
