@@ -18,8 +18,10 @@ I64_MIN = -(1 << 63)
 def sample(kind: Kind) -> Any:
     """A legal value, with a value wherever one may be left out."""
     match kind:
-        case fields.Int() | fields.Real():
+        case fields.Int():
             return kind.low
+        case fields.Real():
+            return float(kind.low)  # gRPC has no whole numbers in such a field
         case fields.Bool():
             return True
         case fields.Text():
