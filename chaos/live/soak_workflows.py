@@ -1,5 +1,5 @@
-"""Random workflows beside the soak's tasks. Retention soon removes those that have ended, so they
-run in short rounds, and each round is judged as it ends."""
+"""Random workflows and streams beside the soak's tasks. Retention soon removes those that have
+ended, so they run in short rounds, and each round is judged as it ends."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import itertools
 from collections import Counter
 from collections.abc import Sequence
 
+from chaos import output_load
 from chaos.live.workflow_load import WorkflowLoad
 from chaos.workflows.programs import QUEUE
 from taskq import AsyncClient
@@ -51,11 +52,13 @@ class SoakWorkflows:
 
     async def take_out(self, client: AsyncClient) -> tuple[int, int]:
         """Deletes their dead letters, which would hide lost tasks of the soak. Returns how many
-        tasks the workflows were, and how many of these have completed. No other is cancelled."""
-        dead = [task.id async for task in client.tasks(queue=QUEUE, state="dead")]
+        tasks these loads were, and how many of these have completed. No other is cancelled."""
+        dead, completed = [], 0
+        for queue in (QUEUE, output_load.QUEUE):
+            dead += [task.id async for task in client.tasks(queue=queue, state="dead")]
+            names = (await client.task_names(queue=queue)).names
+            completed += sum(one.completed_runs for one in names)
         if dead:
             await client.delete_dead(dead)
-        names = (await client.task_names(queue=QUEUE)).names
-        completed = sum(one.completed_runs for one in names)
         cancelled = (await client.stats()).totals["cancelled"]
         return completed + cancelled + len(dead), completed
