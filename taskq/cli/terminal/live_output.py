@@ -29,7 +29,8 @@ def progress_text(progress: Progress) -> str:
     done, of = progress.done, progress.of
     if of is None:
         return _amount(done)
-    share = f" ({int(100 * min(done, of) // of)}%)" if of else ""
+    # It is rounded down, but 100 * 0.29 is just below 29.
+    share = f" ({int(100 * min(done, of) / of + 1e-9)}%)" if of else ""
     return f"{_amount(done)} of {_amount(of)}{share}"
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from taskq import Again, App, Client, Gap, Piece, Progress, current_task, sealed
-from taskq.cli.terminal.live_output import live_output
+from taskq.cli.terminal.live_output import live_output, progress_text
 from taskq.commands import TaskResult
 from taskq.functions.encryption import Encrypted
 from taskq.messages.flow import RetryAfter
@@ -187,3 +187,8 @@ def test_notices_and_the_bar_keep_out_of_the_lines(
         "also",
     ]
     assert re.fullmatch(r"(━+─+ |Progress:) 3 of 4 \(75%\)", last)
+
+
+def test_a_share_is_rounded_down_without_the_error_of_floats() -> None:
+    assert progress_text(Progress(0.29, 1)) == "0.29 of 1 (29%)"
+    assert progress_text(Progress(999_999, 1_000_000)).endswith("(99%)")

@@ -120,7 +120,8 @@ function tail(blocks, length) {
 }
 
 function bar({ done, of }, state) {
-  const share = of ? `${Math.floor(100 * Math.min(1, done / of))} %` : "";
+  // It is rounded down, but 100 * 0.29 is just below 29.
+  const share = of ? `${Math.floor(100 * Math.min(1, done / of) + 1e-9)} %` : "";
   return h("div", { key: "bar", class: `meter ${state}` },
     of > 0 && h("progress", { "aria-label": "Progress", max: of, value: Math.min(done, of) }),
     share && h("b", {}, share),
