@@ -137,3 +137,7 @@ DURATION_BUCKETS_MS: Final = (
     1_000, 2_500, 5_000, 10_000, 30_000, 60_000,
     300_000, 900_000, 3_600_000,
 )  # fmt: skip
+
+# Tokens that a restore skips: more claims than any cluster makes between a backup and its loss. It
+# is small enough for eight million restores, because tokens have 63 bits.
+SKIPPED_TOKEN_COUNT: Final = 1 << 40

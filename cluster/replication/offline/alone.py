@@ -18,11 +18,8 @@ from cluster.replication.raft.raft import REGULAR
 from cluster.storage.folder.identity import Identity, new_identity
 from cluster.storage.log.log_records import Entry
 from taskq.commands import SkipTokens
+from taskq.limits import SKIPPED_TOKEN_COUNT
 from taskq.machine.records.entry import encode_entry
-
-# More claims than any cluster makes between a backup and its loss. It is small enough for eight
-# million restores, because tokens have 63 bits.
-TOKEN_COUNT = 1 << 40
 
 
 def identity_alone(node_id: str, *, member: bool) -> Identity:
@@ -43,7 +40,7 @@ def entries_alone(
     """The two entries after entry `last`, which is (index, term). `stamps`: cluster time and wall
     time of the entries before them."""
     index, term = last
-    tokens = encode_entry(*stamps, [SkipTokens(TOKEN_COUNT)])
+    tokens = encode_entry(*stamps, [SkipTokens(SKIPPED_TOKEN_COUNT)])
     return [
         (index + 1, term + 1, encode_members({node_id: Voter(address)})),
         (index + 2, term + 1, REGULAR + tokens),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import HIDE_ARGS_HEADER, KIB
+from taskq.limits import HIDE_ARGS_HEADER, KIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.live.feature import Limit, Told
 from taskq.machine.live.state import State
 from taskq.machine.output.marks import marks_after
@@ -38,7 +38,8 @@ def read_output(state: State, question: ReadOutput, limit: Limit | None) -> Outp
     if task is None or not covers(limit, task.queue):
         return no_task(question.task_id)
     head = state.memory(Outputs).head_of(task)
-    refusal = _why_foreign(head, question)
+    origin = _origin(state, head)
+    refusal = _why_foreign(head, origin, question)
     if refusal is not None:
         return refusal
     entries, after = _missed(state, head, question.after)
@@ -52,12 +53,18 @@ def read_output(state: State, question: ReadOutput, limit: Limit | None) -> Outp
             after, room = number, room - len(step) - len(piece or b"")
     progress = head.progress, head.progress_of, head.progress_version
     more = after < head.output.last
-    return OutputPage(entries, after, head.origin, more, task.state, *progress, _content_type(task))
+    return OutputPage(entries, after, origin, more, task.state, *progress, _content_type(task))
 
 
-def _why_foreign(head: Head, question: ReadOutput) -> Refusal | None:
-    if question.origin not in (0, head.origin):
-        why = "the cursor belongs to another task, or to an earlier one with this id"
+def _origin(state: State, head: Head) -> int:
+    """The origin that readers get. A restore changes it, because the numbers of the entries that it
+    has lost are given again."""
+    return head.origin and head.origin + state.token // SKIPPED_TOKEN_COUNT * SKIPPED_TOKEN_COUNT
+
+
+def _why_foreign(head: Head, origin: int, question: ReadOutput) -> Refusal | None:
+    if question.origin not in (0, origin):
+        why = "the cursor is of another task, an earlier one with this id, or predates a restore"
     elif question.after > head.output.last:
         why = f"{question.after} is beyond the end of the output, which is at {head.output.last}"
     else:
@@ -91,7 +98,7 @@ def awaited(state: State, question: ReadOutput) -> list[bytes]:
     if task is None or task.state >= COMPLETED:
         return []
     head = state.memory(Outputs).head_of(task)
-    has_all = question.after == head.output.last and question.origin in (0, head.origin)
+    has_all = question.after == head.output.last and question.origin in (0, _origin(state, head))
     if has_all and question.progress_version in (None, head.progress_version):
         return [task.id, HEAD + task.id]
     return []
@@ -105,7 +112,7 @@ def continues(state: State, question: ReadOutput) -> bool:
     return (
         head is not None
         and question.wait_ms > 0
-        and question.origin == head.origin
+        and question.origin == _origin(state, head)
         and question.after <= head.output.last
         and (question.progress_version or 0) <= head.progress_version
     )

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.replication.members.voters import Voter, encode_entry
-from cluster.replication.offline.alone import TOKEN_COUNT, stand_ins
+from cluster.replication.offline.alone import stand_ins
 from cluster.replication.offline.looking import examine
 from cluster.replication.offline.recovering import recover
 from cluster.replication.offline.restoring import restore
@@ -34,6 +34,7 @@ from taskq.backup.file_format import NotWhole
 from taskq.backup.reading import BackupReader
 from taskq.cli.main import cli
 from taskq.commands import ClaimTask, GetCluster, QueryStatus, SubmitTask, TaskResult
+from taskq.limits import SKIPPED_TOKEN_COUNT
 from taskq.results import TaskState
 from tests.integration.backup.backed_up import (
     DONE,
@@ -77,7 +78,7 @@ async def assert_all_there(client: Any, token: int) -> None:
     assert reply.state == TaskState.COMPLETED
     claimed = await client.call(ClaimTask(WORKER, 9, 9, ["q"]))
     assert (claimed.tasks[0][0], claimed.tasks[0][4]) == (READY, b"kept")
-    assert claimed.tasks[0][1] == token + TOKEN_COUNT + 1
+    assert claimed.tasks[0][1] == token + SKIPPED_TOKEN_COUNT + 1
 
 
 @pytest.mark.parametrize("member", [False, True])
@@ -263,7 +264,7 @@ async def test_a_survivor_goes_on_alone(backup: tuple[Path, int], survivor: Path
         assert (status.cluster_id, len(status.members)) == (done.cluster_id, 1)
         assert (await node.client.call(QueryStatus(READY))).state == TaskState.READY
         claimed = await node.client.call(ClaimTask(WORKER, 9, 9, ["q"]))
-        assert claimed.tasks[0][1] == backup[1] + 2 * TOKEN_COUNT + 1  # restored, then recovered
+        assert claimed.tasks[0][1] == backup[1] + 2 * SKIPPED_TOKEN_COUNT + 1  # and then recovered
     (line,) = (survivor / AUDIT_NAME).read_text().splitlines()
     act = json.loads(line)
     assert (act["act"], act["cluster"], act["cluster_before"]) == (

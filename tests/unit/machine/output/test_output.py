@@ -4,7 +4,7 @@ import pytest
 
 from taskq import Again, Gap, Progress, commands
 from taskq.client.output.follower import Follower
-from taskq.limits import HIDE_ARGS_HEADER, KIB, MIB
+from taskq.limits import HIDE_ARGS_HEADER, KIB, MIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.account import Account
 from taskq.machine.output import marks
 from taskq.machine.output.memory import PART
@@ -143,6 +143,18 @@ def test_a_cursor_of_an_earlier_task_or_beyond_the_end_is_refused(desk):
     assert desk.machine.awaited(request) == []
     desk.settle()
     assert desk.read(run.task_id) == ["new", "newer"]
+
+
+def test_a_cursor_from_before_a_restore_is_refused(desk):
+    run = desk.start()
+    desk.write(run, "a")
+    (old,) = desk.read(run.task_id)
+    desk.do(commands.SkipTokens(SKIPPED_TOKEN_COUNT))
+    desk.write(run, "b")
+    assert "predates a restore" in desk.machine.ask(Follower(run.task_id, old).request(0)).message
+    first, last = desk.read(run.task_id)
+    assert desk.read(run.task_id, first) == ["b"]
+    assert run.task_id in desk.machine.awaited(Follower(run.task_id, last).request(1))
 
 
 def test_progress_is_reset_when_the_work_begins_anew(desk):
