@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -12,7 +13,7 @@ from cluster.gateway.page.survey import level_of
 from taskq.client.calls.moment import datetime_of
 from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.commands import ExplainTasks
-from taskq.limits import EXPLAIN_COUNT_MAX
+from taskq.limits import EXPLAIN_COUNT_MAX, KIB
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, TaskDetails, WaitCode
 from taskq.workflows.shown import picture
@@ -23,10 +24,14 @@ from taskq.workflows.shown.outline import (
     awaited_signals,
     counts_text,
     outline,
+    value_text,
 )
 
 # Of a value, so many bytes are shown.
 VALUE_SIZE = 300
+# While a signal is awaited, the latest steps say what it is about: so many can be opened, each with
+# so many bytes.
+LATEST_COUNT, LATEST_VALUE_SIZE = 20, 16 * KIB
 # Steps in one question. A task with more is read only now and then.
 READ_COUNT = 500
 # Entries of an abridged time line, and parts of each.
@@ -46,7 +51,8 @@ async def workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[str
         question = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
         task = await read_pages(asker.ask, question)
         entries = outline(task, datetime_of(view.submitted_wall_ms), note)
-        found = await _time_line(asker, entries, asked)
+        values = await _latest_values(asker, task) if awaited_signals(note) else {}
+        found = await _time_line(asker, entries, asked, values)
         graph = None if "page" in asked else await _graph(asker, task, entries)
         return found | {"graph": graph}
 
@@ -59,7 +65,24 @@ async def workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[str
     return {**shown, **about, "signals": awaited_signals(note)}
 
 
-async def _time_line(asker: Asker, entries: Sequence[Entry], asked: Asked) -> dict[str, Any]:
+async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:
+    """The values that are cut in the rows of the latest steps, by the numbers of their results."""
+    latest = task.steps[-LATEST_COUNT:]
+    cut = {one.number: one for one in latest if one.value and len(one.value) < one.size}
+    if not cut:
+        return {}
+    question = ReadSteps(task.id.bytes, latest[0].made - 1, LATEST_COUNT, LATEST_VALUE_SIZE)
+    page: StepPage = await asker.ask(question)
+    return {
+        one.number: value_text(replace(cut[one.number], value=one.value, size=one.size))
+        for one in page.steps
+        if one.number in cut and one.name == cut[one.number].name
+    }
+
+
+async def _time_line(
+    asker: Asker, entries: Sequence[Entry], asked: Asked, values: dict[int, str]
+) -> dict[str, Any]:
     every = [(depth, one) for top in entries for depth, one in _with_parts(top, top.parts)]
     chosen: Sequence[tuple[int, Entry | Gap]]
     if "page" in asked:
@@ -68,7 +91,7 @@ async def _time_line(asker: Asker, entries: Sequence[Entry], asked: Asked) -> di
         chosen, pages = list(_abridged(entries)), {}
     place_of = {id(one): at for at, (_, one) in enumerate(every)}
     rows = [
-        _row(one, depth, place_of[id(one)])
+        _row(one, depth, place_of[id(one)], values)
         if isinstance(one, Entry)
         else _gap(one, depth, place_of[id(one.entries[0])])
         for depth, one in chosen
@@ -96,7 +119,7 @@ def _gap(gap: Gap, depth: int, place: int) -> dict[str, Any]:
     return found | {"key": f"gap {place}", "depth": depth, "page": place // PAGE_COUNT + 1}
 
 
-def _row(entry: Entry, depth: int, place: int) -> dict[str, Any]:
+def _row(entry: Entry, depth: int, place: int, values: dict[int, str]) -> dict[str, Any]:
     step = entry.step
     return {
         "key": str(place),
@@ -108,6 +131,7 @@ def _row(entry: Entry, depth: int, place: int) -> dict[str, Any]:
         "ended": _ms(entry.ended),
         "due": _ms(entry.due),
         "text": entry.text,
+        "value": values.get(step.number, "") if step else "",
         "error": step.error if step and "\n" in step.error.strip() else "",
         "child": _child_of(entry),
         "task": step.child_name if step else "",

@@ -48,6 +48,24 @@ def test_the_last_stage_is_in_sight_on_a_laptop(browser: Browser, site: SimpleNa
         assert graph.evaluate("one => one.scrollWidth - one.clientWidth") == 0
 
 
+def test_what_a_signal_is_about_can_be_read_in_full(
+    browser: Browser, site: SimpleNamespace
+) -> None:
+    with taskq.App(f"taskq://boss@{site.node.served['broker']}", queue="letters") as app:
+
+        @app.workflow(name="letter")
+        def letter() -> None:
+            taskq.step("draft", lambda: "word " * 500 + "<b>the end</b>")
+            taskq.Signal("send").wait()
+
+        with working(app):
+            task_id = at_rest(letter.submit(), "signal")
+    with looking(browser, f"{site.office.url}#/tasks/{task_id}") as page:
+        log_in(page, "boss")
+        page.get_by_text("Value", exact=True).click()
+        page.get_by_text('<b>the end</b>"').wait_for()
+
+
 def test_a_signal_and_a_run_from_a_step(browser: Browser, site: SimpleNamespace) -> None:
     site.broken.add(1)
     handle = site.order.submit(1)
@@ -55,6 +73,7 @@ def test_a_signal_and_a_run_from_a_step(browser: Browser, site: SimpleNamespace)
         log_in(page, "boss")
         page.get_by_role("button", name="Send signal").click()
         assert page.get_by_label("Name", exact=True).input_value() == "approved"
+        assert not page.get_by_label("Value, as JSON").evaluate("one => one.checkValidity()")
         page.get_by_label("Value, as JSON").fill("Ann")
         page.keyboard.press("Enter")
         page.get_by_text("The value must be JSON").wait_for()

@@ -16,7 +16,7 @@ export function signalButton(page, task, awaited) {
     const key = [...crypto.getRandomValues(new Uint32Array(4))].map((one) => one.toString(16)).join("");
     const fields = [
       { label: "Name", name: "name", value: awaited[0] ?? "", required: true, maxlength: 200, autocomplete: "off" },
-      { label: "Value, as JSON", name: "value", placeholder: "null", autocomplete: "off", spellcheck: "false" },
+      { label: "Value, as JSON", name: "value", placeholder: 'true, "text", or null for none', required: true, autocomplete: "off", spellcheck: "false" },
     ];
     const text = task.headers["content-type"]?.startsWith(ENCRYPTED)
       ? "This workflow is encrypted, and the page has no key. The signal is stored unencrypted, and makes the workflow a dead letter unless its app has accept_clear=True. To encrypt it, use taskq signal --app."
@@ -75,6 +75,7 @@ export function timeline(page, task, { rows, pages, step_count: all, size: bytes
       h("th", { scope: "row" }, one.child ? link(taskAt(one.child), short(one.name)) : short(one.name), " ",
         h("span", { class: "soft kind" }, one.kind, one.task && one.task !== one.name && [" ", short(one.task, 40)]),
         about(one, now),
+        one.value && h("details", { key: "value" }, h("summary", {}, "Value"), h("pre", { tabindex: 0 }, one.value)),
         one.error && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
         h("div", { class: "narrow" }, one.began > 0 && bar(one, end, axis), button)),
       h("td", { class: "state" }, state, h("small", { class: "narrow" }, took)),
