@@ -32,6 +32,8 @@ VALUE_SIZE = 300
 # While a signal is awaited, the latest steps say what it is about: so many can be opened, each with
 # so many bytes.
 LATEST_COUNT, LATEST_VALUE_SIZE = 20, 16 * KIB
+# A longer value may not fit the two lines of its row.
+SHORT_SIZE = 60
 # Steps in one question. A task with more is read only now and then.
 READ_COUNT = 500
 # Entries of an abridged time line, and parts of each.
@@ -66,9 +68,9 @@ async def workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[str
 
 
 async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:
-    """The values that are cut in the rows of the latest steps, by the numbers of their results."""
+    """The values of the latest steps that rows may cut, by the numbers of their results."""
     latest = task.steps[-LATEST_COUNT:]
-    cut = {one.number: one for one in latest if one.value and len(one.value) < one.size}
+    cut = {one.number: one for one in latest if one.value and one.size > SHORT_SIZE}
     if not cut:
         return {}
     question = ReadSteps(task.id.bytes, latest[0].made - 1, LATEST_COUNT, LATEST_VALUE_SIZE)

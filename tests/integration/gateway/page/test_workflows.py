@@ -56,14 +56,16 @@ def test_what_a_signal_is_about_can_be_read_in_full(
         @app.workflow(name="letter")
         def letter() -> None:
             taskq.step("draft", lambda: "word " * 500 + "<b>the end</b>")
+            taskq.step("subject", lambda: "word " * 30)
             taskq.Signal("send").wait()
 
         with working(app):
             task_id = at_rest(letter.submit(), "signal")
     with looking(browser, f"{site.office.url}#/tasks/{task_id}") as page:
         log_in(page, "boss")
-        page.get_by_text("Value", exact=True).click()
+        page.get_by_text("Value", exact=True).first.click()
         page.get_by_text('<b>the end</b>"').wait_for()
+        assert page.get_by_text("Value", exact=True).count() == 2
 
 
 def test_a_signal_and_a_run_from_a_step(browser: Browser, site: SimpleNamespace) -> None:
