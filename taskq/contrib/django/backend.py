@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -141,9 +142,12 @@ class Backend(BaseTaskBackend):
         """Raises while the transaction can still be rolled back. After the commit, the error would
         stop the later submits, or leave a refused row."""
         channel = self.client.core.channel
-        if size > asked_size_min and not channel.connected:
+        if size > asked_size_min:
+            deadline = time.monotonic() + _CHECK_TIMEOUT_SECS
             with contextlib.suppress(TaskqError):  # the submit reports it
-                self.client.ping(timeout=_CHECK_TIMEOUT_SECS)
+                # A new connection may answer before the channel has taken it over.
+                while not channel.connected and (left := deadline - time.monotonic()) > 0:
+                    self.client.ping(timeout=left)
         if (size_max := channel.payload_size_max) is not None and size > size_max:
             text = f"the arguments have {size} bytes; the limit is {size_max} (payload_size_max)"
             raise as_exception(Refusal(ErrorCode.PAYLOAD_TOO_LARGE, text))

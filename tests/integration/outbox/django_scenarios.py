@@ -1,5 +1,6 @@
 """The outbox in a Django project with PostgreSQL and SQLite. Run by `test_libraries.py`."""
 
+import asyncio
 import contextlib
 import os
 import unittest
@@ -15,6 +16,7 @@ from django.test import TestCase
 
 import taskq
 from taskq import outbox
+from taskq.client.network.dial import Dialer
 from taskq.outbox import after_commit
 from taskq.testing import Broker
 
@@ -150,9 +152,16 @@ def test_in_a_test_case():
     assert outcome.wasSuccessful(), outcome.errors + outcome.failures
 
 
-def test_arguments_that_are_too_large_fail_the_transaction():
+def test_arguments_that_are_too_large_fail_the_transaction(monkeypatch):
+    async def answer_before_the_adoption(*given, dial=Dialer.round):
+        found = await dial(*given)
+        await asyncio.sleep(0.05)
+        return found
+
+    monkeypatch.setattr(Dialer, "round", answer_before_the_adoption)
+    options = {"url": broker.url, "outbox": True, "request_timeout": 29}  # for a new connection
     with pytest.raises(taskq.InvalidRequest, match="payload_size_max"), transaction.atomic():
-        mail.enqueue("x" * 2**21)
+        Backend("default", {"OPTIONS": options}).enqueue(mail, ["x" * 2**21], {})
     assert not OutboxRow.objects.exists()
 
 
