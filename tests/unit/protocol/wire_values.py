@@ -18,10 +18,8 @@ I64_MIN = -(1 << 63)
 def sample(kind: Kind) -> Any:
     """A legal value, with a value wherever one may be left out."""
     match kind:
-        case fields.Int():
+        case fields.Int() | fields.Real():
             return kind.low
-        case fields.Real():
-            return float(kind.low)  # gRPC has no whole numbers in such a field
         case fields.Bool():
             return True
         case fields.Text():
