@@ -38,9 +38,10 @@ async def test_who_stays_away_is_told_until_it_is_back(
 ) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
+        await until(lambda: all(both_ways(one) for one in group.replicas.values()))
         monkeypatch.setattr(absences, "STAYS_AWAY_SECS", 0.1)
+        capsys.readouterr()  # not later: a warning may come before a slow stop has ended
         await group.stop("n1", "n2")
-        capsys.readouterr()
         said = ""
 
         def heard(text: str, member: str) -> bool:
