@@ -103,10 +103,10 @@ def test_status_and_transfer(shell: Any) -> None:
 
 
 def test_a_node_without_a_majority_says_that_nobody_leads(shell: Any) -> None:
-    first, second = free_ports(2)
+    first, second, port = free_ports(3)
     settings = {
         "broker.host": "127.0.0.1",
-        "broker.port": free_ports(1, {first, second})[0],
+        "broker.port": port,
         "monitoring.prometheus_port": 0,
         "raft.enabled": "true",
         "raft.port": first,

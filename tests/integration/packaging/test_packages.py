@@ -52,7 +52,7 @@ def test_the_index_would_take_them(packages: Any, tool: str) -> None:
     scripts = Path(sys.executable).parent
     command = {
         "twine": [scripts / "twine", "check", "--strict", *packages],
-        "check-wheel-contents": [scripts / "check-wheel-contents", packages.wheel],
+        "check-wheel-contents": [scripts / "check-wheel-contents", "--ignore=W004", packages.wheel],
     }[tool]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -74,6 +74,14 @@ def test_the_licence_is_in_both(packages: Any, names: set[str]) -> None:
         assert f"taskq_cluster-{PROJECT['version']}/LICENSE" in sdist.getnames()
 
 
+def test_only_migrations_have_names_that_cannot_be_imported(packages: Any) -> None:
+    """W004 of check-wheel-contents, without Django's numbered migrations."""
+    with zipfile.ZipFile(packages.wheel) as wheel:
+        modules = [Path(name) for name in wheel.namelist() if name.endswith(".py")]
+    odd = [one for one in modules if not all(map(str.isidentifier, one.with_suffix("").parts))]
+    assert {one.parent.as_posix() for one in odd} == {"taskq/contrib/django/migrations"}
+
+
 def test_the_wheel_says_what_it_needs(metadata: Message) -> None:
     assert metadata["Name"] == "taskq-cluster"
     assert metadata["Requires-Python"] == ">=3.11"
@@ -81,7 +89,17 @@ def test_the_wheel_says_what_it_needs(metadata: Message) -> None:
     lines = metadata.get_all("Requires-Dist") or []
     base = {one.name for one in map(Requirement, lines) if one.marker is None}
     assert base == {"click", "cronsim", "msgpack", "rich"}
-    extras = {"broker", "celery", "dev", "django", "examples", "otel", "s3"}
+    extras = {
+        "broker",
+        "celery",
+        "dev",
+        "django",
+        "encryption",
+        "examples",
+        "otel",
+        "pydantic-ai",
+        "s3",
+    }
     assert set(metadata.get_all("Provides-Extra") or []) == extras
     assert "Typing :: Typed" in (metadata.get_all("Classifier") or [])
 
