@@ -8,6 +8,7 @@ import sys
 import click
 
 from taskq.app.application import App
+from taskq.cli.command import on_command_line
 from taskq.functions.target import WorkerError, load, parse_target
 
 
@@ -24,3 +25,8 @@ def load_app(target: str) -> App:
     if not isinstance(found, App):
         raise click.UsageError(f"{target} is not an app: --app takes the name of a taskq.App.")
     return found
+
+
+def url_of(app: App, url: str | None) -> str | None:
+    """The URL that the app names, unless it has none or `--url` was typed."""
+    return url if on_command_line("url") else app.worker_url() or url

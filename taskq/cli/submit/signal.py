@@ -10,14 +10,13 @@ import click
 
 from taskq import sealed
 from taskq.cli import exits
-from taskq.cli.apps import load_app
+from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
     Command,
     Failure,
     cluster_options,
     concerns,
     connected,
-    on_command_line,
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_value
@@ -73,7 +72,7 @@ def signal_command(
     encryption = None
     if app_name is not None:
         app = load_app(app_name)
-        encryption, url = app.encryption, url if on_command_line("url") else app.worker_url() or url
+        encryption, url = app.encryption, url_of(app, url)
     size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     task_id: UUID

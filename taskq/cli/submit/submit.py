@@ -8,6 +8,7 @@ from typing import Any, BinaryIO
 
 import click
 
+from taskq.cli.apps import url_of
 from taskq.cli.command import (
     DURATION,
     Command,
@@ -121,7 +122,7 @@ def submit_command(
         said = {option: value for option, value in options.items() if on_command_line(option)}
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app = app_spec(app_name, (queue, name), arguments, said)
-        url = url if on_command_line("url") else app.worker_url() or url
+        url = url_of(app, url)
         keys = Keys(app.encryption)
     else:
         _check_terms(options)

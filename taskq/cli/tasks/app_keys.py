@@ -9,9 +9,10 @@ from uuid import UUID
 import click
 
 from taskq import sealed
-from taskq.cli.command import Function, on_command_line
+from taskq.cli.command import Function
 from taskq.client import Client
 from taskq.client.features.steps import StepStatus, TaskSteps
+from taskq.client.output.follower import plain_text
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask
 from taskq.functions.codec import CONTENT_TYPE_HEADER
@@ -37,7 +38,7 @@ class Keys:
         """A piece of output or a line of a log, or the words for one that stays encrypted."""
         with suppress(DecryptionError):
             data = decrypted(self._encryption, data, purpose, task_id.bytes)
-        return sealed.shown(data) or data.decode("utf-8", "replace")
+        return plain_text(data, "")
 
     def result(self, data: bytes | None, task_id: UUID) -> bytes | None:
         """The clear result, if there are keys. Raises DecryptionError."""
@@ -101,7 +102,7 @@ def keys_and_url(app_name: str | None, url: str | None) -> tuple[Keys, str | Non
     """The keys of `--app`, and its URL unless `--url` was typed. Raises click.UsageError."""
     if app_name is None:
         return Keys(), url
-    from taskq.cli.apps import load_app
+    from taskq.cli.apps import load_app, url_of
 
     app = load_app(app_name)
-    return Keys(app.encryption), url if on_command_line("url") else app.worker_url() or url
+    return Keys(app.encryption), url_of(app, url)
