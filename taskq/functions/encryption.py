@@ -11,8 +11,8 @@ A value is bound to its purpose and its place, as associated data:
     signal        the signal's name, and the receiver's id if the sender knows it
     output, log   the task's id
 
-All that a run writes has the key of its payload. So whoever has submitted a task can read it, also
-in the middle of a rotation.
+Everything that a run writes is encrypted with the key of its payload, so the program that submitted
+the task can read it during a key rotation.
 """
 
 from __future__ import annotations

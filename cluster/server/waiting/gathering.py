@@ -3,7 +3,7 @@
 Otherwise each of its entries would carry a claim and an outcome, too, which cost more than the
 submit. A *row* is the submits of one connection to one queue, each sent as soon as the last was
 answered. It ends with a pause, with any other submit, and with a query that asks to wait. So a task
-that is submitted alone is not held back, and neither is one whose result somebody waits for.
+that is submitted alone is not held back, and neither is one whose result a client awaits.
 """
 
 from __future__ import annotations

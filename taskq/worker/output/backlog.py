@@ -94,7 +94,7 @@ class Backlog:
         self._next_at = 0.0
         # Whether the last write left something behind.
         self._was_full = False
-        # Who waits for so many pieces and lines; who waits for `write`.
+        # Callbacks that wait for a count of pieces and lines, and those that wait for `write`.
         self._marks: deque[tuple[int, int, Done]] = deque()
         self._after_write: list[Done] = []
         # The last of those marks that holds up the run itself.

@@ -70,7 +70,7 @@ export class Output {
     const kept = tail(this.blocks, KEPT_LENGTH).slice(-KEPT_COUNT);
     this.isCut ||= kept.length < this.blocks.length;
     this.blocks = kept;
-    // The end stays in sight, unless somebody has scrolled away from it.
+    // Keep the end visible, unless the user has scrolled up.
     const before = document.getElementById("output");
     const follows = !before || before.scrollHeight - before.scrollTop - before.clientHeight < 30;
     if (!follows) this.firstShown ??= before.firstChild?.taskq.key;
@@ -138,7 +138,7 @@ export function outputSection(page, task) {
   const output = page.local;
   const { blocks, progress } = output;
   if (!blocks.length && !progress) return null;
-  // What somebody reads does not go away when more arrives.
+  // Keep the text that the user is reading when more output arrives.
   const held = blocks.findIndex((one) => one.key === Math.abs(output.firstShown));
   const shown = output.isWhole ? blocks : held >= 0 ? blocks.slice(held) : tail(blocks, TAIL_LENGTH);
   const showAll = () => {
