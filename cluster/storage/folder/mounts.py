@@ -7,13 +7,17 @@ from pathlib import Path
 
 from cluster.storage.errors import StorageFailed
 
+MOUNT_TABLE = Path("/proc/self/mountinfo")
 _ESCAPED = re.compile(r"\\([0-7]{3})")
 
 
-def mount_points() -> list[Path]:
-    """All mount points, with bind mounts. Raises OSError."""
-    lines = Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape").splitlines()
-    return [Path(_ESCAPED.sub(_character, line.split(" ")[4])) for line in lines]
+def _mount_points_among(paths: set[Path]) -> set[Path]:
+    """Raises OSError. On a system without /proc, such as macOS, bind mounts are not found."""
+    try:
+        lines = MOUNT_TABLE.read_text("utf-8", "surrogateescape").splitlines()
+    except FileNotFoundError:
+        return {path for path in paths if path.is_mount()}
+    return paths & {Path(_ESCAPED.sub(_character, line.split(" ")[4])) for line in lines}
 
 
 def _character(escaped: re.Match[str]) -> str:
@@ -22,13 +26,12 @@ def _character(escaped: re.Match[str]) -> str:
 
 def require_mount(point: Path | None) -> None:
     """Raises StorageFailed if `point` is given and no file system is mounted there."""
-    if point is not None and point.resolve() not in mount_points():
+    if point is not None and not _mount_points_among({point.resolve()}):
         raise StorageFailed(f"no disk is mounted at {point} (persistence.expect_mount)")
 
 
 def mount_point_of(path: Path) -> Path:
     """The mount point of the file system for `path`, which need not exist. Raises OSError."""
     real = path.resolve()
-    above = {real, *real.parents}
-    found = (point for point in mount_points() if point in above)
+    found = _mount_points_among({real, *real.parents})
     return max(found, key=lambda point: len(point.parts), default=Path("/"))
