@@ -342,7 +342,9 @@ class ListWorkers(NamedTuple):
 
 
 @route("GET /v1/causes/tasks", "Show why tasks wait")
-@message(0x24, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True)
+@message(
+    0x24, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True, since=2
+)
 class ExplainTasks(NamedTuple):
     """Why tasks wait: a code for each, with details. It is cheap enough to poll for a page of
     tasks."""
@@ -352,7 +354,9 @@ class ExplainTasks(NamedTuple):
 
 
 @route("GET /v1/causes/queues", "Show why queues wait")
-@message(0x25, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True)
+@message(
+    0x25, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True, since=2
+)
 class ExplainQueues(NamedTuple):
     """Why the next task of each of these queues waits."""
 

@@ -170,6 +170,7 @@ MESSAGES: dict[int, Message] = {}
 MESSAGE_OF: dict[type, Message] = {}
 ROUTES: list[Route] = []
 # Commands that came later than the first feature level, and with which: not proposed before it.
+# Also questions with a long list, at which a node that does not know them closes the connection.
 LATER: dict[type, int] = {}
 
 # Requests that got more fields at their end after their release -> how many they had. Older nodes
@@ -190,8 +191,8 @@ def message(
     field_count: int | None = None,
 ) -> Callable[[Shape], Shape]:
     """Class decorator: enters a `NamedTuple` into the registry under `code` (1..126). `since`: the
-    feature level that it came with, where it goes through the log. `field_count`: how
-    many fields it had at its release, if it has got more."""
+    feature level that it came with, if it goes through the log or has a long list. `field_count`:
+    how many fields it had at its release, if it has got more."""
 
     def enter(shape: Shape) -> Shape:
         assert 0 < code < 0x7F, f"{shape.__name__} in {file_of(shape)} needs a code from 1 to 126"

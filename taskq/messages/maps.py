@@ -166,7 +166,7 @@ class ClearMap(NamedTuple):
 @route("GET /v1/maps/{map}/key", "Read a key; `key` is in the query", Way.ONE_KEY)
 @route("GET /v1/maps/{map}/keys/{key:any}", "Read a key, or wait for it", Way.ONE_KEY)
 @route("GET /v1/maps/{map}/values", "Read several keys at one moment")
-@message(0x2C, Sort.READ, role=Role.PRODUCER, reply=FoundKeys, scope=By.FEATURE)
+@message(0x2C, Sort.READ, role=Role.PRODUCER, reply=FoundKeys, scope=By.FEATURE, since=2)
 class GetKeys(NamedTuple):
     """The values of keys, all at one moment. With `wait_ms` the answer waits until it has one."""
 

@@ -157,6 +157,13 @@ def test_a_new_command_names_its_feature_level() -> None:
             )
 
 
+def test_a_new_question_with_a_long_list_names_its_feature_level() -> None:
+    """A node that does not know it closes the connection, and the client must tell why."""
+    for row in ROWS:
+        if row.code not in CODES and unpack.array_count_max(row.shape) > unpack.ARRAY_COUNT_LEAST:
+            assert row.shape in LATER, f"{row.name} in {file_of(row.shape)} needs `since`"
+
+
 @pytest.mark.parametrize("row", ROWS, ids=_name)
 def test_each_field_takes_its_limits_and_names_itself_beyond_them(row: Message) -> None:
     for position, (field, kind) in enumerate(row.kinds.items()):

@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
-from chaos.live.upgrade import Run, run_upgrade
+from chaos.live.upgrade import Run, environment, run_upgrade
 from cluster.replication.links.build import OWN_BUILD
+from taskq import AsyncClient, RequestRefused
+from taskq.commands import ExplainQueues, ExplainTasks
 from taskq.levels import LEVEL_MAX
+from taskq.messages.maps import GetKeys
 from taskq.results import Upgraded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
@@ -49,3 +53,20 @@ def test_from_0_2_nothing_is_lost_while_its_features_are_in_use(tmp_path: Path) 
     wanted = {"joining joined", "debounced joined", "successor", "replaced", "limited", "alone"}
     assert wanted <= set(+run.features)
     assert run.features["tick"] > 20
+
+
+async def test_0_1_refuses_long_questions_that_it_does_not_know(tmp_path: Path) -> None:
+    names = [f"name-{number}" for number in range(100)]
+    with LiveNode(tmp_path / "node") as node:
+        try:
+            node.environment = environment(RELEASES["0.1.0"].unpack(tmp_path / "released"))
+        except NoHistory as error:
+            pytest.skip(str(error))
+        node.knows_gateway = False
+        node.spawn()
+        await node.serving()
+        async with AsyncClient(node.url, timeout=5) as client:
+            for one in (ExplainTasks([bytes(16)] * 100), ExplainQueues(names), GetKeys("m", names)):
+                with pytest.raises(RequestRefused, match=f"does not support {type(one).__name__}"):
+                    await client.call(one)
+            await client.submit("q")
