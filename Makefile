@@ -206,6 +206,10 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.kubernetes.exercises.record
 
+.PHONY: release
+release: $(READY) ## Build and check sdist, wheels, image and chart in dist/; publishes nothing (PARTS="pure chart")
+	@$(BIN)/python -m deploy.release $(PARTS) $(ARGS)
+
 .PHONY: clean
 clean: ## Remove what was built: .venv, caches, packages (never data)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist taskq/compiled/extension

@@ -1,0 +1,1 @@
+"""What taskq is deployed with, and the programs that make these files."""

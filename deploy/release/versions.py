@@ -1,0 +1,79 @@
+"""Checks that the sources agree on the version, and are ready to be released under it."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Iterator
+from datetime import date
+from pathlib import Path
+
+import yaml
+
+CHART = "deploy/k8s/chart"
+SECTIONS = ["Added", "Changed", "Fixed"]
+# The name of a wheel or an sdist, the output of `taskq --version`, and the tag of an image.
+_MENTION = re.compile(
+    r"(?:taskq_cluster-|taskq-cluster |/taskq:|\b(?:newTag|tag): )(\d+\.\d+\.\d+(?:\.dev\d+)?)"
+)
+_MENTIONING = (
+    "README.md",
+    "docs/**/*.md",
+    "examples/**/*.md",
+    "deploy/**/*.md",
+    "deploy/**/*.yaml",
+)
+
+
+def version_of(root: Path) -> str:
+    """The version in pyproject.toml."""
+    return str(tomllib.loads((root / "pyproject.toml").read_text("utf-8"))["project"]["version"])
+
+
+def problems_of(root: Path) -> list[str]:
+    """Everything that keeps the sources at `root` from being released, a sentence each."""
+    version = version_of(root)
+    if not re.fullmatch(r"\d+\.\d+\.\d+", version):
+        return [f"pyproject.toml: {version} is not the version of a release, such as 1.2.3"]
+    checks = (_chart, _mentions, _changelog, _formats)
+    return [problem for check in checks for problem in check(root, version)]
+
+
+def _chart(root: Path, version: str) -> Iterator[str]:
+    chart = yaml.safe_load((root / CHART / "Chart.yaml").read_text("utf-8"))
+    for key in ("version", "appVersion"):
+        if chart[key] != version:
+            yield f"{CHART}/Chart.yaml: {key} is {chart[key]}, not {version}"
+
+
+def _mentions(root: Path, version: str) -> Iterator[str]:
+    for path in sorted(path for pattern in _MENTIONING for path in root.glob(pattern)):
+        if path.name.startswith("upgrad"):  # these pages show other versions on purpose
+            continue
+        for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
+            for other in sorted(set(_MENTION.findall(line)) - {version}):
+                yield f"{path.relative_to(root)}:{number}: names {other}, not {version}"
+
+
+def _changelog(root: Path, version: str) -> Iterator[str]:
+    newest = (root / "CHANGELOG.md").read_text("utf-8").partition("\n## ")[2].partition("\n## ")[0]
+    title = newest.partition("\n")[0]
+    dated = re.fullmatch(rf"{re.escape(version)} \((\d{{4}}-\d\d-\d\d)\)", title)
+    if dated is None or not _is_date(dated[1]):
+        yield f'CHANGELOG.md: the first entry is "{title}", not "{version} (YYYY-MM-DD)"'
+    sections = re.findall(r"^### (.*)", newest, re.MULTILINE)
+    if not sections or sections != [name for name in SECTIONS if name in sections]:
+        yield f"CHANGELOG.md: the sections must be some of {', '.join(SECTIONS)}, in that order"
+
+
+def _is_date(text: str) -> bool:
+    try:
+        date.fromisoformat(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _formats(root: Path, version: str) -> Iterator[str]:
+    if not (root / "tests/formats" / version / "expected.json").exists():
+        yield f"tests/formats/{version} is missing: run `python -m tests.formats.make`"
