@@ -77,6 +77,7 @@ class TaskMetrics:
                 "Queues that are not replaced by new ones when the maximum is reached.",
                 self._replica.machine.lasting_queue_count(),
             ),
+            ("tq_tasks_pending_limit", "queue_depth_threshold.", settings.queue_depth_threshold),
             ("tq_waiting_bytes", "Size of waiting tasks.", stats.waiting_size),
             ("tq_waiting_bytes_limit", "queue_bytes_threshold.", settings.queue_bytes_threshold),
             ("tq_finished_bytes", "Size of finished tasks and their results.", stats.finished_size),

@@ -615,7 +615,7 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: The queues of taskq in taskq are nearly full
-              description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+              description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
       - eval_time: 6m
         alertname: TaskqQueuesRunOut
         exp_alerts:
@@ -648,3 +648,24 @@ tests:
             exp_annotations:
               summary: Tasks in taskq have been blocked for an hour
               description: Check for a forgotten block. The web page lists blocks under Limits.
+  - name: many small tasks fill the queues
+    interval: 15s
+    input_series:
+      - series: tq_waiting_bytes{namespace="taskq",pod="taskq-0"}
+        values: 2x40
+      - series: tq_waiting_bytes_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x40
+      - series: tq_tasks_pending{namespace="taskq",pod="taskq-0"}
+        values: 70x8 90x32
+      - series: tq_tasks_pending_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x40
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TaskqNearlyFull
+      - eval_time: 8m
+        alertname: TaskqNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: The queues of taskq in taskq are nearly full
+              description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.

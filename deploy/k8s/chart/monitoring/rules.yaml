@@ -194,12 +194,13 @@ spec:
         - alert: TaskqNearlyFull
           expr: >-
             last_over_time(max by (namespace) (tq_waiting_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
+            or last_over_time(max by (namespace) (tq_tasks_pending / tq_tasks_pending_limit)[2m:15s]) > 0.8
           for: 5m
           labels:
             severity: warning
           annotations:
             summary: The queues of taskq in {{ $labels.namespace }} are nearly full
-            description: Above broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+            description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
         - alert: TaskqWorkflowsNearlyFull
           expr: >-
             last_over_time(max by (namespace) (tq_workflows_waiting / tq_workflows_waiting_limit)[2m:15s]) > 0.8

@@ -53,6 +53,7 @@ async def test_task_metrics_equal_the_state() -> None:
     for outcome, count in {"submitted": 11, "completed": 3, "dead": 1, "cancelled": 1}.items():
         assert value(found, "tq_tasks_total", outcome=outcome) == count == stats.totals[outcome]
     assert value(found, "tq_tasks_pending") == 4
+    assert value(found, "tq_tasks_pending_limit") == 100_000
     assert value(found, "tq_tasks_in_progress") == 2
     assert value(found, "tq_workers_connected") == 1
     for queue, tier, count in [
