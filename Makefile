@@ -210,6 +210,22 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 release: $(READY) ## Build and check sdist, wheels, image and chart in dist/; publishes nothing (PARTS="pure chart")
 	@$(BIN)/python -m deploy.release $(PARTS) $(ARGS)
 
+# An environment of its own: no other target waits for these packages.
+SITE := $(VENV)/site
+SITE_NEEDS := import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["dependency-groups"]["site"], sep="\n")
+$(SITE)/installed.txt: pyproject.toml constraints.txt | $(RUNS)
+	@echo "Set-up: installing MkDocs ..."
+	@$(BIN)/python -m venv --clear --without-pip $(SITE)
+	@$(BIN)/python -c '$(SITE_NEEDS)' > $(SITE)/wanted.txt
+	@$(BIN)/python -m pip --python $(SITE)/bin/python install --quiet --no-input --no-compile \
+		--disable-pip-version-check --constraint constraints.txt --requirement $(SITE)/wanted.txt
+	@mv $(SITE)/wanted.txt $@
+
+.PHONY: site
+site: $(SITE)/installed.txt ## Build the manual with search in build/site; a broken link or unlisted page fails
+	@NO_MKDOCS_2_WARNING=1 $(SITE)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
+	@echo "Open build/site/index.html in a browser."
+
 .PHONY: clean
 clean: ## Remove what was built: .venv, caches, packages (never data)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist taskq/compiled/extension

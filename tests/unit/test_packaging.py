@@ -11,7 +11,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).parents[2]
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+PROJECT = PYPROJECT["project"]
 EXTRAS = PROJECT["optional-dependencies"]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
@@ -37,6 +38,7 @@ def test_python_has_no_upper_bound() -> None:
 
 def test_every_requirement_has_a_known_good_version_that_fits() -> None:
     lines = [*PROJECT["dependencies"], *(line for extra in EXTRAS.values() for line in extra)]
+    lines += PYPROJECT["dependency-groups"]["site"]
     versions = pinned()
     for requirement in map(Requirement, lines):
         version = versions[canonicalize_name(requirement.name)]
@@ -58,7 +60,7 @@ def test_ci_runs_the_commands_that_people_run() -> None:
     script = (ROOT / ".ci/run").read_text("utf-8")
     steps = re.findall(r"make --no-print-directory (\S+)", script)
     assert steps[0] == "setup"
-    assert {"lint", "test-compiled"} <= set(steps)
+    assert {"lint", "site", "test-compiled"} <= set(steps)
     assert {"test", "sim", "test-sim", "test-long", "chaos", "test-containers"} <= {*steps}
 
 

@@ -1,0 +1,1 @@
+"""The manual as a site: `make site`. Only `hooks.py` needs MkDocs."""

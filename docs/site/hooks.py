@@ -1,0 +1,94 @@
+"""What MkDocs calls while it builds the site. In the strict build, each warning is an error.
+
+Pages keep their paths in the repository, so the same relative links work here and on a git host.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import posixpath
+import re
+import tomllib
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files, InclusionLevel
+from mkdocs.structure.pages import Page
+
+from docs.site import contents, rendering, sources
+from docs.site.contents import INDEX, ROOT
+
+log = logging.getLogger("mkdocs.hooks")
+
+# A page that is opened as a file may not start a worker from a file, but it may from a blob.
+SEARCH_WORKER = """if (location.protocol === "file:") {
+  const url = URL.createObjectURL(new Blob([%s], {type: "text/javascript"}));
+  window.Worker = class extends Worker { constructor() { super(url); } };
+}
+"""
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Takes the menu from the index, and the version from pyproject.toml."""
+    for problem in contents.problems():
+        log.warning(problem)
+    config.nav = [*contents.menu((ROOT / INDEX).read_text("utf-8")), {"All pages": INDEX}]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    config.copyright = f"taskq {project['version']}, {project['license']} license"
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Adds all pages, and whatever they link to."""
+    waiting = [*contents.pages(), config.theme["logo"]]
+    while waiting:
+        path = waiting.pop()
+        shown = sources.shown_at(path)
+        if files.get_file_from_path(shown) or not (ROOT / path).exists():
+            continue
+        if (ROOT / shown).is_file():
+            file = File(shown, str(ROOT), config.site_dir, use_directory_urls=False)
+        else:
+            file = _generated(config, shown, sources.page_of(path))
+        files.append(file)
+        if file.is_documentation_page():
+            text = _with_files(shown, file.content_string)
+            waiting += [contents.resolve(shown, link) for link in rendering.links(text)]
+
+    (worker,) = (file for file in files if re.search(r"workers/search.*\.js$", file.src_uri))
+    script = SEARCH_WORKER % json.dumps(worker.content_string)
+    files.append(_generated(config, config.extra["polyfills"][0], script))
+
+
+def _generated(config: MkDocsConfig, path: str, text: str) -> File:
+    file = File(path, None, config.site_dir, False, inclusion=InclusionLevel.NOT_IN_NAV)
+    file.content_string = text
+    return file
+
+
+def _with_files(page: str, markdown: str) -> str:
+    """A git host shows the files of an example above its README; the site lists them below."""
+    if not re.fullmatch(r"examples/\w+/README\.md", page):
+        return markdown
+    return f"{markdown}\n## Source\n\n{sources.listing(posixpath.dirname(page))}"
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Points links to source files and folders at the pages that show them."""
+    path = page.file.src_uri
+    markdown = _with_files(path, markdown).replace("\n<details>", '\n<details markdown="1">')
+    for link in rendering.links(markdown):
+        target = contents.resolve(path, link)
+        if sources.shown_at(target) != target:
+            shown = posixpath.relpath(sources.shown_at(target), Path(path).parent)
+            markdown = re.sub(rf"\]\({re.escape(link)}(?=[#)])", f"]({shown}", markdown)
+    return markdown
+
+
+def on_page_content(html: str, page: Page, **_: object) -> str:
+    """Checks that the page looks as it does on a git host."""
+    # In a table a git host needs `\|` even inside code, where Python-Markdown keeps the backslash.
+    html = re.sub(r"<td.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
+    for fault in rendering.faults(page.markdown, html):
+        log.warning("%s: %s", page.file.src_uri, fault)
+    return html

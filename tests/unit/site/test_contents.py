@@ -1,0 +1,44 @@
+"""docs/README.md lists every page once, and is the menu of the site."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from docs.site import contents, sources
+
+
+def test_every_page_is_listed_once() -> None:
+    assert contents.problems() == []
+
+
+def test_headings_are_tabs_and_groups_and_the_first_link_of_an_item_is_its_page() -> None:
+    index = (
+        "# All\n\nSee [this](x.md).\n\n## Start\n\n- [Home](../README.md): not [that](y.md)\n\n"
+        "## Guides\n\n- [`App`](app.md)\n\n### How to\n\n- [Retry](howto/retries.md), often\n"
+    )
+    assert contents.menu(index) == [
+        {"Start": [{"Home": "README.md"}]},
+        {"Guides": [{"App": "docs/app.md"}, {"How to": [{"Retry": "docs/howto/retries.md"}]}]},
+    ]
+
+
+def test_unlisted_missing_and_repeated_pages_are_named(tmp_path: Path) -> None:
+    for name in ("docs/a.md", "deploy/k8s/new.md", "examples/grpc/node_modules/x/README.md"):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).touch()
+    (tmp_path / "docs/README.md").write_text("## Tab\n- [A](a.md)\n- [B](b.md)\n- [A](a.md)\n")
+    assert contents.problems(tmp_path) == [
+        "deploy/k8s/new.md is not listed in docs/README.md",
+        "docs/README.md lists docs/b.md, which is not a page",
+        "docs/README.md lists docs/a.md twice",
+    ]
+
+
+def test_links_to_source_files_and_folders_lead_to_pages() -> None:
+    assert sources.shown_at("examples/orders") == "examples/orders/README.md"
+    assert sources.shown_at("examples/orders/orders.py") == "examples/orders/orders.py.md"
+    assert sources.shown_at("deploy/k8s/base") == "deploy/k8s/base/index.md"
+    assert "(taskq.yaml)" in sources.page_of("deploy/k8s/base")
+    assert "@app.workflow" in sources.page_of("examples/orders/orders.py")
+    for unchanged in ("docs/app.md", "docs/pictures/page.png", "docs/missing.py"):
+        assert sources.shown_at(unchanged) == unchanged
