@@ -152,6 +152,9 @@ def put_schedule(
 ) -> None:
     """Create or replace a schedule that submits TASK to QUEUE.
 
+    The task has only the options of the flags. Those of @app.task or @app.workflow, such as
+    max_retries, timeout and unique, do not apply (docs/app.md).
+
     \b
     taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
     taskq schedules put sync-7 default shop.sync --json-args '[7]' --every 10m --overlap skip

@@ -108,6 +108,9 @@ def submit_command(
 
     With --app the first argument is the task. Its queue and options come from the app, unless a
     flag overrides them.
+
+    Without --app the task has only the options of the flags. Those of @app.task or @app.workflow,
+    such as max_retries, timeout and unique, do not apply (docs/app.md).
     """
     payload, headers = payload_of(json_args, file)
     if timeout is not None and not wait:

@@ -38,7 +38,8 @@ from taskq.worker.worker import Worker
               help="Queue to take tasks from. May be repeated; earlier queues have priority."
                   " Default: the app's queues.")  # fmt: skip
 @click.option("--concurrency", type=click.IntRange(1), default=4, show_default=True,
-              envvar="TASKQ_WORKER__CONCURRENCY", help="Maximum concurrent tasks.")  # fmt: skip
+              envvar="TASKQ_WORKER__CONCURRENCY", show_envvar=True,
+              help="Maximum concurrent tasks.")  # fmt: skip
 @click.option("--prefetch", type=click.IntRange(0),
               help="Tasks to prefetch. Default: adapts to their run time.")  # fmt: skip
 @click.option("--executor", type=click.Choice(EXECUTORS), default="auto", show_default=True,
@@ -49,22 +50,24 @@ from taskq.worker.worker import Worker
     "--lease", type=DURATION, help="Lease duration of claimed tasks. Default: the queue's setting."
 )
 @click.option("--heartbeat-interval", type=DURATION, default="15s", show_default=True,
-              envvar="TASKQ_WORKER__HEARTBEAT_INTERVAL_SECS")  # fmt: skip
+              envvar="TASKQ_WORKER__HEARTBEAT_INTERVAL_SECS", show_envvar=True,
+              help="Time between heartbeats.")  # fmt: skip
 @click.option("--graceful-shutdown-timeout", type=DURATION, default="60s", show_default=True,
-              envvar="TASKQ_WORKER__GRACEFUL_SHUTDOWN_TIMEOUT_SECS",
+              envvar="TASKQ_WORKER__GRACEFUL_SHUTDOWN_TIMEOUT_SECS", show_envvar=True,
               help="How long running tasks may take to finish after a stop signal.")  # fmt: skip
 @click.option("--max-inactivity", type=DURATION, default="60s", show_default=True,
-              envvar="TASKQ_WORKER__MAX_INACTIVITY_SECS",
+              envvar="TASKQ_WORKER__MAX_INACTIVITY_SECS", show_envvar=True,
               help="Stop all tasks and exit after this long without the cluster.")  # fmt: skip
 @click.option("--cancel-grace", type=DURATION, default="5s", show_default=True,
               help="How long a cancelled task may take to stop before it is killed.")  # fmt: skip
 @click.option("--max-tasks-per-child", type=click.IntRange(1), metavar="N",
-              envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD",
+              envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD", show_envvar=True,
               help="Replace a process after N tasks, to contain memory leaks.")  # fmt: skip
 @click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
-              envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
+              envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD", show_envvar=True,
               help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
 @click.option("--outbox", type=DATABASES, multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
+              show_envvar=True,
               help="Also relay the outbox in this database. May be repeated.")  # fmt: skip
 @max_age_option("--outbox-max-age")
 @metrics_option("--outbox-metrics")

@@ -89,6 +89,16 @@ def test_help(taskq: Any) -> None:
         assert ALL[name].help, name
 
 
+def test_help_names_the_variables_that_set_options() -> None:
+    unnamed = [
+        (name, option.envvar)
+        for name, command in ALL.items()
+        for option in command.params
+        if isinstance(option, click.Option) and option.envvar and not option.show_envvar
+    ]
+    assert unnamed == []
+
+
 # --- completion -----------------------------------------------------------------------------------
 
 
