@@ -144,8 +144,8 @@ class Handle(_AppHandle[Result]):
     __slots__ = ()
 
     def result(self, timeout: Duration | None = None) -> Result:
-        """Waits for the task to end, at most `timeout` (default: as long as it takes); what the
-        function returned, as its annotation says; None where no result is kept.
+        """Waits for the task to end, at most `timeout` (default: as long as it takes). Returns the
+        function's result, converted by its annotation, or None if no result is kept.
 
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, NotFound, or DecryptionError.
@@ -162,7 +162,8 @@ class Handle(_AppHandle[Result]):
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels a waiting task at once and asks a running one to stop; `force` does not wait
-        for its worker. Raises NotFound."""
+        for its worker. A [workflow](workflows.md#cancelling) that has begun is asked to stop in
+        every state. Raises NotFound."""
         return self._client.cancel(self._id, force=force)
 
     def logs(self, attempt: int | None = None) -> TaskLog:

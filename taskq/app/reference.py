@@ -12,12 +12,13 @@ import inspect
 import re
 from collections.abc import Callable, Iterator
 from enum import Enum
+from itertools import takewhile
 from typing import Any
 
 import taskq
-from taskq import errors
+from taskq import errors, outbox
 from taskq.app.options import BatchOptions, CallOptions
-from taskq.client.handle import BaseHandle
+from taskq.client.features import steps
 from taskq.client.keywords import LIST_HEADING, options_of
 from taskq.client.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
@@ -26,8 +27,8 @@ from taskq.fields import meaning_of
 BEGINNING = """\
 # Public names
 
-Everything that `import taskq` offers. Names that are not on this page may change without notice.
-`taskq.outbox` has [a page of its own](outbox.md).
+Everything that `taskq` and `taskq.outbox` offer. [`taskq.testing`](howto/testing.md) and the
+modules of `taskq.contrib` are described on their own pages. Other names may change without notice.
 
 - `Duration` is a number of seconds or a `timedelta`.
 - `TaskIdLike` is a `UUID`, its text or its 16 bytes.
@@ -42,7 +43,8 @@ OPTIONS_CHAPTER = """\
 An option has the same name and meaning wherever it is accepted. *Decorator* is `App.task`, and
 *client* is `Client.submit` and `TaskSpec`. The flags are those of `taskq submit`. A schedule takes
 a task with any of these options, except for `delay`, `run_at` and `task_id`. The client takes
-`queue` and `name` as arguments. Durations on the wire are milliseconds.
+`queue` and `name` as arguments. Durations on the wire are milliseconds. Most options of the
+decorator apply only to [submits through the app](app.md#options).
 
 | option | meaning | default | accepted by | on the wire |
 |---|---|---|---|---|
@@ -68,6 +70,8 @@ CHAPTERS = {
         *("StepFailed", "CancelRequested", "Suspended"),
     ],
     "Graphs": ["Graph", "Part", "chain", "group"],
+    "Reading and changing steps": ["Steps", "TaskSteps", "StepStatus"],
+    "The outbox": [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)],
     "Encryption": ["Encrypted", "DecryptionError"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
@@ -93,6 +97,11 @@ CHAPTERS = {
         "TaskNameStatus",
     ],
     "Errors": [name for name in vars(errors) if name in taskq.__all__],
+}
+# Public names that are not in `taskq` itself.
+ELSEWHERE = {
+    **{name: getattr(steps, name) for name in ("Steps", "TaskSteps", "StepStatus")},
+    **{f"outbox.{name}": getattr(outbox, name) for name in outbox.__all__},
 }
 # Methods that only other modules of this package call.
 INSIDE = {
@@ -132,7 +141,7 @@ def render() -> str:
     """The whole page, as Markdown. Raises KeyError for a public name without a place, and
     ValueError for one without a docstring."""
     placed = [name for names in CHAPTERS.values() for name in _with_twins(names)]
-    if odd := set(placed) ^ set(taskq.__all__):
+    if odd := set(placed) ^ {*taskq.__all__, *ELSEWHERE}:
         raise KeyError(f"taskq/app/reference.py: CHAPTERS and __all__ differ in {sorted(odd)}")
     chapters = [
         f"## {title}\n\n" + "\n".join(_entry(name) for name in _with_twins(names))
@@ -160,7 +169,7 @@ def _options() -> str:
 
 
 def _entry(name: str) -> str:
-    thing = getattr(taskq, name)
+    thing = ELSEWHERE.get(name) or getattr(taskq, name)
     parts = [f"### {name}\n"]
     if not isinstance(thing, type):
         begin = "async " if inspect.iscoroutinefunction(thing) else ""
@@ -178,8 +187,8 @@ def _entry(name: str) -> str:
 
 def _class(name: str, thing: type) -> Iterator[str]:
     base = thing.__mro__[1]
-    if base.__name__ in taskq.__all__:
-        yield f"A [{base.__name__}](#{base.__name__.lower()}).\n"
+    if _is_linked(base):
+        yield f"A subclass of [{base.__name__}](#{base.__name__.lower()}).\n"
     if _is_made_by_callers(thing):
         yield _code(_signature(name, thing))
     yield _prose(thing, name)
@@ -200,34 +209,43 @@ def _twin(name: str, twin: str) -> Iterator[str]:
         f"It has the methods of [{twin}](#{twin.lower()}), with the same arguments. Those that\n"
         "use the connection are coroutines.\n"
     )
-    rows = []
-    for key in _public(name, ours):
-        own, other = (_returned(vars(one).get(key)) for one in (ours, theirs))
-        if _arguments(ours, key) != _arguments(theirs, key):
+    rows, counterparts = [], _public(twin, theirs)
+    for key, member in _public(name, ours).items():
+        own, other = _returned(member), _returned(counterparts.get(key))
+        if _arguments(member) != _arguments(counterparts.get(key)):
             raise ValueError(f"{name}.{key} has other arguments than {twin}.{key}")
         if own != other:
-            rows.append(
-                f"| `{key}` | `{other}` | `{own}` |".replace(" | TaskqError", " or TaskqError")
-            )
+            rows.append(f"| `{key}` | {_in_cell(other)} | {_in_cell(own)} |")
     if rows:
         head = [f"| method | `{twin}` returns | `{name}` returns |", "|---|---|---|"]
         yield "\n".join([*head, *rows]) + "\n"
 
 
 def _public(name: str, thing: type) -> dict[str, Any]:
-    """The methods and properties that the page shows. A handle inherits some."""
-    inherited = vars(BaseHandle) if issubclass(thing, BaseHandle) else {}
+    """The methods and properties that the page shows, with those that a class inherits from one
+    that its entry does not link to."""
+    owners = [thing, *takewhile(lambda base: not _is_linked(base), thing.__mro__[1:])]
+    members = {
+        key: member.__func__ if isinstance(member, staticmethod) else member
+        for owner in reversed(owners)
+        if owner.__module__.startswith("taskq")
+        for key, member in vars(owner).items()
+    }
     return {
         key: member
-        for key, member in {**inherited, **vars(thing)}.items()
+        for key, member in members.items()
         if not key.startswith("_")
         and f"{name}.{key}" not in INSIDE
         and (inspect.isfunction(member) or isinstance(member, property))
     }
 
 
-def _arguments(thing: type, key: str) -> list[str]:
-    member = vars(thing).get(key)
+def _is_linked(base: type) -> bool:
+    """Whether a base class has an entry that lists its members."""
+    return base.__name__ in taskq.__all__ and not base.__name__.startswith("Async")
+
+
+def _arguments(member: Any) -> list[str]:
     if not inspect.isfunction(member):
         return []
     return [str(one) for one in inspect.signature(member).parameters.values()]
@@ -241,7 +259,8 @@ def _returned(member: Any) -> str:
 def _is_made_by_callers(thing: type) -> bool:
     """Whether a program calls the class; all others come out of the library."""
     clients = taskq.App, taskq.Client, taskq.AsyncClient
-    return thing in (*clients, taskq.Worker, taskq.TaskSpec, taskq.Signal)
+    values = taskq.TaskSpec, taskq.Signal, taskq.Encrypted, taskq.Retry, taskq.Pause
+    return thing in (*clients, *values, taskq.Worker, outbox.Relay)
 
 
 def _member(title: str, key: str, member: Any) -> str:
@@ -299,16 +318,18 @@ def _typed(annotation: object, mark: str = "`") -> str:
     return f"{mark}{text}{mark}"
 
 
+def _in_cell(annotation: object) -> str:
+    """A type in a table, where a bar would begin a new column."""
+    return _typed(annotation).replace(" | ", " or ")
+
+
 def _fields(shape: Any) -> str:
     rows = [f"| `{name}` | {meaning_of(shape, name)} |" for name in shape._fields]
     return "\n".join(["| field | meaning |", "|---|---|", *rows]) + "\n"
 
 
 def _attributes(shape: Any) -> str:
-    rows = [
-        f"| `{field.name}` | {_typed(field.type).replace(' | ', ' or ')} |"  # no new column
-        for field in dataclasses.fields(shape)
-    ]
+    rows = [f"| `{one.name}` | {_in_cell(one.type)} |" for one in dataclasses.fields(shape)]
     return "\n".join(["| attribute | type |", "|---|---|", *rows]) + "\n"
 
 

@@ -79,25 +79,28 @@ CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - REPORTS_AHEAD_MAX - AHEAD_MAX - 1
 class Worker:
     """Runs the tasks of `queues`: with an app by their names, or one function for all.
 
-    `tasks` is a `taskq.App`, a function, or the "module:name" of one. `queues` default to those
-    that the app's tasks name, `url` to the app's, then `TASKQ_URL`.
+    - `url`: by default that of the app, and then `TASKQ_URL`.
+    - `tasks`: a `taskq.App`, a function, or the "module:name" of one.
+    - `queues`: by default those that the app's tasks name.
+    - `concurrency`: how many tasks run at a time.
+    - `prefetch`: how many tasks it claims beyond those that can run now. By default it claims
+      ahead only while runs are short, and have neither lanes nor limits. Such a task waits here
+      while another worker may be free, and its time limit runs.
+    - `executor`: "process", "thread" or "coroutine". "auto" means "coroutine" if all functions are
+      coroutine functions, else "process".
+    - `name`: shown in lists; by default the host and the process id.
+    - `heartbeat_interval`: the longest time between two heartbeats.
+    - `graceful_shutdown_timeout`: how long running tasks may take to end when the worker stops.
+      Then it gives them back.
+    - `max_inactivity`: after so long without an answer from the cluster, it stops its tasks and
+      raises WorkerLost.
+    - `cancel_grace`: how long a cancelled run may take to stop by itself. It then has as long for
+      its `finally`, before its process is killed.
+    - `lease`: by default that of the queue.
+    - `max_tasks_per_child`, `max_memory_per_child`: a process is replaced between two tasks once
+      it has run so many, or holds more bytes of memory (on Linux).
 
-    `executor` is "process", "thread" or "coroutine"; "auto" means "coroutine" if all functions are
-    coroutine functions, else "process". `concurrency` is how many tasks run at a time.
-
-    `prefetch` are tasks claimed beyond those that can run now. By default the worker claims ahead
-    only while runs are short, and have neither lanes nor limits. Such a task waits here while
-    another worker may be free, and its time limit runs.
-
-    The others are seconds, but for the last two. `graceful_shutdown_timeout`: how long running
-    tasks may take to end when the worker stops, before it gives them back. `max_inactivity`: the
-    worker stops its tasks and raises WorkerLost if the cluster has answered nothing for so long.
-    `cancel_grace`: how long a cancelled run may take to stop by itself, and how long it has for
-    its `finally` then, before its process is killed. `lease`: default the queue's own.
-
-    A process is replaced between two tasks once it has run `max_tasks_per_child` tasks, or holds
-    more than `max_memory_per_child` bytes of memory (on Linux). Raises WorkerError for options that
-    cannot work.
+    Times are in seconds. Raises WorkerError for options that cannot work.
     """
 
     def __init__(

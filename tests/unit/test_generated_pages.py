@@ -41,6 +41,14 @@ def test_the_reference_does_not_depend_on_the_run() -> None:
     assert " at 0x" not in reference.render()  # no address of an object
 
 
+def test_the_reference_has_inherited_members_and_the_arguments_of_classes() -> None:
+    text = reference.render()
+    for title in ("Handle.stream", "OutputStream.cursor", "Encrypted.create_key", "Steps.signal"):
+        assert f"#### `{title}`" in text
+    for name in ("Encrypted", "Retry", "Pause", "outbox.Relay", "outbox.add"):
+        assert f"```python\n{name}(" in text
+
+
 def test_a_public_name_without_a_place_stops_the_reference(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(taskq, "__all__", [*taskq.__all__, "limits"])
     with pytest.raises(KeyError, match="limits"):
