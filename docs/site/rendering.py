@@ -15,7 +15,7 @@ from markdown_it import MarkdownIt
 
 COMMONMARK = MarkdownIt("commonmark").enable("table")
 
-# Paragraphs are left out: the two differ in which list items get one, and that only changes spacing.
+# Not paragraphs: the two differ in which list items get one, and that only changes spacing.
 COMPARED = {"a", "blockquote", "code", "em", "img", "li", "ol", "pre", "strong", "table", "ul"}
 COMPARED |= {"td", "th", "tr", "h1", "h2", "h3", "h4", "h5", "h6"}
 # In running text: a fence, the rule of a table, a link, bold text, or a stray backtick.
