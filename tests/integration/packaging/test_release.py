@@ -1,0 +1,25 @@
+"""`make release` for the pure wheel. It installs the dependencies from the package index."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from deploy.release.versions import version_of
+from tests.integration.packaging.conftest import ROOT
+
+VERSION = version_of(ROOT)
+pytestmark = [pytest.mark.slow, pytest.mark.thorough, pytest.mark.timeout(300)]
+
+
+@pytest.mark.skipif(".dev" in VERSION, reason="a development version is not released")
+def test_the_wheel_is_built_and_passes_its_trial(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "deploy.release", "pure", "--dirty", "--out", str(tmp_path)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    name = f"taskq_cluster-{VERSION}"
+    wanted = {f"{name}.tar.gz", f"{name}-py3-none-any.whl", "SHA256SUMS"}
+    assert {path.name for path in tmp_path.iterdir()} == wanted
