@@ -1,0 +1,137 @@
+"""docs/upgrading-from-0.2.md, followed with a cluster, a worker and a program of 0.2.0."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from chaos.live.cluster import LiveCluster
+from chaos.live.released import RELEASES, NoHistory
+from chaos.live.upgrade import environment
+from taskq import Client
+from tests.integration.app.conftest import until
+from tests.integration.docs.conftest import DOCS, beside
+from tests.integration.docs.page import Reader
+
+pytestmark = [pytest.mark.slow, pytest.mark.thorough, pytest.mark.timeout(240)]
+
+SHOP = """
+from contextvars import ContextVar
+from datetime import date
+import taskq
+
+tenant = ContextVar("tenant")
+app = taskq.App(queue="shop", name="shop", version="1.0", carry=[tenant])
+
+def logged(function):
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+    return wrapper
+
+@app.periodic(every=1)
+@app.task
+def tick():
+    pass
+
+@app.task(unique=["day"])
+def year(day: date) -> int:
+    return day.year
+
+@app.task
+@logged
+def double(number):
+    return 2 * number
+
+@app.task(max_retries=0)
+def mended():
+    return taskq.Client.pipeline.__name__  # 0.2.0 lacks it
+
+if hasattr(app, "workflow"):
+    @app.workflow
+    def order(number):
+        return taskq.step("add", lambda: number + 1), double.submit(number).result()
+"""
+WAITING = "shop.year.options(delay=3600).submit(date(2030, 1, 1)).id"
+CARRIED = "shop.tenant.set('a') and shop.year.options(delay=3600).submit(date(2031, 1, 1)).id"
+WORK = "shop.double.submit(21).result(timeout=30)"
+
+
+class Programs:
+    """The user's programs in `folder`; `version` holds the variables that choose a release."""
+
+    def __init__(self, folder: Path, url: str, version: dict[str, str]) -> None:
+        self._folder, self._variables = folder, {"TASKQ_URL": url, **version}
+
+    def values(self, *expressions: str) -> list[str]:
+        head = "import sys; sys.path.append('.'); import shop; from datetime import date"
+        command = [sys.executable, "-c", "\n".join([head, *(f"print({e})" for e in expressions)])]
+        said = subprocess.check_output(command, cwd=self._folder, env=self._variables, text=True)
+        return said.splitlines()
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        command = [Path(sys.executable).with_name("taskq"), "worker", "shop:app", "--concurrency=1"]
+        with subprocess.Popen(command, cwd=self._folder, env=self._variables) as worker:
+            try:
+                yield
+            finally:
+                worker.terminate()
+        assert worker.returncode == 0
+
+
+def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
+    try:
+        released = environment(RELEASES["0.2.0"].unpack(tmp_path / "released"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+    steps = (DOCS / "upgrading-from-0.2.md").read_text("utf-8").split("\n## ")
+    (tmp_path / "shop.py").write_text(SHOP)
+    with LiveCluster(tmp_path / "nodes") as cluster, Client(cluster.url) as client:
+        for node in cluster.nodes.values():
+            node.environment = released
+        cluster.start()
+        asyncio.run(cluster.whole())
+        old, new = Programs(tmp_path, cluster.url, released), Programs(tmp_path, cluster.url, {})
+        operator = reader(PATH=beside(), TASKQ_URL=cluster.url)
+
+        def the_schedule_fires() -> None:
+            runs = client.schedules["tick"].status().runs
+            until(lambda: client.schedules["tick"].status().runs > runs)
+
+        with old.worker():
+            dead, doubled, waiting, carried = old.values(
+                "shop.mended.submit().id", WORK, WAITING, CARRIED
+            )
+            assert doubled == "42"
+            client.maps["stock"].set("pens", b"7")
+            until(lambda: client.status(dead).state.name == "DEAD")
+            operator.follow(steps[2])
+            for node in cluster.nodes.values():
+                node.terminate()
+                node.environment = {}
+                node.spawn()
+                asyncio.run(cluster.whole())
+                assert old.values(WORK) == ["42"]
+            operator.follow(steps[3])
+            the_schedule_fires()
+
+        with new.worker():
+            assert old.values(WORK) == ["42"], "the old name of the decorated task"
+            doubled, joined, not_joined = new.values(WORK, WAITING, CARRIED)
+            assert (doubled, joined) == ("42", waiting)
+            assert not_joined != carried
+            (too_early,) = new.values("shop.order.submit(3).id")
+            until(lambda: client.status(too_early).state.name == "DEAD")
+            operator.follow(steps[5])
+            the_schedule_fires()
+            client.actions.run_now([waiting])
+            client.redrive([dead, too_early])
+            results = [client.result(one, timeout=30) for one in (waiting, dead, too_early)]
+            assert results == [b"2030", b'"pipeline"', b"[4,6]"]
+        assert client.maps["stock"].get("pens") == b"7"
