@@ -67,3 +67,9 @@ def test_ci_runs_the_commands_that_people_run() -> None:
 def test_types_are_shipped() -> None:
     assert (ROOT / "taskq/py.typed").exists()
     assert (ROOT / "cluster/py.typed").exists()
+
+
+def test_the_page_lists_every_extra() -> None:
+    page = (ROOT / "docs/installation.md").read_text("utf-8")
+    table = page.partition("\n## Extras\n")[2].partition("\n## ")[0]
+    assert sorted(re.findall(r"^\| `([\w-]+)` \|", table, re.MULTILINE)) == sorted(EXTRAS)
