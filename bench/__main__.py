@@ -16,6 +16,7 @@ from rich.table import Table
 
 from bench.harness.broker import Cluster
 from bench.harness.loads import MEASURED, Measured, Outcome
+from bench.report.alone import is_missed
 from bench.report.record import circumstances, save
 from taskq import AsyncClient
 
@@ -39,18 +40,13 @@ def main(runs: int, secs: float, only: str, keep: bool) -> None:
             rows.append(_measure(measured, runs, secs, lambda: progress.advance(bar)))
     wide = None if console.is_terminal else 140
     Console(width=wide).print(_table(rows))
-    missed = [row["load"] for row in rows if _missed(row)]
+    missed = [row["load"] for row in rows if is_missed(row)]
     if missed:
         console.print(f"Below the goal: {', '.join(missed)}.")
     if keep:
         save("results", *rows)
     print(json.dumps(rows))
     sys.exit(1 if missed else 0)
-
-
-def _missed(row: dict[str, Any]) -> bool:
-    slow = row["goal_ms"] is not None and row["p50_ms"] > row["goal_ms"]
-    return slow or (row["goal"] is not None and row["rate"] < row["goal"])
 
 
 def _measure(measured: Measured, runs: int, secs: float, step: Any) -> dict[str, Any]:

@@ -13,7 +13,6 @@ the write-ahead files hold, so it is the median of several kills, with some work
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import tempfile
 import time
@@ -29,7 +28,7 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 
 from bench.harness.broker import Cluster
 from bench.harness.earlier import ROOT, cluster_of, export
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
 from taskq.commands import ClaimTask, SubmitTask, SubmitTasks, TaskResult, TaskResults
@@ -197,7 +196,6 @@ def main(
     if earlier:
         row["before"] = {"commit": against, **earlier[0]}
     row = {
-        **circumstances(),
         "tasks": tasks,
         "size": size,
         "queues": queues,
@@ -206,9 +204,7 @@ def main(
         "memory_max": memory_max,
         **row,
     }
-    if keep:
-        save("backlog", row)
-    print(json.dumps(row))
+    finish("backlog", row, keep=keep)
 
 
 @contextmanager

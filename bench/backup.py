@@ -22,13 +22,13 @@ from typing import Any
 import click
 
 from bench.backlog import REST_SECS, SETTINGS, TIMEOUT_SECS, Load, Watch
-from bench.harness.broker import Cluster
-from bench.report.record import circumstances, save
+from bench.harness.broker import Cluster, rss_anon
+from bench.report.record import finish
 from chaos.live.node import LiveNode
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
 from taskq.commands import GetCluster, SubmitTask
-from taskq.limits import KIB, MIB
+from taskq.limits import MIB
 
 QUIET_SECS = 10.0
 # How often the memory of a command is looked at.
@@ -76,21 +76,12 @@ async def taskq(*words: str) -> tuple[float, float, dict[str, Any]]:
     most = 0
     ending = asyncio.create_task(process.communicate())
     while not ending.done():
-        most = max(most, _rss_anon(process.pid))
+        most = max(most, rss_anon(process.pid))
         await asyncio.wait([ending], timeout=LOOK_SECS)
     text = (await ending)[0].decode()
     if process.returncode:
         raise RuntimeError(f"{' '.join(words)}: {text}")
     return time.perf_counter() - began, most / MIB, json.loads(text)
-
-
-def _rss_anon(pid: int) -> int:
-    """Bytes; 0 for a process that has ended."""
-    try:
-        lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    except OSError:
-        return 0
-    return next((int(line.split()[1]) * KIB for line in lines if line.startswith("RssAnon")), 0)
 
 
 async def _backups(cluster: Cluster, url: str, file: Path, watch: Watch) -> dict[str, Any]:
@@ -166,10 +157,7 @@ def main(tasks: int, size: int, nodes: int, keep: bool) -> None:
             row = asyncio.run(_measure(cluster, tasks, size, scratch))
     finally:
         shutil.rmtree(scratch)
-    row = {**circumstances(), "tasks": tasks, "size": size, "nodes": nodes, **row}
-    if keep:
-        save("backup", row)
-    print(json.dumps(row))
+    finish("backup", {"tasks": tasks, "size": size, "nodes": nodes, **row}, keep=keep)
 
 
 if __name__ == "__main__":

@@ -25,7 +25,8 @@ from typing import Any, NamedTuple
 from celery import Celery
 
 from bench.harness.broker import Cluster
-from bench.report.record import circumstances
+from bench.report.page import provenance
+from bench.report.record import circumstances, save
 from chaos.ports import free_port
 
 ROOT = Path(__file__).parents[1]
@@ -141,7 +142,7 @@ def brokers(redis: str) -> Iterator[dict[str, str]]:
         yield urls
 
 
-def measure(redis: str, count: int, rounds: int, watch_secs: float) -> str:
+def measure(redis: str, count: int, rounds: int, watch_secs: float) -> dict[str, Any]:
     runs = []
     for number in range(1, rounds + 1):
         with brokers(redis) as urls:
@@ -149,7 +150,7 @@ def measure(redis: str, count: int, rounds: int, watch_secs: float) -> str:
         print(f"run {number} of {rounds} is done", file=sys.stderr)
     with brokers(redis) as urls, ThreadPoolExecutor(len(urls)) as pool:
         fates = pool.map(lambda url: after_a_kill(url, watch_secs), urls.values())
-        return table(runs, dict(zip(urls, fates, strict=True)))
+        return {"runs": runs, "fates": dict(zip(urls, fates, strict=True))}
 
 
 def table(runs: list[dict[str, Figures]], fates: dict[str, str]) -> str:
@@ -169,8 +170,6 @@ def table(runs: list[dict[str, Figures]], fates: dict[str, str]) -> str:
             "|---|---|---|---|---|---|",
             *(row(name, [run[name] for run in runs], forms, fate) for name, fate in fates.items()),
             row("taskq divided by the synced Redis", ratios, [".2f"] * len(forms), ""),
-            "",
-            "Measured on {machine}, at a load average of {load_average}.".format(**circumstances()),
         ]
     )
 
@@ -190,9 +189,11 @@ def main() -> None:
     # They would take the place of the URLs of the brokers that are started here.
     for name in [name for name in os.environ if name.startswith("CELERY_")]:
         del os.environ[name]
-    text = measure(given.redis, given.tasks, given.rounds, given.watch_secs)
+    row = measure(given.redis, given.tasks, given.rounds, given.watch_secs) | circumstances()
+    text = f"{table(row['runs'], row['fates'])}\n\n{provenance([row])}"
     print(text)
     if not given.no_keep:
+        save("celery", row)
         old = r"(?s)\| broker and backend \|.*?\nMeasured on [^\n]*"
         PAGE.write_text(re.sub(old, text, PAGE.read_text()))
 

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import time
 from collections.abc import Iterator
 from statistics import median
 from typing import Any
 
 from bench.harness.broker import Cluster
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from taskq import AsyncClient, TaskSpec
 
 PAYLOAD = bytes(100)
@@ -86,10 +85,7 @@ def main() -> None:
     given = parser.parse_args()
     with Cluster(3, {"broker.queue_depth_threshold": given.held + given.tasks}) as cluster:
         row = asyncio.run(measure(cluster.url, given.held, given.tasks, given.rounds))
-    row |= circumstances()
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("flow", row)
+    finish("flow", row, keep=not given.no_keep)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import cProfile
-import json
 import sys
 import tempfile
 import time
@@ -18,7 +17,8 @@ from pathlib import Path
 from statistics import median
 
 from bench.machine_costs import Load, Node
-from bench.report.record import circumstances, save
+from bench.report.alone import LISTING_GOAL_MS
+from bench.report.record import finish
 from cluster.replication.state.overlay import Overlay
 from cluster.storage.state.state_store import StateStore
 from taskq import commands
@@ -31,7 +31,6 @@ PASS_COUNT = 10_000  # tasks between two writes to the disk
 FEW = 10
 START_COUNT = 5
 ASK_COUNT = 20  # after each start
-GOAL_MS = 50.0
 CANCELLED = int(TaskState.CANCELLED)
 QUESTIONS = {
     "by queue": commands.ListTasks("few"),
@@ -101,11 +100,8 @@ def main() -> None:
             found[name] = [round(first, 2), round(later, 2)]
             firsts = ", ".join(f"{one[0]:.1f}" for one in spent)
             print(f"{name:>20}: first {first:7.2f} ms ({firsts}), then {later:7.2f} ms")
-    row = {**circumstances(), "listing": found, "kept": kept}
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("listing", row)
-    sys.exit(any(max(both) > GOAL_MS for both in found.values()))
+    finish("listing", {"listing": found, "kept": kept}, keep=not given.no_keep)
+    sys.exit(any(max(both) > LISTING_GOAL_MS for both in found.values()))
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ task. The time runs from the return of the commit until a waiting claim has retu
 from __future__ import annotations
 
 import argparse
-import json
 import sqlite3
 import subprocess
 import sys
@@ -25,7 +24,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from bench.harness.broker import Cluster
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from chaos.postgres import Postgres
 from taskq import App, TaskSpec, outbox
 from taskq.outbox.entries import encode, subject_of
@@ -120,10 +119,7 @@ def main() -> None:
         tempfile.TemporaryDirectory() as folder,
     ):
         row = measure(cluster.url, postgres, folder, given.commits, given.backlog)
-    row |= circumstances()
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("outbox", row)
+    finish("outbox", row, keep=not given.no_keep)
 
 
 if __name__ == "__main__":

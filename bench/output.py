@@ -8,7 +8,6 @@ while the runs write, it asks for all their streams and for 50 MiB of another, a
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import random
 import signal
@@ -27,9 +26,8 @@ import psutil
 import taskq
 from bench.harness.broker import Cluster
 from bench.peers.system import NODE_COUNT, kill
-from bench.report.page import OUTPUT_GOAL_MS
-from bench.report.record import circumstances, save
-from taskq.compiled import BUILD
+from bench.report.alone import OUTPUT_GOAL_MS
+from bench.report.record import finish
 from taskq.messages.output import OUTPUT_SIZE_MAX, ReadOutput
 
 RATE = 20
@@ -62,8 +60,7 @@ async def fill() -> None:
 def main(*, runs: int, secs: int, rounds: int, keep: bool) -> None:
     """Measure the time from `write` to a reader, alone and beside a reader that hangs."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
-    row = {**circumstances(), "runs": runs, "rate": RATE, "secs": secs, "alone": [], "beside": []}
-    row["build"] = "compiled" if BUILD.is_compiled else "pure"
+    row: dict[str, Any] = {"runs": runs, "rate": RATE, "secs": secs, "alone": [], "beside": []}
     with Cluster(NODE_COUNT, {}) as cluster, _worker(cluster.url, runs) as worker, app:
         os.environ["TASKQ_APP_URL"] = cluster.url
         full = fill.submit()
@@ -73,9 +70,7 @@ def main(*, runs: int, secs: int, rounds: int, keep: bool) -> None:
             for kind, large in ("alone", None), ("beside", full):
                 row[kind].append(figures := _round(cluster, worker, runs, secs, large))
                 print(kind, *(f"{name} {value:g}" for name, value in figures.items()), sep="  ")
-    if keep:
-        save("output", row)
-    print(json.dumps(row))
+    finish("output", row, keep=keep)
     sys.exit(any(one["p99_ms"] > OUTPUT_GOAL_MS for one in row["alone"] + row["beside"]))
 
 

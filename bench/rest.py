@@ -22,7 +22,7 @@ import psutil
 
 from bench.harness.broker import Broker
 from bench.harness.loads import requests
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from chaos.ports import free_port
 from cluster.gateway.grpc.messages import class_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE
@@ -167,10 +167,7 @@ def main() -> None:
         finally:
             beside.stop()
             alone.stop()
-    row = {**circumstances(), **found}
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("rest", row)
+    finish("rest", found, keep=not given.no_keep)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import sys
 import tempfile
 import time
@@ -19,12 +18,12 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.report.record import circumstances, save
+from bench.report.alone import BURST_GOAL_SECS
+from bench.report.record import finish
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient, TaskSpec
 from taskq.messages.schedules import DUE_HEADER, SCHEDULE_HEADER
 
-BURST_GOAL_SECS = 1.0
 BURST_COUNT = 3
 # Puts under way at once.
 WINDOW = 500
@@ -128,10 +127,8 @@ def main() -> None:
     given = parser.parse_args()
     count = given.schedules or (1_000 if given.what == "kills" else 10_000)
     found = asyncio.run(measure(given.what, count, given.kills))
-    row = {**circumstances(), "experiment": given.what, "schedules": count, **found}
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("schedules", row)
+    row = {"experiment": given.what, "schedules": count, **found}
+    finish("schedules", row, keep=not given.no_keep)
     if given.what == "burst":
         sys.exit(max(found["all_submitted_secs"]) > BURST_GOAL_SECS)
     sys.exit(any(found[fault] for fault in ("missed", "doubled", "early")))

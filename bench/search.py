@@ -28,7 +28,8 @@ from rich.console import Console
 from rich.progress import Progress
 
 from bench.harness.broker import RESTART_SECS, Broker
-from bench.report.record import circumstances
+from bench.report.alone import TAG_GOAL_MS, tag_ms
+from bench.report.record import finish
 from taskq import AsyncClient, Client
 from taskq.client.identifier import new_task_id
 from taskq.commands import ClaimTask, DeregisterWorker, TaskResult, TaskResults
@@ -40,7 +41,6 @@ BATCH_COUNT, UNDER_WAY = 500, 4
 WAITING_COUNT = 1_000
 ORDER = 4711
 ASK_COUNT = 10
-GOAL_MS = 50.0
 TIMEOUT_SECS = 120.0
 DAY_MS = 86_400_000
 NAMES = ("shop.charge", "shop.send_receipt", "shop.ship")
@@ -163,7 +163,8 @@ async def measure(url: str, count: int) -> dict[str, Any]:
 @click.option("--ids", type=click.Choice(list(IDS)), default="uuid7", show_default=True)
 @click.option("--folder", type=click.Path(path_type=Path), help="Data folder that stays.")
 @click.option("--fill-only", is_flag=True, help="Measure nothing.")
-def main(tasks: int, ids: str, folder: Path | None, fill_only: bool) -> None:
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
+def main(tasks: int, ids: str, folder: Path | None, fill_only: bool, keep: bool) -> None:
     """Fill a node with tasks, and measure searches among them."""
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-bench-")))
@@ -171,7 +172,8 @@ def main(tasks: int, ids: str, folder: Path | None, fill_only: bool) -> None:
         broker = Broker(home, {"broker.max_batch_claim": BATCH_COUNT, "persistence.data_dir": data})
         stack.callback(broker.stop)
         broker.wait(RESTART_SECS)
-        url, row = f"taskq://{broker.address}", circumstances()
+        url = f"taskq://{broker.address}"
+        row: dict[str, Any] = {}
         with Client(url, timeout=TIMEOUT_SECS) as client:
             count = client.stats().totals["submitted"]
         if not count:
@@ -187,8 +189,8 @@ def main(tasks: int, ids: str, folder: Path | None, fill_only: bool) -> None:
         broker.start()
         broker.wait(RESTART_SECS)
         found = asyncio.run(measure(url, count))
-    print(json.dumps({**row, "tasks": count, "search": found}))
-    sys.exit(any(max(found[name]) > GOAL_MS for name in ("tag of one task", "tag of half")))
+    row = finish("search", {**row, "tasks": count, "search": found}, keep=keep)
+    sys.exit(tag_ms(row) > TAG_GOAL_MS)
 
 
 if __name__ == "__main__":

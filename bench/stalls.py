@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import time
 from collections.abc import Callable, Iterator
 from multiprocessing import Pipe, get_context
@@ -20,7 +19,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 from uuid import UUID, uuid4
 
 from bench.harness.broker import RESTART_SECS, Broker, Cluster
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.page.views import VIEWS
 from taskq import AsyncClient, Client, commands
@@ -260,10 +259,7 @@ def main() -> None:
         finally:
             prober.kill()
             prober.join()
-    row = {**found, **circumstances()}
-    print(json.dumps(row))
-    if not given.no_keep:
-        save("stalls", row)
+    finish("stalls", found, keep=not given.no_keep)
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from statistics import median
 from typing import Any
 
 from bench.harness.broker import Broker
+from bench.report.record import finish
 
 KINDS = ("absent", "installed", "recording")
 CLIENT_COUNT = 100
@@ -117,6 +118,7 @@ def main() -> None:
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--one", nargs=2, metavar=("KIND", "URL"), help="measure here, once")
+    parser.add_argument("--no-keep", action="store_true", help="do not add it to the results")
     given = parser.parse_args()
     if given.one:
         print(json.dumps(measure(given.one[0], given.one[1], given.tasks)))
@@ -137,9 +139,12 @@ def main() -> None:
             broker.stop()
     names = list(found["absent"][0])
     print("".join(f"{name:>12}" for name in ["", *names]))
+    programs = []
     for kind, rows in found.items():
-        middle = [median(row[name] for row in rows) for name in names]
-        print(f"{kind:>12}" + "".join(f"{value:>12,.1f}" for value in middle))
+        middle = {name: median(row[name] for row in rows) for name in names}
+        print(f"{kind:>12}" + "".join(f"{value:>12,.1f}" for value in middle.values()))
+        programs.append({"kind": kind, **middle, "runs": rows})
+    finish("telemetry", {"tasks": given.tasks, "programs": programs}, keep=not given.no_keep)
 
 
 if __name__ == "__main__":

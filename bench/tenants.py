@@ -25,8 +25,8 @@ from statistics import median
 from typing import Any
 
 from bench.harness.broker import Broker
-from bench.report.page import TENANTS_GOAL
-from bench.report.record import circumstances, save
+from bench.report.alone import TENANTS_GOAL
+from bench.report.record import finish
 from cluster.config.groups import Api
 from taskq import Client
 from taskq.limits import KIB, MIB, WEBHOOK_QUEUE
@@ -264,10 +264,7 @@ def main() -> int:
                 found = measure(broker, receivers, given)
             finally:
                 broker.stop()
-    row = {**circumstances(), **found}
-    print(json.dumps(row))
-    if not given.no_keep and set(given.only) == set(PARTS):
-        save("tenants", row)
+    row = finish("tenants", found, keep=not given.no_keep and set(given.only) == set(PARTS))
     return 0 if row["ratio"] <= TENANTS_GOAL else 1
 
 

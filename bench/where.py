@@ -5,18 +5,18 @@ It reads what the kernel has counted for each thread, so it measures the compile
 
 from __future__ import annotations
 
-import json
 import os
 from contextlib import ExitStack
 from statistics import median
 
+import click
 import psutil
 
 from bench.peers import ours
 from bench.peers.comparison import SIZES
 from bench.peers.loads import Figures, life_cycles, passing_queue
 from bench.peers.system import System
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 
 TURN_COUNT, TURN_SECS = 3, 8.0
 PARTS = (
@@ -36,11 +36,11 @@ def _secs_by_part(system: System) -> list[float]:
     return [leader, sum(followers), system.cpu_secs() - leader - sum(followers)]
 
 
-def _turn(system: System, size: int) -> Figures:
+def _turn(system: System, size: int, turn_secs: float) -> Figures:
     """Microseconds for a life cycle, by part."""
     with passing_queue(system) as queue:
         before = _secs_by_part(system)
-        figures = life_cycles(system, queue, size, TURN_SECS)
+        figures = life_cycles(system, queue, size, turn_secs)
         spent = [now - then for now, then in zip(_secs_by_part(system), before, strict=True)]
     parts = {
         name: figures["nodes_us"] * secs / sum(spent)
@@ -51,15 +51,17 @@ def _turn(system: System, size: int) -> Figures:
     return {**parts, "idle, and the rest of the machine": whole - sum(parts.values())}
 
 
-def main() -> None:
+@click.command(context_settings={"show_default": True})
+@click.option("--secs", default=TURN_SECS, type=click.FloatRange(0.5), help="Length of a turn.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
+def main(*, secs: float, keep: bool) -> None:
+    """Measure the processor time of a life cycle, by process and thread."""
     with ExitStack() as stack:
         system = ours.start(stack, {})
         for size in SIZES:
-            turns = [_turn(system, size) for _ in range(TURN_COUNT)]
+            turns = [_turn(system, size, secs) for _ in range(TURN_COUNT)]
             parts = {name: round(median(one[name] for one in turns), 1) for name in turns[0]}
-            row = {**circumstances(), "load": f"{size} B", "us": parts}
-            print(json.dumps(row))
-            save("where", row)
+            finish("where", {"load": f"{size} B", "us": parts}, keep=keep)
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ the worker with its children, and of the brokers, for each task.
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import socket
@@ -34,7 +33,7 @@ from rich.console import Console
 from rich.table import Table
 
 from bench.harness.earlier import ROOT, cluster_of, export
-from bench.report.record import circumstances, save
+from bench.report.record import finish
 from chaos.ports import free_port
 
 TIMEOUT_SECS = 180.0
@@ -149,6 +148,8 @@ def main(
     keep: bool,
 ) -> None:
     """Measure workers with no-op tasks, side by side."""
+    if theirs is not None and not (theirs / "bin/python").exists():
+        raise click.UsageError(f"--theirs: {theirs} is not a virtual environment")
     home = Path(tempfile.mkdtemp(prefix="taskq-bench-workers-"))
     try:
         systems = _systems(concurrency, executor, theirs)
@@ -169,15 +170,12 @@ def main(
         shutil.rmtree(home, ignore_errors=True)
     rows = _show(found, {system.name: _version(system) for system in systems})
     session = {
-        **circumstances(),
         "executor": executor,
         "workers": [row for row in rows if not row["worker"].startswith("taskq_")],
         "lanes": [row for row in rows if row["worker"].startswith("taskq_lanes")],
         "before": next((row for row in rows if row["worker"] == "taskq_before"), None),
     }
-    if keep:
-        save("workers", session)
-    print(json.dumps(session))
+    finish("workers", session, keep=keep)
 
 
 def _version(system: System) -> str:

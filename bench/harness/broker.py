@@ -19,9 +19,19 @@ import psutil
 from bench.harness.cgroup import MemoryGroup
 from chaos.ports import free_port
 from taskq import Client
+from taskq.limits import KIB
 
 START_SECS = 20.0
 RESTART_SECS = 120.0
+
+
+def rss_anon(pid: int) -> int:
+    """Anonymous resident memory in bytes; 0 for a process that has ended."""
+    try:
+        lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    except OSError:
+        return 0
+    return next((int(line.split()[1]) * KIB for line in lines if line.startswith("RssAnon")), 0)
 
 
 class Broker:
@@ -84,10 +94,7 @@ class Broker:
 
     def rss_anon(self) -> int:
         """Anonymous resident memory in bytes."""
-        for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("RssAnon"):
-                return int(line.split()[1]) * 1024
-        return 0
+        return rss_anon(self.pid)
 
     def ask_to_stop(self) -> None:
         """SIGTERM."""

@@ -13,9 +13,8 @@ import click
 
 from bench.harness.earlier import ROOT, tree_of
 from bench.peers import comparison, further, installed, ours
-from bench.peers.picture import picture
 from bench.peers.tables import PARTS, tables
-from bench.report.record import PAGE, circumstances, save
+from bench.report.record import circumstances, save
 
 _COUNT = click.IntRange(1)
 
@@ -53,8 +52,6 @@ def main(
         row = {**shared, "part": part, **figures}
         if keep and peers:
             save("peers", row)
-            if part == "batches":
-                PAGE.with_name("peers.svg").write_text(picture(row))
         print(*tables(row), sep="\n", flush=True)
         whole.update(figures, versions=whole.get("versions", {}) | figures.get("versions", {}))
 

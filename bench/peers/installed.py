@@ -10,6 +10,8 @@ from pathlib import Path
 import click
 
 FOLDER = Path("/var/tmp/taskq-peers")
+# The workers of other task queues, for `bench.workers`.
+ENVIRONMENT = FOLDER / "venv"
 # Below that folder.
 REDIS = "bin/redis-server"
 NATS = "bin/nats-server"

@@ -13,13 +13,13 @@ from typing import Any
 from bench.harness.broker import Cluster
 from bench.harness.earlier import cluster_of
 from bench.peers.system import HELD_COUNT, NODE_COUNT, System
+from bench.peers.tables import SINGLE_CALLS
 from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskqError, TaskSpec
 from taskq.client.worker_session import completed
 from taskq.commands import TaskResult
 from taskq.compiled import BUILD
 
 NAME = "taskq"
-SINGLE_CALLS = "taskq, a call for each task"
 
 
 def start(stack: ExitStack, settings: Mapping[str, Any]) -> System:

@@ -1,4 +1,4 @@
-"""A measurement of `bench.peers` as Markdown, for the terminal and for RESULTS.md. Pure."""
+"""A measurement of `bench.peers` as Markdown with every run, for the terminal. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from statistics import median
 from bench.report.markdown import Row, each_run, goal, head, line, ratios, shown
 
 PARTS = ("plain", "submits", "batches")
-OURS = "taskq"
+OURS, SINGLE_CALLS = "taskq", "taskq, a call for each task"
 # Against Celery: the least rate of the loop, and the longest time from a submit to its result.
 LOOP_GOAL, TRIP_GOAL = 1.5, 0.7
 # The least rate of submits in a pipeline, against that of the loop.
@@ -35,14 +35,14 @@ def by_rate(figures: Row) -> list[tuple[str, Row]]:
     return sorted(figures.items(), key=lambda pair: -pair[1]["rate"])
 
 
-def _against(figures: Row, name: str, figure: str) -> list[float]:
+def against(figures: Row, name: str, figure: str) -> list[float]:
     """taskq's figure in each run, divided by that of the named system."""
     return ratios(each_run(figures[OURS], figure), each_run(figures[name], figure))
 
 
 def _cells(figures: Row, name: str, figure: str, form: str) -> list[str]:
     """A system's figure in each run, and taskq's against it."""
-    factors = "" if name == OURS else f"{shown(_against(figures, name, figure), '.2f')} x"
+    factors = "" if name == OURS else f"{shown(against(figures, name, figure), '.2f')} x"
     return [shown(each_run(figures[name], figure), form), factors]
 
 
@@ -65,7 +65,7 @@ def _plain(row: Row) -> Iterator[str]:
     ):
         for name in sorted(figures, key=lambda one: (one != OURS, one)):
             has_goal = bound and not name.startswith(OURS)
-            wanted = _goal(_against(figures, name, figure), **bound) if has_goal else ""
+            wanted = _goal(against(figures, name, figure), **bound) if has_goal else ""
             yield line(text * (name == OURS), name, *_cells(figures, name, figure, form), wanted)
     if "pipeline_rate" in (ours := figures[OURS]):
         times, rates = each_run(ours, "pipeline_submit_ms"), each_run(ours, "pipeline_rate")
@@ -86,7 +86,7 @@ def _submits(row: Row) -> Iterator[str]:
         for name, one in by_rate(figures):
             wanted = ""
             if (count, name) == ("1", "RabbitMQ"):
-                wanted = _goal(_against(figures, name, "p50_ms"), most=SUBMIT_GOAL)
+                wanted = _goal(against(figures, name, "p50_ms"), most=SUBMIT_GOAL)
             cells = _cells(figures, name, "p50_ms", ".2f")
             yield line(count, name, f"{one['rate']:,.0f}", *cells, wanted)
 
@@ -103,7 +103,7 @@ def _batches(row: Row) -> Iterator[str]:
                 f"{size} B",
                 name,
                 *_cells(figures, name, "rate", ",.0f"),
-                _goal(_against(figures, name, "rate"), least=least) if name == best else "",
+                _goal(against(figures, name, "rate"), least=least) if name == best else "",
                 f"{one['nodes_us']:.0f}, {one['clients_us']:.0f} us",
             )
 

@@ -1,1 +1,1 @@
-"""Keeps measurements, and writes RESULTS.md from them."""
+"""Runs all benchmarks, keeps their results, and writes RESULTS.md from them."""

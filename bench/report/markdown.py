@@ -1,15 +1,30 @@
-"""Rows of tables, and goals, as RESULTS.md shows them."""
+"""Rows of tables, and goals, as Markdown."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 # A measurement.
 Row = Mapping[str, Any]
 # Of more runs than this, a table shows the median and the range.
 _SHOWN_COUNT_MAX = 5
+# Its text, and whether it was met.
+Goal = tuple[str, bool]
+
+
+class Line(NamedTuple):
+    """A line of RESULTS.md."""
+
+    what: str
+    figure: str
+    goals: Sequence[Goal] = ()
+    rival: str = ""
+
+
+def size_text(size: int) -> str:
+    return f"{size} B" if size % 1024 else f"{size // 1024} KiB"
 
 
 def goal(text: str, met: bool) -> str:

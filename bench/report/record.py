@@ -6,14 +6,18 @@ import json
 import os
 import platform
 import subprocess
-from collections.abc import Iterable, Mapping
+import tomllib
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from bench.report.markdown import Row
 from bench.report.page import page
+from taskq.compiled import BUILD
 
-RESULTS = Path(__file__).parents[1] / "results"
+ROOT = Path(__file__).parents[2]
+RESULTS = ROOT / "bench/results"
 PAGE = RESULTS.with_name("RESULTS.md")
 # A measurement replaces the one before that is alike in these fields; without fields, any.
 SAME = {
@@ -25,33 +29,60 @@ SAME = {
     "where": ("load",),
     "backlog": ("tasks", "size", "queues"),
 }
+_SOURCES = ("--", ":/taskq", ":/cluster")
+
+
+def version() -> str:
+    """The version of the sources."""
+    return str(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
 def commit() -> str:
     """The commit that is measured, with `+` where the tree differs from it."""
     try:
         head = _git("rev-parse", "--short", "HEAD")
-        return head + ("+" if _git("status", "--porcelain", "--", ":/taskq", ":/cluster") else "")
+        return head + ("+" if _git("status", "--porcelain", *_SOURCES) else "")
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
 
 
+def is_of_present_code(row: Row) -> bool:
+    """Whether it was measured on the compiled build of the sources as they are now."""
+    if row["version"] != version() or row.get("build") != "compiled":
+        return False
+    try:
+        return not _git("diff", "--name-only", row["commit"], *_SOURCES)
+    except (OSError, subprocess.CalledProcessError):  # also for a commit with `+`
+        return False
+
+
 def _git(*words: str) -> str:
-    done = subprocess.run(["git", *words], cwd=RESULTS, capture_output=True, text=True, check=True)
+    done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=True)
     return done.stdout.strip()
 
 
 def circumstances() -> dict[str, Any]:
-    """When, of which commit, and on what kind of machine something was just measured."""
+    """When, of which code, and on what kind of machine something was just measured."""
     return {
         "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
+        "version": version(),
         "commit": commit(),
+        "build": "compiled" if BUILD.is_compiled else "pure",
         "load_average": round(os.getloadavg()[0], 1),
         "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
     }
 
 
-def save(name: str, *rows: Mapping[str, Any]) -> None:
+def finish(name: str, figures: Row, *, keep: bool) -> Row:
+    """Ends a benchmark: prints its figures with their circumstances as JSON, and may save them."""
+    row = {**circumstances(), **figures}
+    print(json.dumps(row), flush=True)
+    if keep:
+        save(name, row)
+    return row
+
+
+def save(name: str, *rows: Row) -> None:
     """Puts measurements into `name`.jsonl, in the place of older ones of the same, and makes the
     page anew."""
     path, same = RESULTS / f"{name}.jsonl", SAME.get(name, ())
@@ -59,13 +90,20 @@ def save(name: str, *rows: Mapping[str, Any]) -> None:
     kept = {_key(row, same): row for row in map(json.loads, path.read_text().splitlines())}
     kept |= {_key(row, same): row for row in rows}
     path.write_text("".join(json.dumps(row, sort_keys=True) + "\n" for row in kept.values()))
-    PAGE.write_text(page(measurements()))
+    write_page()
 
 
-def _key(row: Mapping[str, Any], same: Iterable[str]) -> tuple[Any, ...]:
+def write_page() -> None:
+    PAGE.write_text(page(results(), version()), "utf-8")
+
+
+def _key(row: Row, same: Iterable[str]) -> tuple[Any, ...]:
     return tuple(row[name] for name in same)
 
 
-def measurements() -> dict[str, str]:
-    """The content of each file of measurements, by name."""
-    return {path.stem: path.read_text() for path in sorted(RESULTS.glob("*.jsonl"))}
+def results() -> dict[str, list[Row]]:
+    """The rows of each file of measurements, by its name."""
+    return {
+        path.stem: [json.loads(line) for line in path.read_text().splitlines()]
+        for path in sorted(RESULTS.glob("*.jsonl"))
+    }

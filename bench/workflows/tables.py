@@ -1,4 +1,4 @@
-"""A measurement of `bench.workflows` as Markdown, for the terminal and for RESULTS.md. Pure."""
+"""A measurement of `bench.workflows` as Markdown with every run, for the terminal. Pure."""
 
 from __future__ import annotations
 

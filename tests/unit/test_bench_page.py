@@ -1,53 +1,131 @@
-"""The page of measurements says what the files of measurements say, and nothing else."""
+"""The pages of measurements say what the results of the present version say, and nothing else."""
 
 from __future__ import annotations
 
 import json
+import re
+import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
+from click.testing import CliRunner
 
+from bench.report import __main__ as everything
 from bench.report import record
+from bench.report.markdown import Row
 from bench.report.page import page
-from bench.report.record import PAGE, measurements, save
+from bench.report.parts import PARTS
+
+SIZING = (record.ROOT / "docs/operations/sizing.md").read_text("utf-8")
+LISTING = {
+    "when": "2027-01-01 10:00",
+    "version": "1.2.0",
+    "commit": "abc1234",
+    "build": "compiled",
+    "machine": "2 cores",
+    "kept": 1_000,
+    "listing": {"by queue": [12, 1]},
+}
 
 
-def test_page_is_made_from_the_results() -> None:
-    assert PAGE.read_text() == page(measurements()), "measure anew, do not edit"
+def load(name: str, rate: int, goal: int) -> Row:
+    return {**LISTING, "load": name, "rate": rate, "goal": goal, "goal_ms": None}
 
 
-@pytest.mark.parametrize(
-    ("name", "figure"),
-    [
-        ("results", '"rate": '),
-        ("backlog", '"claims_ratio": '),
-        ("backup", '"file_size": '),
-        ("listing", '"kept": '),
-        ("rest", '"idle_ratio": '),
-        ("workers", '"rate": '),
-        ("where", '"producers and workers": '),
-    ],
-)
-def test_page_changes_with_the_results(name: str, figure: str) -> None:
-    found = measurements()
-    assert page({**found, name: found[name].replace(figure, f"{figure}9")}) != page(found)
-
-
-def test_a_goal_that_was_missed_is_told_at_the_top() -> None:
-    found = measurements()
-    slow = found["backlog"].replace('"restart_secs": ', '"restart_secs": 9')
-    assert "goals missed**" in page({**found, "backlog": slow}).splitlines()[2]
-
-
-def test_a_measurement_replaces_the_one_before(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, text in measurements().items():
-        (tmp_path / f"{name}.jsonl").write_text(text)
+@pytest.fixture
+def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An empty folder of results, for the version of `LISTING`."""
     monkeypatch.setattr(record, "RESULTS", tmp_path)
     monkeypatch.setattr(record, "PAGE", tmp_path / "page.md")
-    before = measurements()["results"].splitlines()
-    row = {**json.loads(before[0]), "rate": 123_456}
-    save("results", row, {**row, "load": "a new one"})
-    assert len(measurements()["results"].splitlines()) == len(before) + 1
-    assert (tmp_path / "page.md").read_text().count("123,456") == 2
+    monkeypatch.setattr(record, "version", lambda: "1.2.0")
+    return tmp_path
+
+
+def test_the_page_is_made_from_the_results_and_is_short() -> None:
+    text = record.PAGE.read_text("utf-8")
+    assert text == page(record.results(), record.version()), "out of date: make docs"
+    assert len(text.splitlines()) <= 60
+
+
+@pytest.mark.parametrize(("version", "is_shown"), [("1.2.0", 1), ("1.2.0.dev0", 1), ("1.1.0", 0)])
+def test_only_results_of_the_version_are_shown(version: str, is_shown: int) -> None:
+    text = page({"listing": [{**LISTING, "version": version}]}, "1.2.0")
+    shown, _, missing = text.partition("Not measured on this version")
+    assert shown.startswith("# Benchmarks of taskq 1.2.0\n")
+    assert shown.count("| 12 ms |") == shown.count(f"version {version} (commit abc1234") == is_shown
+    assert ("`listing`" in missing) != is_shown
+
+
+def test_a_missed_goal_is_shown_and_counted() -> None:
+    loads = [load("batches of 100", 30, 20), load("3 nodes: batches of 100", 11, 12)]
+    slow = {**LISTING, "listing": {"by queue": [51, 1]}}
+    text = page({"results": loads, "listing": [slow]}, "1.2.0")
+    assert "**2 of 3 goals are missed.**" in text
+    assert "| 51 ms | 50 ms: **missed** |" in text
+    assert "3 nodes: batches of 100, 11/s for 12/s: **missed**" in text
+
+
+def test_a_result_replaces_the_one_of_the_same_load(results: Path) -> None:
+    record.save("results", load("batches of 100", 111, 1), load("another", 5, 1))
+    record.save("results", load("batches of 100", 222, 1))
+    assert [row["rate"] for row in record.results()["results"]] == [222, 5]
+    assert "222 tasks/s" in (results / "page.md").read_text("utf-8")
+
+
+@pytest.mark.usefixtures("results")
+def test_a_result_has_its_version_and_commit(capsys: pytest.CaptureFixture[str]) -> None:
+    record.finish("listing", {"kept": 1}, keep=False)
+    assert {"version", "commit", "build", "kept"} <= json.loads(capsys.readouterr().out).keys()
+    assert record.results() == {}
+
+
+@pytest.mark.usefixtures("results")
+def test_a_second_run_continues_with_what_has_no_result(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[str] = []
+    changed = ""
+
+    def run(command: list[str], **_: Any) -> None:
+        started.append(command[2])
+        if command[2] == "bench.listing":
+            record.save("listing", {**LISTING, "kept": len(started)})
+
+    def measure(*words: str) -> str:
+        return CliRunner().invoke(everything.main, ["listing", "backup", *words]).output
+
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(record, "_git", lambda *_: changed)
+    monkeypatch.setattr(everything, "BUILD", everything.BUILD._replace(is_compiled=True))
+    assert "no result of backup;" in measure()
+    measure()
+    assert started == ["bench.listing", "bench.backup", "bench.backup"]
+    measure("--again")
+    changed = "taskq/limits.py"
+    measure()
+    assert started.count("bench.listing") == 3
+
+
+def test_the_method_names_every_part() -> None:
+    method = record.PAGE.with_name("README.md").read_text("utf-8")
+    names = (part.name for part in PARTS)
+    assert [
+        n for n in names if f"`{n}`" not in method and f"`{n.split('-')[0]}-...`" not in method
+    ] == []
+
+
+def test_sizing_states_the_defaults_of_nodes_and_chart() -> None:
+    settings = (record.ROOT / "docs/configuration.md").read_text("utf-8")
+    stated = re.findall(r"\| `\w+\.\w+` \| `\w+` \|", SIZING)
+    assert len(stated) == 6
+    assert [one for one in stated if one not in settings] == []
+    chart = yaml.safe_load((record.ROOT / "deploy/k8s/chart/values.yaml").read_text("utf-8"))
+    node, worker = chart["resources"], chart["workerDefaults"]["resources"]
+    for words in (
+        f"the chart's volume of {chart['persistence']['size'].replace('Gi', ' GiB')}",
+        f"the chart's default is `{node['requests']['cpu']}`",
+        f"request of `{node['requests']['memory']}` and limit of `{node['limits']['memory']}`",
+        f"`{worker['requests']['memory']}` for a worker",
+        f"limits it to `{worker['limits']['memory']}`",
+    ):
+        assert words in SIZING

@@ -1,0 +1,129 @@
+"""The lines of RESULTS.md that have a rival. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from statistics import median
+
+from bench.peers import tables as peers
+from bench.peers.tables import OURS
+from bench.report.markdown import Goal, Line, Row, each_run, ratios, size_text
+from bench.workflows import tables as workflows
+
+_NOT_SYNCED = "not synced"
+
+
+def batches(row: Row) -> Iterator[Line]:
+    for size, least in peers.RATIO_GOALS.items():
+        figures = row["life_cycles"][size]
+        best = _rivals(figures)[0]
+        yield Line(
+            f"tasks submitted, claimed and completed in batches, {size_text(int(size))}",
+            f"{figures[OURS]['rate']:,.0f}/s; {figures[peers.SINGLE_CALLS]['rate']:,.0f}/s with a"
+            " call for each task",
+            [_least(_against(figures, best, "rate"), least)],
+            _best(figures, "rate", "{:,.0f}/s"),
+        )
+
+
+def submits(row: Row) -> Iterator[Line]:
+    one, many = row["submits"]["1"], row["submits"]["64"]
+    ratio = _against(one, "RabbitMQ", "p50_ms")
+    yield Line(
+        "one submit at a time, p50",
+        f"{one[OURS]['p50_ms']:.2f} ms",
+        [(f"{ratio:.2f} x RabbitMQ, at most {peers.SUBMIT_GOAL} x", ratio <= peers.SUBMIT_GOAL)],
+        _best(one, "p50_ms", "{:.2f} ms"),
+    )
+    yield Line(
+        "the same on 64 connections",
+        f"{many[OURS]['rate']:,.0f}/s",
+        rival=_best(many, "rate", "{:,.0f}/s"),
+    )
+
+
+def plain(row: Row) -> Iterator[Line]:
+    figures = row["plain"]
+    ours, celery = figures[OURS], _rivals(figures)[0]
+    faster = median(ratios(each_run(ours, "submit_ms"), each_run(ours, "pipeline_submit_ms")))
+    text, is_met = _least(faster, peers.PIPELINE_GOAL)
+    yield Line(
+        "a loop of `submit()`, a worker with four processes, all results read",
+        f"{ours['rate']:,.0f} tasks/s; {ours['pipeline_rate']:,.0f}/s in a pipeline",
+        [
+            _least(_against(figures, celery, "rate"), peers.LOOP_GOAL),
+            (f"the pipeline speeds submits up {text}", is_met),
+        ],
+        _best(figures, "rate", "{:,.0f}/s"),
+    )
+    ratio = _against(figures, celery, "trip_ms")
+    yield Line(
+        "from `submit()` to its result, p50",
+        f"{ours['trip_ms']:.1f} ms",
+        [(f"{ratio:.2f} x, at most {peers.TRIP_GOAL} x", ratio <= peers.TRIP_GOAL)],
+        _best(figures, "trip_ms", "{:.1f} ms"),
+    )
+
+
+def workers(row: Row) -> Iterator[Line]:
+    rates = {one["worker"]: one["rate"] for one in row["workers"] + row["lanes"]}
+    figure = f"{rates[OURS]:,.0f}/s"
+    for name, text in ("taskq_lanes", "in lanes"), ("taskq_lanes_ahead", "with `--prefetch 512`"):
+        if name in rates:
+            figure += f"; {rates[name]:,.0f}/s {text}"
+    others = sorted((one for one in rates if not one.startswith(OURS)), key=lambda one: -rates[one])
+    rival = "; ".join(f"{name} {rates[name]:,.0f}/s" for name in others)
+    yield Line(
+        "no-op tasks run by a worker with two slots",
+        figure,
+        rival=rival and f"on a Redis that keeps nothing: {rival}",
+    )
+
+
+def steps(row: Row) -> Iterator[Line]:
+    figures = row["figures"]
+    yield Line(
+        "workflows of ten steps, 16 at a time",
+        f"{figures[OURS]['rate']:,.0f}/s",
+        [_least(_against(figures, _rivals(figures)[0], "rate"), workflows.STEPS_GOAL)],
+        _best(figures, "rate", "{:,.0f}/s"),
+    )
+    ratio = _against(figures, workflows.DBOS, "alone_ms")
+    yield Line(
+        "one such workflow alone",
+        f"{figures[OURS]['alone_ms']:.1f} ms",
+        [(f"{ratio:.2f} x DBOS, at most 1 x", ratio <= 1)],
+        _best(figures, "alone_ms", "{:.1f} ms"),
+    )
+
+
+def fan_out(row: Row) -> Iterator[Line]:
+    figures = row["figures"]
+    text, is_met = _least(_against(figures, _rivals(figures)[0], "rate"), workflows.FAN_OUT_GOAL)
+    yield Line(
+        "a fan-out of 1,000 tasks with a callback",
+        f"{figures[OURS]['secs']:.2f} s",
+        [(f"faster by {text}", is_met)],
+        _best(figures, "secs", "{:.1f} s"),
+    )
+
+
+def _rivals(figures: Row, figure: str = "rate") -> list[str]:
+    """The other systems, the best first. Every figure but the rate is a time."""
+    names = (name for name in figures if not name.startswith(OURS))
+    return sorted(names, key=lambda name: figures[name][figure], reverse=figure == "rate")
+
+
+def _best(figures: Row, figure: str, form: str) -> str:
+    """The best rival. If it does not sync its writes, also the best one that does."""
+    names = _rivals(figures, figure)
+    best = names[: 1 + (_NOT_SYNCED in names[0])]
+    return "; ".join(f"{name}: {form.format(figures[name][figure])}" for name in best)
+
+
+def _against(figures: Row, name: str, figure: str) -> float:
+    return median(peers.against(figures, name, figure))
+
+
+def _least(ratio: float, least: float) -> Goal:
+    return f"{ratio:.{2 if ratio < 10 else 0}f} x, at least {least:g} x", ratio >= least
