@@ -151,6 +151,10 @@ format: $(READY) ## Format the sources and fix what the linter can fix
 bench: $(READY) ## Measure life cycles per second and latency (table; JSON in the last line)
 	@$(BIN)/python -m bench $(ARGS)
 
+.PHONY: bench-all
+bench-all: compile ## Measure all of bench/RESULTS.md, or what it still lacks (over an hour; ARGS="--list")
+	@$(BIN)/python -m bench.report $(ARGS)
+
 .PHONY: sim
 sim: $(READY) ## Simulate whole clusters (SEEDS=1000 or FIRST:END; ARGS="--secs 240" ends sooner)
 	@$(BIN)/python -m chaos.sim --seeds $(or $(SEEDS),100) $(ARGS)
@@ -205,6 +209,7 @@ docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
 	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
 		{ rm -f docs/.page; exit 1; }
 	@$(BIN)/python -m chaos.kubernetes.exercises.record
+	@$(BIN)/python -m bench.report --page
 
 .PHONY: release
 release: $(READY) ## Build and check sdist, wheels, image and chart in dist/; publishes nothing (PARTS="pure chart")
