@@ -16,7 +16,7 @@ from tests.integration.docs.page import Reader
 from tests.integration.serving import serving_node
 
 # These have tests of their own.
-APART = {"testing", "sentry", "services", "web-servers"}
+APART = {"testing", "services"}
 PAGES = {path.stem: path for path in (DOCS / "howto").glob("*.md") if path.stem not in APART}
 PAGES["workflows"] = DOCS / "workflows.md"
 PAGES["agents"] = DOCS / "agents.md"
@@ -34,7 +34,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.mark.parametrize("name", sorted(PAGES))
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], url: str, name: str) -> None:
-    page = PAGES[name].read_text("utf-8")
+    page = PAGES[name].read_text("utf-8").partition("## Sentry")[0]  # see test_sentry_page.py
     if version("django").startswith("5."):  # as the page about Django says
         page = page.replace("from django.tasks ", "from django_tasks ")
     somebody = reader(PATH=beside(), TASKQ_URL=url, **SERVERS)

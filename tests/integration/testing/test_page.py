@@ -17,15 +17,14 @@ SNIPPETS = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.S)
 def test_snippets(pytester: pytest.Pytester) -> None:
     plain = [text for text in SNIPPETS if "Broker()" in text]
     (conftest,) = [text for text in SNIPPETS if "pytest_plugins" in text]
-    suite, app, workflow = [text for text in SNIPPETS if "def test_" in text]
-    assert len(plain) + 4 == len(SNIPPETS) == 6
+    suites = [text for text in SNIPPETS if "def test_" in text]
+    assert len(plain) + len(suites) + 1 == len(SNIPPETS)
     pytester.makeconftest(conftest)
     tests = [
         f"def test_snippet_{number}():\n{textwrap.indent(text, '    ')}"
         for number, text in enumerate(plain)
     ]
-    pytester.makepyfile(
-        test_plain="\n".join(tests), test_suite=suite, test_app=app, test_workflow=workflow
-    )
+    files = {f"test_suite_{number}": text for number, text in enumerate(suites)}
+    pytester.makepyfile(test_plain="\n".join(tests), **files)
     outcome = pytester.inline_run("-q", "-p", "no:asyncio")
-    outcome.assertoutcome(passed=6)
+    outcome.assertoutcome(passed=7)
