@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain
+from operator import itemgetter
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -39,6 +41,13 @@ TWO = "two of these at once"
 TOLD_MAX = 120
 # How names of combined faults are joined.
 JOINTS = (" + ", " then ")
+PLOTS = "soak.html"
+NOT_RUN = "not run on this version"
+RIVALS = (
+    "The same faults make others lose data. With PySyncObj's own journal in place of taskq's, a power"
+    " cut of all nodes lost 150 of 2,577 acknowledged tasks, and one flipped bit 50 of 370. Jepsen's"
+    " test of NATS 2.12.1 lost 131,418 of 930,005 acknowledged writes to a power cut."
+)
 
 
 class Goal(NamedTuple):
@@ -59,39 +68,50 @@ GOALS = {
 
 
 def page(found: Mapping[str, str]) -> str:
-    """The page for the content of the files of results, by name."""
-    rows = {name: [json.loads(line) for line in text.splitlines()] for name, text in found.items()}
-    rounds, seeds = rows["chaos"], rows["sim"]
-    lines = [
-        "# Results of fault injection",
-        "",
-        *_verdict(rounds, rows["soak"][-1], seeds),
-        "",
-        "Generated from `results/*.jsonl` by the programs named here; [README](README.md) says how"
-        " to run them.",
-        "",
-        *_faults(rounds),
-        "",
-        *_gaps(rows["failover"]),
-        "",
-        *_broken([*rounds, *rows["soak"], *seeds]),
-        "",
-        *_experiments(rows),
+    """The page for the content of the files of results, by name. It counts only runs of the version
+    of the newest run."""
+    kept = {name: [json.loads(line) for line in text.splitlines()] for name, text in found.items()}
+    version = max(chain(*kept.values()), key=itemgetter("when"))["version"]
+    rows: dict[str, list[Row]] = defaultdict(list)
+    for name, each in kept.items():
+        rows[name] = [row for row in each if row["version"] == version]
+    runs = sorted(chain(*rows.values()), key=itemgetter("when"))
+    commits = ", ".join(dict.fromkeys(row["commit"] for row in runs))
+    parts = [
+        [f"# Results of fault injection: taskq {version}"],
+        _verdict(rows["chaos"], rows["soak"][-1:], rows["sim"]),
+        [
+            f"Clients and nodes shared {_machine(runs)}. Code: {commits}. Generated from"
+            " `results/`; [README](README.md) has the method."
+        ],
+        _faults(rows["chaos"]),
+        _experiments(rows),
+        _broken(runs),
+        [RIVALS],
     ]
-    return "\n".join(lines) + "\n"
+    return "\n\n".join("\n".join(lines) for lines in parts if lines) + "\n"
 
 
-def _verdict(rounds: Sequence[Row], soak: Row, seeds: Sequence[Row]) -> list[str]:
-    strikes = sum(len(row["strikes"]) for row in rounds) + sum(soak["strikes"].values())
-    tasks = sum(row["tasks"] for row in rounds) + soak["acknowledged"]
-    lost, doubled = (_sum([*rounds, soak], name) for name in ("lost", "doubled"))
+def _verdict(rounds: Sequence[Row], soaks: Sequence[Row], seeds: Sequence[Row]) -> list[str]:
+    strikes = sum(len(row["strikes"]) for row in rounds)
+    strikes += sum(sum(row["strikes"].values()) for row in soaks)
+    tasks = _sum(rounds, "tasks") + _sum(soaks, "acknowledged")
+    workflows = _sum(rounds, "workflows") + sum(map(workflow_count, soaks))
+    lost, doubled = (_sum([*rounds, *soaks], name) for name in ("lost", "doubled"))
     broken = sum(bool(row["rules"]) for row in rounds)
     return [
-        f"**{strikes:,} faults struck running clusters of three nodes that handled {tasks:,} tasks:"
-        f" {lost or 'no'} acknowledged tasks were lost, {doubled or 'none'} completed twice.**",
-        f"{broken} of {len(rounds)} rounds and {sum(len(row['broken']) for row in seeds)} of"
-        f" {_sum(seeds, 'run'):,} simulated clusters broke another promise: the causes are below.",
+        f"**{strikes:,} faults struck running clusters that handled {tasks:,} tasks and"
+        f" {workflows:,} workflows: {lost or 'no'} acknowledged tasks were lost,"
+        f" {doubled or 'none'} completed twice.**",
+        f"A check failed in {broken} of {len(rounds)} rounds and in"
+        f" {sum(len(row['broken']) for row in seeds)} of {_sum(seeds, 'run'):,} simulated clusters.",
     ]
+
+
+def workflow_count(row: Row) -> int:
+    """How many workflows ended in a round or a soak."""
+    ends = ("completed", "dead", "cancelled")
+    return sum(row["workflows"].get(f"workflows {end}", 0) for end in ends)
 
 
 # --- faults ---------------------------------------------------------------------------------------
@@ -105,13 +125,15 @@ def family(fault: str) -> str:
 
 
 def _faults(rounds: Sequence[Row]) -> list[str]:
-    minutes, calls = _sum(rounds, "wall_secs") / 60, _sum(rounds, "calls")
+    if not rounds:
+        return []
+    load = median(max(row["load_average"], default=0) for row in rounds)
     lines = [
         "## Faults",
         "",
-        f"`make chaos`: {len(rounds)} rounds, {minutes:,.0f} minutes, {calls:,} calls, on"
-        f" {_machine(rounds)}. Worst gap: the",
-        "longest time between acknowledged submits, of which one is sent every 10 ms. If a majority"
+        f"`make chaos`: {len(rounds)} rounds, {_sum(rounds, 'wall_secs') / 60:,.0f} minutes,"
+        f" {_sum(rounds, 'calls'):,} calls, at a load average of about {load:.0f}. A gap is the"
+        " time between two acknowledged submits, of which one is sent every 10 ms. If a majority"
         " was struck, it lasts until the majority is back.",
         "",
         *_head("fault", "strikes", "lost", "doubled", "worst gap", "with a majority struck"),
@@ -136,26 +158,16 @@ def _faults(rounds: Sequence[Row]) -> list[str]:
     return lines
 
 
-def _gaps(runs: Sequence[Row]) -> list[str]:
-    lines = [
-        "## Time without service",
-        "",
-        f"`python -m chaos.live.failover`, newest run of each fault on {_machine(runs)}; in ms.",
-        "",
-        *_head("fault", "strikes", "promises broken", "median gap", "worst gap", "goal"),
-    ]
-    for row in sorted(runs, key=lambda one: (one["fault"] not in GOALS, one["fault"])):
-        lines.append(
-            _line(
-                row["fault"].replace("-", " "),
-                row["times"],
-                row["violations"],
-                f"{median(row['gaps']) * 1000:.0f}",
-                f"{max(row['gaps']) * 1000:.0f}",
-                _goal(GOALS.get(row["fault"]), row["gaps"]),
-            )
-        )
-    return lines
+# --- experiments ----------------------------------------------------------------------------------
+
+
+def _failover(row: Row) -> tuple[str, str]:
+    gaps = row["gaps"]
+    return (
+        f"{row['fault'].replace('-', ' ')}, {row['times']} times",
+        f"gap: median {median(gaps) * 1000:,.0f} ms, worst {max(gaps) * 1000:,.0f} ms"
+        + _goal(GOALS.get(row["fault"]), gaps),
+    )
 
 
 def _goal(goal: Goal | None, gaps: Sequence[float]) -> str:
@@ -166,87 +178,119 @@ def _goal(goal: Goal | None, gaps: Sequence[float]) -> str:
     met = worst <= goal.worst and (goal.median is None or median(gaps) <= goal.median)
     half = f"median {goal.median * 1000:.0f}, " if goal.median else ""
     most = f"{goal.percent} % below" if goal.percent < 100 else "worst"
-    return f"{half}{most} {goal.worst * 1000:.0f}: {'met' if met else 'missed'}"
+    return f" (goal: {half}{most} {goal.worst * 1000:,.0f}; {'met' if met else '**missed**'})"
 
 
-# --- what broke, and the rest ---------------------------------------------------------------------
+def _soak(row: Row) -> tuple[str, str]:
+    rate = row["rate"]
+    return (
+        f"{row['load_secs'] / 60:.0f} minutes at {rate['wanted']:,} tasks/s"
+        f" ({rate['wanted'] / rate['peak']:.0%} of the peak) with full retention,"
+        f" {sum(row['strikes'].values())} faults",
+        f"{row['acknowledged']:,} tasks; memory, files, log and disk"
+        f" {'were checked' if row['violations'] else 'stay bounded'} ([plots](results/{PLOTS}))",
+    )
+
+
+def _upgrade(row: Row) -> tuple[str, str]:
+    told = f"from {row['from']} and back under load, {row['rolls']} restarts"
+    return told, f"worst gap {row['gap_secs'][1]:.2f} s"
+
+
+def _kill(row: Row) -> tuple[str, str]:
+    return (
+        f"a single node killed {sum(row['kills'].values())} times with requests under way",
+        f"serves again after at most {row['first_reply_secs']['max']:.1f} s",
+    )
+
+
+def _steady(row: Row) -> tuple[str, str]:
+    return (
+        f"{row['secs'] / 60:.0f} minutes of full load, without faults",
+        f"{row['elections']} elections; an entry is sent {row['sent_each']:.1f} times",
+    )
+
+
+def _catch_up(row: Row) -> tuple[str, str]:
+    return (
+        f"a follower comes back after {row['tasks']:,} tasks",
+        f"caught up in {row['secs']:.0f} s; worst gap {row['gap']:.2f} s",
+    )
+
+
+def _attacks(row: Row) -> tuple[str, str]:
+    return (
+        f"{_sum(row['rows'], 'attempts'):,} attempts of {len(row['rows'])} kinds",
+        f"{_sum(row['rows'], 'let_in')} let in ([table](../SECURITY.md))",
+    )
+
+
+# The file of results -> its command, and what was done and what came of it, for one run.
+EXPERIMENTS: Mapping[str, tuple[str, Callable[[Row], tuple[str, str]]]] = {
+    "soak": ("make soak", _soak),
+    "failover": ("chaos.live.failover", _failover),
+    "upgrade": ("chaos.live.upgrade", _upgrade),
+    "kill": ("chaos.live.kill", _kill),
+    "steady": ("chaos.live.steady", _steady),
+    "catch_up": ("chaos.live.catch_up", _catch_up),
+    "attacks": ("make attack", _attacks),
+}
+
+
+def case(row: Row) -> tuple[str, str]:
+    """What tells runs of one experiment apart: the fault, and the release that is upgraded."""
+    return row.get("fault", ""), row.get("from", "")
+
+
+def _experiments(rows: Mapping[str, Sequence[Row]]) -> list[str]:
+    lines = [
+        "## Experiments",
+        "",
+        "The newest run of each. Modules are run with `python -m`. The exercises on Kubernetes have"
+        " [their own table](kubernetes/README.md#results).",
+        "",
+        *_head("command", "what was done", "outcome", "failed checks"),
+        _line("`make sim`", *_seeds(rows["sim"])),
+    ]
+    for name, (command, tell) in EXPERIMENTS.items():
+        newest = {case(row): row for row in rows[name]}
+        for _, row in sorted(newest.items()):
+            lines.append(_line(f"`{command}`", *tell(row), row["violations"]))
+        if not newest:
+            lines.append(_line(f"`{command}`", NOT_RUN, "", ""))
+    return lines
+
+
+def _seeds(rows: Sequence[Row]) -> tuple[object, ...]:
+    if not rows:
+        return NOT_RUN, "", ""
+    counts: Counter[str] = Counter()
+    for row in rows:
+        counts.update(row["counts"])
+    return (
+        f"{_sum(rows, 'run'):,} seeds, {_sum(rows, 'virtual_secs') / 3600:.0f} hours of virtual time",
+        f"{counts['kill']:,} kills, {counts['power cut']:,} power cuts",
+        sum(len(row["broken"]) for row in rows),
+    )
+
+
+# --- what broke -----------------------------------------------------------------------------------
 
 
 def _broken(rows: Sequence[Row]) -> list[str]:
-    """Runs in which a promise was broken, those of one cause together. `cause` is added to the
-    files by hand."""
+    """Runs in which a check failed, those of one cause together. `cause` is added to the files by
+    hand."""
     causes: dict[str, list[Row]] = defaultdict(list)
     for row in rows:
         if row.get("rules") or row.get("broken") or row.get("violations"):
             causes[row.get("cause", "not known yet")].append(row)
-    lines = ["## What broke a promise", "", *_head("when (UTC)", "commit", "seed", "what", "cause")]
+    lines = ["## Failed checks", "", *_head("commit", "seed", "what", "cause")]
     for cause, found in causes.items():
-        seeds = [seed for row in found for seed in row.get("broken") or [row["seed"]]]
+        seeds = [seed for row in found for seed in row.get("broken") or [row.get("seed", "")]]
         told = [*found[0].get("first_violations", ()), *found[0].get("broken", {}).values()]
         what = told[0].partition(";")[0].replace("|", "/").replace("\n", " ")[:TOLD_MAX]
-        first = found[0]
-        lines.append(_line(first["when"], first["commit"], ", ".join(map(str, seeds)), what, cause))
-    return lines if causes else [*lines[:2], "Nothing."]
-
-
-def _experiments(rows: Mapping[str, Sequence[Row]]) -> list[str]:
-    soak, upgrade, kill = rows["soak"][-1], rows["upgrade"][-1], rows["kill"][-1]
-    steady, away = rows["steady"][-1], rows["catch_up"][-1]
-    seeds = rows["sim"]
-    counts: Counter[str] = Counter()
-    for row in seeds:
-        counts.update(row["counts"])
-    return [
-        "## Experiments",
-        "",
-        "The newest run of each, on " + _machine([soak, upgrade, kill, steady, away]) + ".",
-        "",
-        *_head("command", "what happened", "outcome"),
-        _line(
-            "`make soak`",
-            f"{soak['load_secs'] / 60:.0f} minutes at {soak['rate']['wanted']:,} tasks/s,"
-            f" {soak['rate']['wanted'] / soak['rate']['peak']:.0%} of the peak,"
-            f" {sum(soak['strikes'].values())} faults",
-            f"{soak['acknowledged']:,} tasks, {soak['lost']} lost, {soak['doubled']} doubled;"
-            f" {len(soak['uses'])} gauges, {soak['violations'] or 'none'} out of bounds"
-            f" ([plots](results/{PLOTS}))",
-        ),
-        _line(
-            "`python -m chaos.live.upgrade`",
-            f"{upgrade['rolls']} rolling upgrades and back, under load",
-            f"{upgrade['violations']} promises broken; worst gap {upgrade['gap_secs'][1]:.2f} s",
-        ),
-        _line(
-            "`python -m chaos.live.kill`",
-            f"one node killed {sum(kill['kills'].values())} times with requests under way",
-            f"{kill['violations']} promises broken; serves again after at most"
-            f" {kill['first_reply_secs']['max']:.1f} s",
-        ),
-        _line(
-            "`python -m chaos.live.steady`",
-            f"{steady['secs'] / 60:.0f} minutes of full load, {steady['cycles_per_sec']:,} tasks/s",
-            f"{steady['elections']} elections, each entry sent {steady['sent_each']:g} times",
-        ),
-        _line(
-            "`python -m chaos.live.catch_up`",
-            f"a follower comes back after {away['tasks']:,} tasks",
-            f"caught up in {away['secs']:.0f} s; worst gap {away['gap']:.2f} s",
-        ),
-        _line(
-            "`make sim`",
-            f"{_sum(seeds, 'run'):,} seeds, {_sum(seeds, 'virtual_secs') / 3600:.0f} hours of"
-            f" virtual time, {counts['kill']:,} kills, {counts['power cut']:,} power cuts",
-            f"{sum(len(row['broken']) for row in seeds)} broke a promise",
-        ),
-        "",
-        "The same faults make others lose tasks. With PySyncObj's own journal in place of ours, a"
-        " power cut of all nodes lost 150 of 2,577",
-        "acknowledged tasks, and one flipped bit 50 of 370. Jepsen's test of NATS 2.12.1 lost"
-        " 131,418 of 930,005 acknowledged writes to a power cut.",
-    ]
-
-
-PLOTS = "soak.html"
+        lines.append(_line(found[0]["commit"], ", ".join(map(str, seeds)), what, cause))
+    return lines if causes else []
 
 
 def _head(*cells: str) -> list[str]:

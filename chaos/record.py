@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
-import platform
-import subprocess
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
-from chaos.page import page
+from chaos.page import case, page
+from chaos.stamp import stamp
 
 if TYPE_CHECKING:
     from chaos.live.kill import Run
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 HERE = Path(__file__).parent
 RESULTS = HERE / "results"
 PAGE = HERE / "RESULTS.md"
-# Runs of these are added up. Of all others the newest of each fault replaces those before it,
-# except those that broke a promise: the page tells their causes.
+# Runs of these are added up. Of all others the newest of each fault or earlier release replaces
+# those before it, except those that broke a promise: the page tells their causes.
 ADDED_UP = frozenset({"chaos", "sim"})
 # What the page tells of what happened in simulated clusters.
 COUNTED = ("kill", "power cut")
@@ -36,8 +36,7 @@ def summary(run: Run) -> dict[str, Any]:
     served = [kill for kill in history.kills if kill.served]
     starts = [kill for kill in history.kills if kill.first_reply_secs is not None]
     return {
-        "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
-        "commit": commit(),
+        **stamp(),
         "seed": run.seed,
         "rounds": run.rounds,
         "wall_secs": round(run.wall_secs, 1),
@@ -49,7 +48,6 @@ def summary(run: Run) -> dict[str, Any]:
         "first_reply_secs": spread(kill.first_reply_secs or 0.0 for kill in starts),
         "violations": len(run.violations),
         "first_violations": run.violations[:5],
-        "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
     }
 
 
@@ -67,8 +65,7 @@ def sim_summary(outcomes: Sequence[Outcome], seeds: range, wall_secs: float) -> 
     for outcome in outcomes:
         counts.update(outcome.counts)
     return {
-        "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
-        "commit": commit(),
+        **stamp(),
         "seeds": [seeds.start, seeds.stop],
         "run": len(outcomes),
         "nodes": dict(sorted(Counter(str(one.nodes) for one in outcomes).items())),
@@ -77,13 +74,12 @@ def sim_summary(outcomes: Sequence[Outcome], seeds: range, wall_secs: float) -> 
         "virtual_secs": round(sum(one.virtual_secs for one in outcomes)),
         "counts": dict(sorted(counts.items())),
         "broken": {str(one.seed): one.broken[:300] for one in outcomes if one.broken},
-        "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
     }
 
 
 def sim_kept(row: Mapping[str, Any]) -> dict[str, Any]:
     """What is kept of a summary of simulated seeds: what the page tells."""
-    names = ("when", "commit", "machine", "seeds", "run", "virtual_secs", "broken")
+    names = ("when", "version", "commit", "machine", "seeds", "run", "virtual_secs", "broken")
     counts = {name: row["counts"].get(name, 0) for name in COUNTED}
     return {**{name: row[name] for name in names}, "counts": counts}
 
@@ -98,29 +94,26 @@ def spread(values: Iterable[float]) -> dict[str, float]:
     return {name: round(value, 3) for name, value in numbers.items()}
 
 
-def commit() -> str:
-    """The commit that was tried, with `+` where the tree differs from it."""
-    try:
-        head = _git("rev-parse", "--short", "HEAD")
-        return head + ("+" if _git("status", "--porcelain", "--", "taskq", "cluster") else "")
-    except (OSError, subprocess.CalledProcessError):
-        return "unknown"
-
-
-def _git(*words: str) -> str:
-    done = subprocess.run(["git", *words], cwd=HERE, capture_output=True, text=True, check=True)
-    return done.stdout.strip()
-
-
 def append(name: str, row: Mapping[str, Any]) -> None:
-    """Puts a line into results/`name`.jsonl and makes the page anew."""
-    before = rows(name)
-    if name not in ADDED_UP:
-        other = (one for one in before if one.get("fault") != row.get("fault"))
-        before = [*other, *(one for one in before if one.get("violations"))]
-    lines = [json.dumps(one, sort_keys=True) + "\n" for one in (*before, row)]
-    (RESULTS / f"{name}.jsonl").write_text("".join(lines))
-    PAGE.write_text(page(results()))
+    """Puts a line into results/`name`.jsonl, drops those of other versions, and makes the page
+    anew. Several experiments may run at once."""
+    with _locked():
+        before = [one for one in rows(name) if one["version"] == row["version"]]
+        if name not in ADDED_UP:
+            before = [one for one in before if one.get("violations") or case(one) != case(row)]
+        lines = [json.dumps(one, sort_keys=True) + "\n" for one in (*before, row)]
+        (RESULTS / f"{name}.jsonl").write_text("".join(lines))
+        PAGE.write_text(page(results()))
+
+
+@contextmanager
+def _locked() -> Iterator[None]:
+    folder = os.open(RESULTS, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(folder)
 
 
 def rows(name: str) -> list[dict[str, Any]]:
@@ -131,3 +124,7 @@ def rows(name: str) -> list[dict[str, Any]]:
 def results() -> dict[str, str]:
     """The content of each file of results, by name."""
     return {path.stem: path.read_text() for path in sorted(RESULTS.glob("*.jsonl"))}
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(results()))

@@ -58,7 +58,7 @@ def main(
     for line in wrong:
         click.echo(line, err=True)
     if not no_keep and not names:
-        append("attacks", told)
+        append("attacks", {**told, "violations": len(wrong), "first_violations": wrong[:5]})
         page.write(SECURITY, told)
     sys.exit(1 if wrong else 0)
 

@@ -33,9 +33,9 @@ def table(told: Mapping[str, Any]) -> list[str]:
 
 def _origin(told: Mapping[str, Any]) -> str:
     return (
-        f"{told['when']} UTC, commit {told['commit']}, {told['noise_secs']:g} s of noise,"
-        f" {told['wall_secs']:g} s in all, nodes, attackers and client together on"
-        f" {told['machine']}."
+        f"Version {told['version']}, commit {told['commit']}, {told['when']} UTC:"
+        f" {told['noise_secs']:g} s of noise, {told['wall_secs']:g} s in all. Nodes, attackers and"
+        f" client shared {told['machine']}."
     )
 
 

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import platform
 import time
 import traceback
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +16,7 @@ from chaos.attack.rows import FORMS, Row
 from chaos.attack.scene import Amount, Scene
 from chaos.attack.stranger import Closed
 from chaos.attack.tries import Tries
-from chaos.record import commit
+from chaos.stamp import stamp
 
 # How often descriptors are looked at. Seconds.
 LOOK_SECS = 0.05
@@ -83,13 +80,11 @@ async def run(home: Path, rows: Sequence[Row], amount: Amount, *, beside: bool) 
     else:
         parts = [await one(form) for form in FORMS]
     return {
-        "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
-        "commit": commit(),
+        **stamp(),
         "noise_secs": amount.noise_secs,
         "crowd": amount.crowd,
         "wall_secs": round(time.monotonic() - started, 1),
         "rows": [row for part in parts for row in part],
-        "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
     }
 
 

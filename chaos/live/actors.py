@@ -1,9 +1,28 @@
-"""The tasks of a load: whether one of them ended before its time."""
+"""The tasks of a load: how they outlast a fault, and whether one ended before its time."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
+
+from taskq.client.leases.contact import is_temporary
+from taskq.errors import TaskqError
+
+T = TypeVar("T")
+
+PAUSE_SECS = 0.2
+
+
+async def until_answered(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeats the call through outages and temporary refusals. Raises any other error."""
+    while True:
+        try:
+            return await call()
+        except TaskqError as error:
+            if not is_temporary(error):
+                raise
+        await asyncio.sleep(PAUSE_SECS)
 
 
 def check(actors: Iterable[asyncio.Task[None]]) -> None:

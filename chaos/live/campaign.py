@@ -23,6 +23,7 @@ from typing import Any
 from chaos.history import Call, History
 from chaos.live.alike import differences
 from chaos.live.cluster import LiveCluster, NotWhole
+from chaos.live.feature_load import FeatureLoad
 from chaos.live.giving_out import give_out
 from chaos.live.ground import LINKS, Ground
 from chaos.live.load import Load
@@ -70,7 +71,8 @@ class Round:
     chance from `seed` can be repeated; what the machine's time does to it cannot. No strike begins
     after `secs`. `equipped`: with disks that can fail. `links`: by what they are harmed. `struck`:
     what was begun of the plan; `strikes`: what was carried out; `missed`: what met
-    nobody; `workflows`: how many ran, and how they ended."""
+    nobody; `workflows`: how many ran, and how they ended; `features`: what occurred in the load of
+    `feature_load.py`."""
 
     seed: int
     plan: Iterator[Aim]
@@ -93,6 +95,7 @@ class Round:
     failed: list[Call] = field(default_factory=list)
     verdict: Verdict = field(default_factory=Verdict)
     workflows: Counter[str] = field(default_factory=Counter)
+    features: Counter[str] = field(default_factory=Counter)
     load_averages: list[float] = field(default_factory=list)
     started: float = 0.0
     wall_secs: float = 0.0
@@ -124,7 +127,8 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         cluster.start()
         load = Load(cluster.urls, recorder, round_.seed, round_.pace_secs, HASTY)
         workflows = WorkflowLoad(cluster.urls, round_.seed, round_.verdict.violations)
-        round_.workflows = workflows.seen
+        features = FeatureLoad(cluster.url, round_.seed)
+        round_.workflows, round_.features = workflows.seen, features.seen
         probe = Probe(cluster.url, recorder)
         scene = Scene(cluster, random.Random(round_.seed))
         striker = Striker(
@@ -136,6 +140,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         )
         with _noted(round_, "comes_back"):
             await cluster.whole()
+            await features.start()
             load.start()
             workflows.start()
             probe.start()
@@ -146,6 +151,9 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
                 await probe.stop()
         with _noted(round_, "workflows"):
             await workflows.finish()
+        with _noted(round_, "features"):
+            async with asyncio.timeout(STOP_SECS):
+                round_.verdict.violations += await features.finish()
         round_.acks, round_.late = probe.acks, probe.late
         with _noted(round_, "read_out"):
             async with asyncio.timeout(READ_OUT_SECS), AsyncClient(cluster.url) as client:
@@ -154,6 +162,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         final = round_.history.final
         if final is not None:
             workflows.leave_out(final)
+            features.leave_out(final)
             with _noted(round_, "gives_out"):
                 async with asyncio.timeout(GIVE_OUT_SECS), AsyncClient(cluster.url) as client:
                     final.given = await give_out(client, final)

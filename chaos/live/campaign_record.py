@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from chaos.live.nemeses import Aim
-from chaos.live.stamp import stamp
+from chaos.page import workflow_count
+from chaos.stamp import stamp
 
 if TYPE_CHECKING:
     from chaos.live.campaign import Round
@@ -41,6 +42,7 @@ def row_of(round_: Round) -> dict[str, Any]:
         "tasks": dict(final.states) if final else {},
         "given": len(final.given or {}) if final else 0,
         "workflows": dict(sorted(round_.workflows.items())),
+        "features": dict(sorted(round_.features.items())),
         "failed": len(round_.failed),
         **round_.verdict.columns(),
         "wall_secs": round(round_.wall_secs, 1),
@@ -73,14 +75,15 @@ def _strike(round_: Round, strike: Strike) -> dict[str, Any]:
 
 def kept(row: Mapping[str, Any]) -> dict[str, Any]:
     """The line for results/chaos.jsonl: what the page and later campaigns need of `row`."""
-    names = ["when", "commit", "machine", "form", "nodes", "seed", "wall_secs"]
-    names += ["lost", "doubled", "rules", "first_violations"]
+    names = ["when", "version", "commit", "machine", "form", "nodes", "seed", "wall_secs"]
+    names += ["lost", "doubled", "rules", "first_violations", "load_average"]
     outcomes = [each for calls in row["calls"].values() for each in calls.values()]
     each_strike = ("fault", "target", "gap", "without")
     return {
         **{name: row[name] for name in names},
         "calls": sum(outcomes),
         "tasks": sum(row["tasks"].values()),
+        "workflows": workflow_count(row),
         "strikes": [{name: one[name] for name in each_strike} for one in row["strikes"]],
     }
 

@@ -25,7 +25,7 @@ from chaos.live.gaps import longest_gap
 from chaos.live.gauges import MemoryWatch, anonymous_bytes, log_counts
 from chaos.live.probe import Probe
 from chaos.live.recorder import Recorder
-from chaos.live.stamp import stamp
+from chaos.stamp import stamp
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
 from taskq.commands import SubmitTask, SubmitTasks

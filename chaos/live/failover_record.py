@@ -6,8 +6,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from chaos.live.gaps import first_after, longest_gap
-from chaos.live.stamp import stamp
 from chaos.record import spread
+from chaos.stamp import stamp
 
 if TYPE_CHECKING:
     from chaos.live.failover import Run

@@ -1,9 +1,10 @@
 """`python -m chaos.live.soak`: half of the peak for half an hour, with faults all the time.
 
 Tasks are submitted at a rate and done at once, retention removes what is finished, random faults
-strike one after the other. Random workflows run beside them (`chaos.live.soak_workflows`).
-At the end everything is accounted for, all nodes hold the same, and
-memory, open files, log and disk of each node have stayed bounded (`chaos.live.bounded`).
+strike one after the other. Random workflows and streams (`chaos.live.soak_workflows`) and
+schedules, limits and maps (`chaos.live.feature_load`) run beside them. At the end everything is
+accounted for, all nodes hold the same, and memory, open files, log and disk of each node have
+stayed bounded (`chaos.live.bounded`).
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from chaos.live.alike import on_disk
 from chaos.live.bounded import GAUGES, JUDGED_SECS_MIN, Use, unbounded, use_of
 from chaos.live.campaign import GIVEN_UP, STOP_SECS
 from chaos.live.cluster import LiveCluster
+from chaos.live.feature_load import FeatureLoad
 from chaos.live.gauges import anonymous_bytes, folder_bytes, open_files
 from chaos.live.grounds import ground_of
 from chaos.live.nemeses import ALL_NEMESES, Aim, aims, drawn, on_disks
@@ -96,6 +98,7 @@ class Soak:
     states: dict[str, int] = field(default_factory=dict)
     totals: dict[str, int] = field(default_factory=dict)
     workflows: dict[str, int] = field(default_factory=dict)
+    features: dict[str, int] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
     started: float = 0.0
     load_secs: float = 0.0
@@ -131,6 +134,7 @@ async def run_soak(
         cluster.start()
         load = SoakLoad(cluster.urls)
         workflows = SoakWorkflows(cluster.urls, soak.seed, soak.violations)
+        features = FeatureLoad(cluster.url, soak.seed, are_kept=False)
         recorder = Recorder(history)
         probe = Probe(cluster.url, recorder)
         soak.account = load.account
@@ -145,6 +149,7 @@ async def run_soak(
             load.latencies.clear()
             on_peak()
             soak.started = time.monotonic()
+            await features.start()
             probe.start()
             workflows.start()
             sampling = asyncio.create_task(_sample(soak, cluster))
@@ -159,6 +164,10 @@ async def run_soak(
             # A cluster that did not become whole may serve all the same: what became of the tasks?
             async with asyncio.timeout(STOP_SECS):
                 await probe.stop()
+            with _noted(soak):
+                async with asyncio.timeout(STOP_SECS):
+                    soak.violations += await features.finish()
+            soak.features = dict(sorted(features.seen.items()))
             await _end(soak, cluster, load, workflows, sum(call.ok for call in probe.calls))
     soak.failed = without_service(history)
     for name, each in soak.uses.items():

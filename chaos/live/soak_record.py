@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from chaos.live.stamp import stamp
 from chaos.record import spread
+from chaos.stamp import stamp
 
 if TYPE_CHECKING:
     from chaos.live.soak import Soak
@@ -49,6 +49,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "doubled": account.doubled(),
         "failed": len(soak.failed),
         "workflows": soak.workflows,
+        "features": soak.features,
         "states": soak.states,
         "totals": soak.totals,
         "uses": {

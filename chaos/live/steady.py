@@ -21,7 +21,7 @@ from chaos.live.alike import on_disk
 from chaos.live.cluster import LiveCluster
 from chaos.live.ending import finish
 from chaos.live.gauges import MemoryWatch, log_counts, metrics
-from chaos.live.stamp import stamp
+from chaos.stamp import stamp
 from taskq import AsyncClient
 
 SETTINGS = {"broker.max_batch_claim": 100, "broker.queue_depth_threshold": 10_000_000}

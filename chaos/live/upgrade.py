@@ -35,8 +35,8 @@ from chaos.live.probe import Probe
 from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
 from chaos.live.released import RELEASES, NoHistory
-from chaos.live.stamp import stamp
 from chaos.live.verdict import judged
+from chaos.stamp import stamp
 from taskq import AsyncClient, NotFound, RequestRefused
 from taskq.client.identifier import new_task_id
 from taskq.commands import GetCluster, ResumeQueue, UpgradeCluster

@@ -7,22 +7,22 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 from chaos import output_load
 from chaos.history import Final
+from chaos.live.actors import until_answered
 from chaos.live.readout import leave_out
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
 from chaos.workflows.programs import QUEUE
 from chaos.workflows.worker import Ask
 from taskq import AsyncClient
-from taskq.client.leases.contact import is_temporary
 from taskq.errors import TaskqError
 
 WORKER_COUNT = 4
 STREAM_COUNT = 2
-PAUSE_SECS = 0.2
 DRAIN_SECS = 120.0
 
 
@@ -75,12 +75,9 @@ class WorkflowLoad:
         async with AsyncClient(self._urls[number % len(self._urls)]) as client:
 
             async def ask(request: Any) -> Any:
-                while True:
-                    try:
-                        return await client.call(request)
-                    except TaskqError as error:
-                        if not is_temporary(error):
-                            return error
-                    await asyncio.sleep(PAUSE_SECS)
+                try:
+                    return await until_answered(partial(client.call, request))
+                except TaskqError as error:
+                    return error
 
             await life(ask, random.Random(f"workflows {self._seed} {number}"))

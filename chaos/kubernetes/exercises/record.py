@@ -72,13 +72,14 @@ def _table(found: Sequence[Row]) -> list[str]:
     found = sorted(found, key=lambda row: (order.index(row["exercise"]), row["form"] == "helm"))
     about = {
         key: ", ".join(sorted({row[key] for row in found}))
-        for key in ("commit", "machine", "kubernetes")
+        for key in ("version", "commit", "machine", "kubernetes")
     }
     load = max(row.get("load_average", 0) for row in found)
     lines = [COLUMNS, ["---"] * len(COLUMNS), *map(_cells, found)]
     return [
-        f"Commit {about['commit']}, {max(row['when'] for row in found)} UTC; Kubernetes"
-        f" {about['kubernetes']}; {about['machine']}; load average up to {load:.0f}.",
+        f"Version {about['version']}, commit {about['commit']},"
+        f" {max(row['when'] for row in found)} UTC; Kubernetes {about['kubernetes']};"
+        f" {about['machine']}; load average up to {load:.0f}.",
         "",
         *(f"| {' | '.join(cells)} |" for cells in lines),
     ]

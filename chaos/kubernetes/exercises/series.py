@@ -27,8 +27,8 @@ from chaos.kubernetes.exercises.kustomize import Kustomize
 from chaos.kubernetes.exercises.record import Row, passed, told
 from chaos.kubernetes.exercises.scene import Scene
 from chaos.kubernetes.exercises.watch import Watch, watching
-from chaos.live.stamp import stamp
 from chaos.live.verdict import Verdict
+from chaos.stamp import stamp
 
 # After a longer gap the logs are kept.
 GAP_SECS = 0.5

@@ -1,0 +1,44 @@
+"""When an experiment was made, with which code, and on what machine."""
+
+from __future__ import annotations
+
+import os
+import platform
+import subprocess
+import tomllib
+from datetime import UTC, datetime
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+
+
+def stamp() -> dict[str, str]:
+    """The fields that every result has. A process priority other than 0 is part of `machine`."""
+    priority = os.nice(0)
+    return {
+        "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
+        "version": version(),
+        "commit": commit(),
+        "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}"
+        + (f", nice {priority}" if priority else ""),
+    }
+
+
+def version() -> str:
+    """The version of this tree. The installed metadata may be older."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    return str(project["version"])
+
+
+def commit() -> str:
+    """The commit that was tried, with `+` if the product differs from it."""
+    try:
+        head = _git("rev-parse", "--short", "HEAD")
+        return head + ("+" if _git("status", "--porcelain", "--", "taskq", "cluster") else "")
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
+
+
+def _git(*words: str) -> str:
+    done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=True)
+    return done.stdout.strip()
