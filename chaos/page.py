@@ -44,9 +44,9 @@ JOINTS = (" + ", " then ")
 PLOTS = "soak.html"
 NOT_RUN = "not run on this version"
 RIVALS = (
-    "The same faults make others lose data. With PySyncObj's own journal in place of taskq's, a power"
-    " cut of all nodes lost 150 of 2,577 acknowledged tasks, and one flipped bit 50 of 370. Jepsen's"
-    " test of NATS 2.12.1 lost 131,418 of 930,005 acknowledged writes to a power cut."
+    "The same faults make others lose data. With PySyncObj's own journal in place of taskq's, a"
+    " power cut of all nodes lost 150 of 2,577 acknowledged tasks, and one flipped bit 50 of 370."
+    " Jepsen's test of NATS 2.12.1 lost 131,418 of 930,005 acknowledged writes to a power cut."
 )
 
 
@@ -103,8 +103,8 @@ def _verdict(rounds: Sequence[Row], soaks: Sequence[Row], seeds: Sequence[Row]) 
         f"**{strikes:,} faults struck running clusters that handled {tasks:,} tasks and"
         f" {workflows:,} workflows: {lost or 'no'} acknowledged tasks were lost,"
         f" {doubled or 'none'} completed twice.**",
-        f"A check failed in {broken} of {len(rounds)} rounds and in"
-        f" {sum(len(row['broken']) for row in seeds)} of {_sum(seeds, 'run'):,} simulated clusters.",
+        f"A check failed in {broken} of {len(rounds)} rounds and in {_broken_count(seeds)} of"
+        f" {_sum(seeds, 'run'):,} simulated clusters.",
     ]
 
 
@@ -268,10 +268,14 @@ def _seeds(rows: Sequence[Row]) -> tuple[object, ...]:
     for row in rows:
         counts.update(row["counts"])
     return (
-        f"{_sum(rows, 'run'):,} seeds, {_sum(rows, 'virtual_secs') / 3600:.0f} hours of virtual time",
+        f"{_sum(rows, 'run'):,} seeds, {_sum(rows, 'virtual_secs') / 3600:.0f} virtual hours",
         f"{counts['kill']:,} kills, {counts['power cut']:,} power cuts",
-        sum(len(row["broken"]) for row in rows),
+        _broken_count(rows),
     )
+
+
+def _broken_count(seeds: Iterable[Row]) -> int:
+    return sum(len(row["broken"]) for row in seeds)
 
 
 # --- what broke -----------------------------------------------------------------------------------

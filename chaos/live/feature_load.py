@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from chaos.history import Final
 from chaos.live.actors import until_answered
@@ -30,8 +29,8 @@ from taskq.results import ClaimedTask, TaskState
 QUEUE = "features"
 LIMIT, LIMIT_CONCURRENCY = "features-api", 2
 EVERY_MS = 250
-# A schedule ends after this time, and the next one begins. One without an end would have millions of
-# due times to catch up on when all clocks are a year ahead.
+# A schedule ends after this time, and the next one begins. One without an end would have millions
+# of due times to catch up on when all clocks are a year ahead.
 SCHEDULE_SECS = 10.0
 WORKER_COUNT = 4
 PACE_SECS = 0.1
@@ -121,7 +120,7 @@ class FeatureLoad:
             name = self._random.choice(list(KINDS))
             for _ in range(BURST_COUNT):
                 payload = b"%d" % len(self._submits)
-                options = {"name": name, "id": UUID(bytes=new_task_id()), **KINDS[name]}
+                options = {"name": name, "task_id": new_task_id(), **KINDS[name]}
                 handle = await until_answered(partial(client.submit, QUEUE, payload, **options))
                 self._submits.append(_Submit(name, payload, handle.id.bytes))
                 self.seen[f"{name} joined" if handle.joined else name] += 1
