@@ -1,4 +1,4 @@
-"""README.md: its tour, followed in an empty folder; the commands that it names; its links."""
+"""README.md: its program, run in an empty folder; its form; the links of all pages."""
 
 from __future__ import annotations
 
@@ -7,44 +7,38 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from taskq.cli.main import cli
 from tests.integration.docs.conftest import DOCS, ROOT, beside
-from tests.integration.docs.page import Reader
+from tests.integration.docs.page import Reader, blocks_of
 
 README = (ROOT / "README.md").read_text("utf-8")
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md")), *sorted(ROOT.glob("deploy/k8s/*.md"))]
+SCHEDULE_IS_DECLARED = """
+```console
+$ python -c 'import shop; print(list(shop.app.schedules))'
+['mail']
+```
+"""
 
 
-def test_the_tour_works(reader: Callable[..., Reader]) -> None:
-    tour = README.partition("\n## A small app\n")[2].partition("\nNow kill a node")[0]
+def test_it_leads_to_a_running_workflow(reader: Callable[..., Reader]) -> None:
+    after_installing = README.partition("```sh\n")[2].partition("```\n")[2]
     visitor = reader(PATH=beside())
-    visitor.follow(tour)
-    assert {"taskq up --nodes 3", "python visit.py", "taskq top"} <= set(visitor.commands)
-
-
-def test_commands_of_the_page_exist() -> None:
-    lines = re.findall(r"^(?:\$ )?taskq (.*?)(?: +#.*)?$", README, re.MULTILINE)
-    assert len(lines) > 6
-    for line in lines:
-        words = [word for word in line.split() if word.islower() and not word.startswith("-")]
-        group = words[:2] if words[0] in ("queues", "dead", "cluster") else words[:1]
-        assert CliRunner().invoke(cli, [*group, "--help"]).exit_code == 0, line
-
-
-def test_what_operators_do_is_linked_and_not_said_to_be_missing() -> None:
-    pages = sorted((DOCS / "operations").glob("*.md"))
-    assert [page.name for page in pages if f"(docs/operations/{page.name})" not in README] == []
-    missing = README.partition("\n## What is not there yet\n")[2].partition("\n## ")[0]
-    assert "Workflows" not in missing
-    assert "members" not in missing
+    visitor.follow(after_installing + SCHEDULE_IS_DECLARED)
+    assert "shop.welcome.submit" in visitor.commands[-2]
 
 
 def test_first_screen_says_what_matters() -> None:
-    first_screen = "\n".join(README.splitlines()[:24])
-    for words in ("make run", "make test", "At least once: your function may run twice"):
+    first_screen = "\n".join(README.splitlines()[:28])
+    for words in ("make run", "make test", "pip install", "@app.task", "periodic", "@app.workflow"):
         assert words in first_screen
+    program = next(block.body for block in blocks_of(README) if block.kind == "python")
+    assert len([line for line in program.splitlines() if line]) <= 10
+
+
+def test_it_is_short_and_promises_no_more_than_holds() -> None:
+    assert len(README.splitlines()) <= 120
+    assert "At least once: your function may run twice" in README
     assert "exactly " + "once" not in README.lower()
 
 

@@ -84,3 +84,4 @@ def test_the_tutorial(reader: Callable[..., Reader], packages: Packages, tmp_pat
     assert len((folder / "ids.txt").read_text().split()) == 100
     killed = [line for line in newcomer.commands if "kill -9" in line]
     assert len(killed) == 1
+    assert any(line.startswith("taskq signal") for line in newcomer.commands)
