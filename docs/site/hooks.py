@@ -76,6 +76,8 @@ def _with_files(page: str, markdown: str) -> str:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Points links to source files and folders at the pages that show them."""
     path = page.file.src_uri
+    if page.ancestors and page.ancestors[-1].title == "Internals":
+        page.meta["search"] = {"boost": 0.3}  # users search for the manual first
     markdown = _with_files(path, markdown).replace("\n<details>", '\n<details markdown="1">')
     for link in rendering.links(markdown):
         target = contents.resolve(path, link)
@@ -91,4 +93,5 @@ def on_page_content(html: str, page: Page, **_: object) -> str:
     html = re.sub(r"<td.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
     for fault in rendering.faults(page.markdown, html):
         log.warning("%s: %s", page.file.src_uri, fault)
-    return html
+    # Otherwise a line may end inside a short name, for example after the dashes of a flag.
+    return re.sub(r"<code>(?=[^<\n]{1,28}</code>)", '<code class="short">', html)

@@ -54,7 +54,7 @@ markdown_extensions:
   - tables
   - md_in_html
   - sane_lists
-  - pymdownx.highlight
+  - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
   - pymdownx.tasklist: {custom_checkbox: true}
   - toc:
