@@ -21,6 +21,9 @@ from docs.site.contents import INDEX, ROOT
 
 log = logging.getLogger("mkdocs.hooks")
 
+# In the results of a search, the pages of these tabs come after guides that match as well.
+WEIGHTS = {"Reference": 0.5, "Internals": 0.2}
+
 # A page that is opened as a file may not start a worker from a file, but it may from a blob.
 SEARCH_WORKER = """if (location.protocol === "file:") {
   const url = URL.createObjectURL(new Blob([%s], {type: "text/javascript"}));
@@ -74,10 +77,10 @@ def _with_files(page: str, markdown: str) -> str:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Points links to source files and folders at the pages that show them."""
+    """Weights the page for searches, and points links to source files at pages that show them."""
     path = page.file.src_uri
-    if page.ancestors and page.ancestors[-1].title == "Internals":
-        page.meta["search"] = {"boost": 0.3}  # users search for the manual first
+    if page.ancestors:
+        page.meta["search"] = {"boost": WEIGHTS.get(page.ancestors[-1].title, 1)}
     markdown = _with_files(path, markdown).replace("\n<details>", '\n<details markdown="1">')
     for link in rendering.links(markdown):
         target = contents.resolve(path, link)
