@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 import click
 
@@ -61,32 +61,35 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
         yield _checked(Opened(file, BackupReader(sys.stdin.buffer), 0), cluster_id)
         return
     store, name = located(file)
-    if name and _is_prefix(file):
-        store, name = located(file, folder=True)
-    if not name:
+    found = _open_unless_prefix(file) if name else None
+    if found is None:
+        if name:
+            store = located(file, folder=True).store
         name = series.newest(
             store, cluster_id, lambda one: warn(f"{store.path(one.name)} is incomplete: skipped.")
         ).name
         file = store.path(name)
         note(f"The newest backup is {file}")
-    stream, size = store.open(name)
+        found = store.open(name)
+    stream, size = found
     with stream:
         if not size and isinstance(store, Bucket):  # as some servers answer for a prefix
             raise Failure(f"{file} is empty, and there are no backups under {file}/.")
         yield _checked(Opened(file, BackupReader(stream), size), cluster_id)
 
 
-def _is_prefix(file: str) -> bool:
-    """Whether it is the URL of a prefix with backups, without its slash."""
+def _open_unless_prefix(file: str) -> tuple[BinaryIO, int] | None:
+    """As `Store.open`; None for the URL of a prefix with backups, without its slash."""
     store, name = located(file)
-    if not isinstance(store, Bucket) or name.endswith(series.SUFFIX):
-        return False
-    with suppress(FileNotFoundError):
-        stream, size = store.open(name)
-        stream.close()
-        if size:
-            return False
-    return bool(located(file, folder=True).store.sizes(series.SUFFIX))
+    if isinstance(store, Bucket) and not name.endswith(series.SUFFIX):
+        with suppress(FileNotFoundError):
+            stream, size = store.open(name)
+            if size:
+                return stream, size
+            stream.close()
+        if located(file, folder=True).store.sizes(series.SUFFIX):
+            return None
+    return store.open(name)
 
 
 def _checked(backup: Opened, cluster_id: str) -> Opened:

@@ -76,7 +76,7 @@ class Relay:
     def __init__(self, listener: socket.socket, port: int, after: int, breaks: bool) -> None:
         self.port = listener.getsockname()[1]
         self.reached, self.release = threading.Event(), threading.Event()
-        self.passed = 0
+        self.passed = self.get_count = 0
         self._after, self._breaks = after, breaks
         threading.Thread(target=self._accept, args=(listener, port), daemon=True).start()
 
@@ -99,6 +99,7 @@ class Relay:
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
                 self.passed += len(data)
+                self.get_count += data.startswith(b"GET /")
                 if self.passed >= self._after and not self.reached.is_set():
                     self.reached.set()
                     if self._breaks:

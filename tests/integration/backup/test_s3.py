@@ -138,6 +138,7 @@ def test_a_broken_download_continues(shell, server):
         shell.environment |= environment(broken.port)
         assert shell.json("backup", "verify", url)["sha256"] == made["sha256"]
     assert broken.reached.is_set()
+    assert broken.get_count == 2, "the whole object, and its rest"
     assert broken.passed < made["size"] + MIB
 
 
