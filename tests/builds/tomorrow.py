@@ -33,6 +33,7 @@ class MarkQueue(NamedTuple):
 
 
 # --- dead letters ---'''
+LAST_OF_STATS = '"bytes of workflows that have begun and not ended"] = 0\n'
 
 # (file, what is there, what takes its place): each is there once.
 CHANGES = (
@@ -65,28 +66,30 @@ CHANGES = (
     ),
     (
         "taskq/results.py",
-        "    term: Count\n    applied_index: Count\n",
-        "    term: Count\n    applied_index: Count\n    later: Count = 7\n",
+        LAST_OF_STATS,
+        f"{LAST_OF_STATS}    later: Count = 7\n",
     ),
 )
 
 
-def make(folder: Path) -> Path:
-    """Writes that version to `folder`, new; see `chaos.live.upgrade.environment`.
+def changed_sources() -> dict[str, str]:
+    """The files that differ, by name. Raises AssertionError where a change does not fit."""
+    texts = {name: (ROOT / name).read_text("utf-8") for name, _, _ in CHANGES}
+    for name, before, after in CHANGES:
+        count = texts[name].count(before)
+        assert count == 1, f"{name}: {count} times {before!r}"
+        texts[name] = texts[name].replace(before, after)
+    return texts
 
-    Raises AssertionError where the sources are no longer what is changed here.
-    """
+
+def make(folder: Path) -> Path:
+    """Writes that version to `folder`, new; see `chaos.live.upgrade.environment`."""
     folder.mkdir(parents=True)
     for package in ("taskq", "cluster"):
         ignored = shutil.ignore_patterns("__pycache__", "extension")
         shutil.copytree(ROOT / package, folder / package, ignore=ignored)
-    for name, before, after in CHANGES:
-        path = folder / name
-        text = path.read_text("utf-8")
-        count = text.count(before)
-        assert name.endswith("results.py") or count == 1, f"{name}: {count} times {before!r}"
-        place = text.rindex(before)
-        path.write_text(text[:place] + after + text[place + len(before) :], "utf-8")
+    for name, text in changed_sources().items():
+        (folder / name).write_text(text, "utf-8")
     name_version(folder, VERSION)
     return folder
 
