@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -61,15 +61,22 @@ def test_keys_are_those_of_the_node_and_its_log_names_the_client(tmp_path: Path)
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_crowd_of_wrong_keys_keeps_nobody_out(tmp_path: Path) -> None:
-    with rest_node(tmp_path, auth()) as (_, client), ThreadPoolExecutor(80) as pool:
+    # One client for the crowd: each new one loads the trusted certificates, and 80 threads that
+    # do so starve every test beside this one. Each request still has a connection of its own.
+    with (
+        rest_node(tmp_path, auth()) as (_, client),
+        httpx.Client(
+            base_url=client.base_url, timeout=40, limits=httpx.Limits(max_keepalive_connections=0)
+        ) as strangers,
+        ThreadPoolExecutor(80) as pool,
+    ):
         assert client.get("/v1/stats", headers=bearer("boss")).status_code == 200
 
         def refused(number: int) -> int:
-            url = f"{client.base_url}/v1/stats"
-            return httpx.get(url, headers=bearer(f"wrong{number}"), timeout=40).status_code
+            return strangers.get("/v1/stats", headers=bearer(f"wrong{number}")).status_code
 
         crowd = [pool.submit(refused, number) for number in range(160)]
-        for _ in range(5):
+        while wait(crowd, timeout=0.02).not_done:
             assert client.get("/v1/stats", headers=bearer("boss")).status_code == 200
         assert {one.result() for one in crowd} <= {401, 503}
 
