@@ -11,6 +11,7 @@ as early signals or imports, use `subprocess`.
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import functools
 import gc
@@ -112,6 +113,7 @@ def _parent() -> socket.socket:
     command = [sys.executable, "-m", "tests.integration.warm", str(its.fileno())]
     subprocess.Popen(command, cwd=ROOT, pass_fds=[its.fileno()], start_new_session=True)
     its.close()
+    atexit.register(ours.close)
     return ours
 
 

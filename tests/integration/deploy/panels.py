@@ -33,10 +33,12 @@ def series_counts(home: Path) -> dict[Query, int]:
             stop = threading.Event()
             worker = threading.Thread(target=_work, args=(cluster.url, stop))
             worker.start()
-            time.sleep(WORK_SECS)
-            given = [prometheus.ask(runnable(one.text, NAMESPACE)) for one in found]
-            stop.set()
-            worker.join()
+            try:
+                time.sleep(WORK_SECS)
+                given = [prometheus.ask(runnable(one.text, NAMESPACE)) for one in found]
+            finally:
+                stop.set()
+                worker.join()
     return {query: len(series) for query, series in zip(found, given, strict=True)}
 
 

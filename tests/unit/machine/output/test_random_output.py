@@ -124,8 +124,11 @@ class Life:
         assert self.desk.output_keys() == []
 
 
+MORE_SEEDS = [range(first, first + 12) for first in range(12, 300, 12)]
+
+
 @pytest.mark.parametrize(
-    "seeds", [range(12), pytest.param(range(12, 300), marks=pytest.mark.thorough)]
+    "seeds", [range(12), *(pytest.param(one, marks=pytest.mark.thorough) for one in MORE_SEEDS)]
 )
 def test_readers_end_with_what_the_last_run_of_each_step_wrote(seeds, monkeypatch):
     make_rings_small(monkeypatch)
