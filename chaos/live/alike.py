@@ -8,12 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from chaos.live.cluster import LiveCluster, NotWhole
+from chaos.live.node import STOP_SECS
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import StorageError
 from taskq.commands import GetStats, ListTasks
 
-# A node writes its state within a second, or three after heavy load: then `on_disk` repeats.
-STILL_SECS = 2.5
+# The log need not come to rest: for minutes after a load, an entry a second drops the receipts of
+# changes of maps.
+STILL_SECS = 0.3
 PAGE_COUNT = 500
 # A worker's end or a mark of the time comes between now and then.
 ATTEMPTS_MAX = 5
@@ -30,8 +32,8 @@ async def differences(cluster: LiveCluster) -> list[str]:
         said = {name: await _said(cluster, name) for name in cluster.nodes}
         if await cluster.same_index(still_secs=0.0) == index:
             return [*compare("answers", index, said), *await on_disk(cluster)]
-        # While a deadline is pending, the leader marks the time every 10 s. That moves only the
-        # clocks, which are compared on the disks.
+        # Such entries and the leader's marks of the time move only the clocks in these answers.
+        # The clocks are compared on the disks.
         for one in said.values():
             one["stats"] = one["stats"]._replace(elapsed_ms=0, wall_ms=0, applied_index=0)
         if not compare("answers", index, said):
@@ -40,12 +42,12 @@ async def differences(cluster: LiveCluster) -> list[str]:
 
 
 async def on_disk(cluster: LiveCluster) -> list[str]:
-    """Waits until nothing moves, kills all nodes, and compares the states on their disks; a
+    """Waits until nothing moves, stops all nodes, and compares the states on their disks; a
     sentence for each difference. Raises NotWhole where they do not come to the same index."""
     found = ""
     for _ in range(ATTEMPTS_MAX):
         index = await cluster.same_index(still_secs=STILL_SECS)
-        cluster.kill(*cluster.nodes)
+        await asyncio.to_thread(_stop, cluster, await cluster.leader())
         held = await asyncio.to_thread(lambda: {one: _held(cluster, one) for one in cluster.nodes})
         found = str(held)
         if len({one.get("index") for one in held.values()}) == 1:
@@ -53,6 +55,19 @@ async def on_disk(cluster: LiveCluster) -> list[str]:
         cluster.start()
         await cluster.whole()
     raise NotWhole(f"the states on the disks are at different indices: {found}")
+
+
+def _stop(cluster: LiveCluster, leader: str) -> None:
+    """Each node writes its state as it stops. The leader is paused meanwhile, so that it adds no
+    entry, and has no majority afterwards."""
+    followers = [node for name, node in cluster.nodes.items() if name != leader]
+    cluster.pause(leader)
+    for node in followers:
+        node.ask_to_stop()
+    for node in followers:
+        node.wait(STOP_SECS)
+    cluster.resume(leader)
+    cluster.nodes[leader].terminate()
 
 
 def compare(what: str, index: int, each: dict[str, dict[str, Any]]) -> list[str]:
