@@ -41,6 +41,7 @@ theme:
 extra_css: [assets/taskq.css]
 extra:
   generator: false
+  homepage: index.html # of the logo; a browser would list the folder if the site is opened as files
   # The plugin `offline` loads a script from another host unless one has "iframe-worker" in its name.
   polyfills: [assets/instead-of-iframe-worker.js]
 
