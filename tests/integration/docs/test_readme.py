@@ -14,9 +14,10 @@ from tests.integration.docs.page import Reader, blocks_of
 README = (ROOT / "README.md").read_text("utf-8")
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md")), *sorted(ROOT.glob("deploy/k8s/*.md"))]
 SCHEDULE_IS_DECLARED = """
+In the first terminal:
+
 ```console
-$ python -c 'import shop; print(list(shop.app.schedules))'
-['mail']
+10:15:02 INFO    Schedules: mail.
 ```
 """
 
@@ -25,7 +26,7 @@ def test_it_leads_to_a_running_workflow(reader: Callable[..., Reader]) -> None:
     after_installing = README.partition("```sh\n")[2].partition("```\n")[2]
     visitor = reader(PATH=beside())
     visitor.follow(after_installing + SCHEDULE_IS_DECLARED)
-    assert "shop.welcome.submit" in visitor.commands[-2]
+    assert "shop.welcome.submit" in visitor.commands[-1]
 
 
 def test_first_screen_says_what_matters() -> None:
