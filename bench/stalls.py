@@ -25,8 +25,7 @@ from cluster.gateway.page.views import VIEWS
 from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
 from taskq.levels import LEVEL_MAX
-from taskq.machine.machine import QUESTIONS
-from taskq.messages import actions, flow, maps, schedules, search
+from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
 
 BATCH_COUNT = 1_000
@@ -144,7 +143,7 @@ def probe(url: str, pipe: Connection) -> None:
 
 
 def questions(task_id: bytes) -> list[Any]:
-    """Each question that the machine answers, with the largest pages."""
+    """Each question of the machine that needs no lease, with the largest pages."""
     most = BATCH_COUNT
     found: list[Any] = [
         commands.ListTasks(queue, state and state.value, limit=most, newest=newest)
@@ -163,8 +162,9 @@ def questions(task_id: bytes) -> list[Any]:
         *(schedules.ListSchedules(), schedules.GetSchedule("tick")),
         *(search.SearchTasks(limit=most), search.SearchTasks(text="absent")),
         *(search.CountTasks(error="OSError"), actions.ListTaskNames(limit=most)),
+        *(steps.ReadSteps(task_id), steps.FindKey("later", "absent")),
+        *(output.ReadOutput(task_id), output.ReadLog(task_id)),
     ]
-    assert set(map(type, found)) == QUESTIONS.keys(), "a question is missing"
     return found
 
 

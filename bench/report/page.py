@@ -67,7 +67,8 @@ def provenance(rows: Iterable[Row]) -> str:
         code = f"{len(commits)} commits from {commits[0]} to {commits[-1]}"
     return (
         f"Measured on version {' and '.join(values('version'))} ({code};"
-        f" {' and '.join(values('build'))} build), with {'; '.join(values('machine'))}."
+        f" {' and '.join(values('build'))} build), with {'; '.join(values('machine'))}, at a load"
+        f" average of at most {max(row['load_average'] for row in in_order):.0f}."
     )
 
 

@@ -17,6 +17,9 @@ from bench.report import record
 from bench.report.markdown import Row
 from bench.report.page import page
 from bench.report.parts import PARTS
+from bench.sizing.tables import with_tables
+from bench.stalls import questions
+from taskq.machine.machine import QUESTIONS
 
 SIZING = (record.ROOT / "docs/operations/sizing.md").read_text("utf-8")
 LISTING = {
@@ -25,6 +28,7 @@ LISTING = {
     "commit": "abc1234",
     "build": "compiled",
     "machine": "2 cores",
+    "load_average": 1.0,
     "kept": 1_000,
     "listing": {"by queue": [12, 1]},
 }
@@ -112,6 +116,24 @@ def test_the_method_names_every_part() -> None:
     assert [
         n for n in names if f"`{n}`" not in method and f"`{n.split('-')[0]}-...`" not in method
     ] == []
+
+
+def test_the_benchmark_of_stalls_asks_every_question_that_needs_no_lease() -> None:
+    wanted = {question for question in QUESTIONS if "token" not in question._fields}
+    assert set(map(type, questions(bytes(16)))) == wanted
+
+
+def test_the_tables_of_sizing_are_made_from_the_results() -> None:
+    (row,) = record.results()["sizing"]
+    assert with_tables(SIZING, row) == SIZING
+
+
+def test_the_example_of_sizing_rounds_the_results_up() -> None:
+    (row,) = record.results()["sizing"]
+    loads = row["loads"]["1024"]
+    assert "3 ms of the leader's time and 1.5 KiB for each task" in SIZING
+    assert loads["single"]["leader_us"] <= 3_000
+    assert max(loads[name]["counted_size"] for name in ("waiting", "single")) <= 1_536
 
 
 def test_sizing_states_the_defaults_of_nodes_and_chart() -> None:
