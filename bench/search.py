@@ -189,8 +189,8 @@ def main(tasks: int, ids: str, folder: Path | None, fill_only: bool, keep: bool)
         broker.start()
         broker.wait(RESTART_SECS)
         found = asyncio.run(measure(url, count))
-    row = finish("search", {**row, "tasks": count, "search": found}, keep=keep)
-    sys.exit(tag_ms(row) > TAG_GOAL_MS)
+    result = finish("search", {**row, "tasks": count, "search": found}, keep=keep)
+    sys.exit(tag_ms(result) > TAG_GOAL_MS)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from multiprocessing import Pipe, get_context
 from multiprocessing.connection import Connection
 from typing import Any
@@ -24,6 +25,7 @@ from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.page.views import VIEWS
 from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
+from taskq.errors import NotFound
 from taskq.levels import LEVEL_MAX
 from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
@@ -98,7 +100,8 @@ class Run:
         async with AsyncClient(f"taskq://{broker.address}") as client:
             for question in questions(task_id):
                 began = time.perf_counter()
-                await client.call(question._replace(stale=True))
+                with suppress(NotFound):  # also an answer
+                    await client.call(question._replace(stale=True))
                 self._note(began, type(question).__name__)
         for path in views(task_id):
             began = time.perf_counter()

@@ -26,7 +26,7 @@ def main(*, scale: float, keep: bool) -> None:
     found: dict[str, dict[str, Any]] = {str(size): {} for size in SIZES}
     for size in SIZES:
         for name, load in loads.loads_of(size).items():
-            figures = loads.measure(load._replace(count=max(round(load.count * scale), 1)))
+            figures = loads.measure(load._replace(submits=max(round(load.submits * scale), 1)))
             found[str(size)][name] = figures
             print(f"{name}, {size} B: {figures['rate']:,.0f}/s", file=sys.stderr)
     row = finish("sizing", {"loads": found, "idle": loads.idle(loads.IDLE_SECS)}, keep=keep)

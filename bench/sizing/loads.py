@@ -41,10 +41,10 @@ Figures = dict[str, float]
 
 
 class Load(NamedTuple):
-    """`count` of what `spec` makes, each of which is `units` tasks or steps."""
+    """`submits` of what `spec` makes, each of which is `units` tasks or steps."""
 
     spec: Callable[[], TaskSpec]
-    count: int
+    submits: int
     # The options of its worker; none if the tasks stay waiting.
     worker: Sequence[str] = ()
     # Submits a second, one by one; 0 for batches at full speed.
@@ -89,12 +89,12 @@ def _attempt(load: Load) -> Figures | None:
                 "follower": [one.pid for one in cluster.followers],
                 "worker": worker,
             }
-            warm_count = max(load.count // 20, 1)
-            _run(client, load._replace(count=warm_count), roles)
+            warm_count = max(load.submits // 20, 1)
+            _run(client, load._replace(submits=warm_count), roles)
             term, before = client.stats().term, _cpu_secs(roles)
             began = time.perf_counter()
             figures = _run(client, load, roles)
-            units = load.count * load.units
+            units = load.submits * load.units
             figures["rate"] = units / (time.perf_counter() - began)
             for role, secs in _cpu_secs(roles).items():
                 figures[f"{role}_us"] = (secs - before[role]) / units * 1e6
@@ -103,7 +103,7 @@ def _attempt(load: Load) -> Figures | None:
             return None
         follower.stop()
         cluster.kill()
-        figures["count"] = kept = (load.count + warm_count) * load.units
+        figures["count"] = kept = (load.submits + warm_count) * load.units
         figures["counted_size"] = (
             stats.waiting_size + stats.finished_size + stats.step_size
         ) / kept
@@ -171,12 +171,12 @@ def _run(client: Client, load: Load, roles: dict[str, list[int]]) -> Figures:
 
     if load.rate:
         began = time.monotonic()
-        for number in range(load.count):
+        for number in range(load.submits):
             time.sleep(max(began + number / load.rate - time.monotonic(), 0))
             _submit(client, [load.spec()])
     else:
-        for done in range(0, load.count, BATCH_COUNT):
-            _submit(client, [load.spec() for _ in range(min(BATCH_COUNT, load.count - done))])
+        for done in range(0, load.submits, BATCH_COUNT):
+            _submit(client, [load.spec() for _ in range(min(BATCH_COUNT, load.submits - done))])
             if done % (AHEAD_COUNT // 2) == 0 and load.worker:
                 _wait(client, AHEAD_COUNT // 2)
             if done % AHEAD_COUNT == 0:
