@@ -13,6 +13,7 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure
+from taskq.cli.local.environment import note_overridden, ports_set
 from taskq.cli.local.local_cluster import LocalCluster, status_of
 from taskq.cli.local.local_folder import free_ports, nodes_in, ports_from
 from taskq.cli.local.process import Broker, is_free, require_broker
@@ -36,6 +37,8 @@ LEADER_SECS = 20.0
 def choose_port(wanted: int | None, ends: contextlib.ExitStack) -> int:
     """The port for clients; 0 (any free one) if the default is in use. It is reserved until `ends`
     ends."""
+    if wanted is None and (ports := ports_set("broker.port")):
+        return ports[0]
     if wanted is not None:
         if wanted and not is_free(wanted):
             raise Failure(
@@ -52,8 +55,10 @@ def choose_port(wanted: int | None, ends: contextlib.ExitStack) -> int:
 
 
 def choose_ports(wanted: int | None, count: int, ends: contextlib.ExitStack) -> list[int]:
-    """The ports of a cluster's nodes: those from `wanted` on, else from the default on, else any
-    free ones. Those from the default on are reserved until `ends` ends."""
+    """The ports of a cluster's nodes: those from `wanted` on, else those of the environment, else
+    from the default on, else any free ones. The default ones are reserved until `ends` ends."""
+    if wanted is None and (ports := ports_set("broker.port", count)):
+        return ports if ports[0] else free_ports(count)
     if wanted:
         return ports_from(wanted, count)
     usual = range(PORT_DEFAULT, PORT_DEFAULT + count)
@@ -65,6 +70,22 @@ def choose_ports(wanted: int | None, count: int, ends: contextlib.ExitStack) -> 
             " ports (choose them with --port)."
         )
     return free_ports(count)
+
+
+def other_ports(count: int, ends: contextlib.ExitStack) -> tuple[list[int], list[int], list[int]]:
+    """Each node's port for metrics, for REST and for gRPC: those of the environment, else the
+    default ones, else 0 (any free one). The default ones are reserved until `ends` ends."""
+
+    def choose(path: str, default: int, count: int) -> list[int]:
+        usual = list(range(default, default + count))
+        return ports_set(path, count) or (usual if take(usual, ends) else [0] * count)
+
+    return (
+        choose("monitoring.prometheus_port", MONITORING_PORT_DEFAULT, count),
+        choose("api.rest_port", REST_PORT_DEFAULT, count),
+        # The port after the usual one is for metrics, so only the first node has a fixed one.
+        choose("api.grpc_port", GRPC_PORT_DEFAULT, 1) + [0] * (count - 1),
+    )
 
 
 def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
@@ -163,7 +184,8 @@ def start_broker(
     if there is not None:
         raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
     chosen = choose_port(port, ends)
-    monitoring = MONITORING_PORT_DEFAULT if take([MONITORING_PORT_DEFAULT], ends) else 0
+    [monitoring], [rest], [grpc] = other_ports(1, ends)
+    note_overridden(data, log_level)
     with stops.held():
         scratch = _scratch(ends)
         broker = Broker(
@@ -172,8 +194,8 @@ def start_broker(
             chosen,
             log_level=log_level,
             monitoring_port=monitoring,
-            rest_port=REST_PORT_DEFAULT if take([REST_PORT_DEFAULT], ends) else 0,
-            grpc_port=GRPC_PORT_DEFAULT if take([GRPC_PORT_DEFAULT], ends) else 0,
+            rest_port=rest,
+            grpc_port=grpc,
             remove_scratch=data is None,
         )
         ends.callback(broker.stop)
@@ -240,12 +262,8 @@ def _run_cluster(
     log_level: str,
 ) -> None:
     """Runs a cluster. Returns if no node can be kept running."""
-    usual = range(MONITORING_PORT_DEFAULT, MONITORING_PORT_DEFAULT + len(ports))
-    monitoring = list(usual) if take(usual, ends) else None
-    usual = range(REST_PORT_DEFAULT, REST_PORT_DEFAULT + len(ports))
-    rest = list(usual) if take(usual, ends) else [0] * len(ports)
-    # The port after the usual one is for metrics, so only the first node has it.
-    grpc = [GRPC_PORT_DEFAULT if take([GRPC_PORT_DEFAULT], ends) else 0] + [0] * (len(ports) - 1)
+    monitoring, rest, grpc = other_ports(len(ports), ends)
+    note_overridden(data, log_level)
     with stops.held():
         cluster = LocalCluster(
             data,
@@ -253,7 +271,7 @@ def _run_cluster(
             ports,
             held=stops.held,
             log_level=log_level,
-            monitoring_ports=monitoring,
+            monitoring_ports=monitoring if monitoring[0] else None,
             rest_ports=rest,
             grpc_ports=grpc,
         )
