@@ -34,6 +34,13 @@ Reply = TypeVar("Reply")
 # Reads a result. None: nobody knows how it was written, and the task's headers must be asked.
 Decode = Callable[[bytes], Any]
 
+# What the handles of other task queues have -> what takes its place.
+_HABITS = {
+    **dict.fromkeys(("get", "get_result"), "result(timeout=...)"),
+    **dict.fromkeys(("ready", "state", "successful", "failed"), "status(), and read its state"),
+    "revoke": "cancel()",
+}
+
 
 async def on_client_loop(
     client: Client, coroutine: Coroutine[Any, Any, Reply], timeout: Duration | None = None
@@ -136,6 +143,12 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         return isinstance(other, _AppHandle) and self._identity()[0] == other._identity()[0]
 
     __hash__ = BaseHandle.__hash__
+
+    if not TYPE_CHECKING:  # type checkers would allow every name
+
+        def __getattr__(self, name):
+            hint = f"; write .{_HABITS[name]}" if name in _HABITS else ""
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
 
 
 class Handle(_AppHandle[Result]):

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.batch import batch_answers, submit_all
-from taskq.client.calls.moment import Duration, duration_ms, seconds_of, wall_ms
+from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
 from taskq.client.current_run import current_run, refuse_in_workflow
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
@@ -528,7 +528,7 @@ class AsyncClient:
         queue's tasks; without it the broker's. Raises RequestRefused (`ALREADY_EXISTS`) if the
         queue exists with other settings.
         """
-        lease_ms = None if lease is None else duration_ms(lease, "lease")
+        lease_ms = field_ms(lease, "lease", CreateQueue)
         await self.send(CreateQueue(name, duration_ms(ageing, "ageing"), lease_ms), timeout)
 
     async def pause_queue(self, name: str, *, timeout: Duration | None = None) -> None:

@@ -101,6 +101,26 @@ def takes(
     return documents(table, default)
 
 
+# An option of another task queue -> what takes its place.
+_HABITS = {
+    "acks_late": "leave it out: the task of a lost worker always runs again",
+    "autoretry_for": "write retry_on",
+    "bind": "leave it out, and call taskq.current_task() in the function",
+    "countdown": "write delay, among the options of a submit",
+    "dont_autoretry_for": "write give_up_on",
+    "eta": "write run_at, among the options of a submit",
+    "expires": "write ttl, which counts from the time when the task is due",
+    "ignore_result": "write keep_result=False",
+    "rate_limit": "make a limit with `taskq limits put`, and name it in limits=[...]",
+    "retries": "write max_retries",
+    "retry_backoff": "write backoff",
+    "retry_backoff_max": "write backoff_max",
+    "soft_time_limit": "write soft_timeout, an option of an app's task",
+    "time_limit": "write run_timeout",
+}
+
+
 def unexpected(function: str, name: str) -> TypeError:
     """The error for an unknown keyword, in the words of Python's own."""
-    return TypeError(f"{function}() got an unexpected keyword argument {name!r}")
+    hint = f"; {_HABITS[name]}" if name in _HABITS else ""
+    return TypeError(f"{function}() got an unexpected keyword argument {name!r}{hint}")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, fields
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from taskq.client.calls.moment import Duration
+from taskq.client.calls.moment import Duration, duration_ms, outside_range
 from taskq.client.features.terms import with_terms
 from taskq.client.identifier import new_task_id
 from taskq.client.keywords import keywords, unexpected
@@ -142,8 +142,19 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
     try:
         command: SubmitTask = _row.make(*values) or _row.parse(all_exact(values))
     except ValueError as error:
-        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {error}") from None
+        why = _wrong_duration(values) or error
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {why}") from None
     return with_terms(command, terms) if terms else command
+
+
+def _wrong_duration(values: list[Any]) -> str:
+    """What is wrong with a duration among the fields of a `SubmitTask`, or ""."""
+    for option, (_, wire, convert, position) in _WIRE.items():
+        if convert is not duration_ms or position is None:
+            continue
+        if why := outside_range(values[position], option, SubmitTask, wire):
+            return why
+    return ""
 
 
 def as_bytes(value: object, name: str) -> bytes:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 from taskq.client.calls.batch import outcome_batches, state_of, states_in
-from taskq.client.calls.moment import Duration, duration_ms, seconds_of
+from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of
 from taskq.commands import (
     Ack,
     CancelRequested,
@@ -179,7 +179,7 @@ class AsyncWorkerSession:
         """
         self._renew()
         wait_ms = min(duration_ms(wait, "wait"), WAIT_MS_MAX)
-        lease_ms = None if lease is None else duration_ms(lease, "lease")
+        lease_ms = field_ms(lease, "lease", ClaimTask)
         number = self._last_number + 1
         lowest = next(iter(self._unanswered), number)
         command = ClaimTask(
@@ -277,7 +277,7 @@ class AsyncWorkerSession:
     ) -> Extended:
         """Extends a lease, counted from now. The reply has its length, and whether the task is to
         stop."""
-        lease_ms = None if lease is None else duration_ms(lease, "lease")
+        lease_ms = field_ms(lease, "lease", ExtendLease)
         command = ExtendLease(task.task_id, task.token, lease_ms)
         reply: Extended = await self._client.send(command, timeout)
         return reply

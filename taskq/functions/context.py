@@ -21,8 +21,9 @@ from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.calls.moment import Duration, field_ms
 from taskq.client.current_run import current_run, current_workflow
+from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
@@ -302,7 +303,7 @@ class TaskContext:
         )
 
     def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:
-        lease_ms = None if lease is None else duration_ms(lease, "lease")
+        lease_ms = field_ms(lease, "lease", ExtendLease)
         if self._extend is None:
             raise TaskqError("the task is not running in a worker, so it has no lease to extend")
         return self._extend(self.token, lease_ms)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from datetime import UTC, datetime, timedelta
 
+from taskq.errors import ErrorCode, InvalidRequest
+from taskq.fields import Int, core_of, kinds_of
 from taskq.limits import DURATION_MS_MAX, WALL_MS_MAX
 from taskq.primitives.exact import exact
 
@@ -39,6 +41,28 @@ def duration_ms(value: Duration, name: str) -> int:
     milliseconds = math.ceil(round(seconds_of(value, name) * 1000, 3))
     if milliseconds > DURATION_MS_MAX:
         raise ValueError(f"{name}: must be at most ten years, not {value!r} (seconds are expected)")
+    return milliseconds
+
+
+def outside_range(milliseconds: int | None, name: str, shape: type, field: str) -> str:
+    """Why a duration is too short or too long for a field of a message, or "". Unlike the
+    protocol's own refusal, it has the caller's `name` and unit."""
+    kind = core_of(kinds_of(shape)[field])
+    assert isinstance(kind, Int)
+    if milliseconds is None or kind.low <= milliseconds <= kind.high:
+        return ""
+    side, bound = ("least", kind.low) if milliseconds < kind.low else ("most", kind.high)
+    return f"{name}: must be at {side} {bound / 1000:.12g} s, not {milliseconds / 1000:.12g} s"
+
+
+def field_ms(value: Duration | None, name: str, shape: type) -> int | None:
+    """The field `{name}_ms` of a message. Raises what `duration_ms` raises, and InvalidRequest if
+    the protocol does not allow the value."""
+    if value is None:
+        return None
+    milliseconds = duration_ms(value, name)
+    if why := outside_range(milliseconds, name, shape, f"{name}_ms"):
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, why)
     return milliseconds
 
 

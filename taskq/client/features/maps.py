@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from taskq.client.blocking_methods import blocking, iterating
-from taskq.client.calls.moment import Duration, duration_ms, seconds_of
+from taskq.client.calls.moment import Duration, field_ms, seconds_of
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import as_bytes
 from taskq.limits import LIST_LIMIT_MAX, WAIT_MS_MAX
@@ -245,4 +245,4 @@ class Maps:
 
 
 def _ttl_ms(ttl: Duration | None) -> int | None:
-    return None if ttl is None else duration_ms(ttl, "ttl")
+    return field_ms(ttl, "ttl", SetKey)

@@ -6,7 +6,7 @@ import time
 from datetime import datetime, tzinfo
 from typing import Literal, Protocol, TypedDict
 
-from taskq.client.calls.moment import Duration, duration_ms, wall_ms
+from taskq.client.calls.moment import Duration, duration_ms, outside_range, wall_ms
 from taskq.client.submission import TaskSpec
 from taskq.client.warning import warn_caller
 from taskq.cron.due_times import check_cron, zone_of
@@ -113,7 +113,10 @@ def _ms(value: Duration | str, name: str) -> int:
             value = parse_duration(plain(value))
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from None
-    return duration_ms(value, name)
+    milliseconds = duration_ms(value, name)
+    if why := outside_range(milliseconds, name, PutSchedule, f"{name}_ms"):
+        raise ValueError(why)
+    return milliseconds
 
 
 def zone_name(zone: str | tzinfo) -> str:

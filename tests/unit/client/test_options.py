@@ -14,7 +14,10 @@ import pytest
 
 import taskq
 from taskq import App, AsyncClient, Client, Submission, TaskSpec
+from taskq.client.calls.moment import field_ms
 from taskq.client.options import OPTIONS
+from taskq.commands import ClaimTask
+from taskq.errors import InvalidRequest
 
 DATE = datetime(2030, 1, 1, tzinfo=UTC)
 
@@ -149,3 +152,26 @@ def test_handles_of_one_task_are_equal_within_an_app_or_a_client():
     assert app.handle(task_id) != client.task(task_id) != client.core.task(task_id)
     assert not isinstance(app.handle(task_id), taskq.TaskHandle)
     app.close()
+
+
+def test_a_name_of_another_queue_is_translated():
+    app = App()
+    with pytest.raises(TypeError, match="'autoretry_for'; write retry_on"):
+        app.task(autoretry_for=(OSError,))(add)
+    with pytest.raises(TypeError, match="'countdown'; write delay"):
+        app.task(add).options(countdown=3)
+    with pytest.raises(AttributeError, match=r"no attribute 'get'; write \.result"):
+        app.handle("019c8f3e-52a4-7cc1-a1b3-6f0d2c9be875").get()
+    app.close()
+
+
+def test_a_duration_outside_its_range_is_refused_in_seconds():
+    app = App()
+    spec = app.task(add).s(1, 2)
+    with pytest.raises(ValueError, match=r"add: every: must be at least 0\.1 s, not 0\.05 s"):
+        app.periodic(spec, every=0.05)
+    with pytest.raises(ValueError, match=r"grace: must be at least 1 s, not 0\.5 s"):
+        app.periodic(spec, every=0.1, grace="500ms")
+    assert field_ms(1, "lease", ClaimTask) == 1_000
+    with pytest.raises(InvalidRequest, match="lease: must be at most 86400 s, not 86401 s"):
+        field_ms(86_401, "lease", ClaimTask)
