@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 from collections.abc import Iterator
 
 import pytest
@@ -10,6 +12,7 @@ from chaos.live import node
 from chaos.ports import free_port
 from taskq.workflows.apps import APPS
 from tests.integration import warm
+from tests.integration.steady_clock import SteadyClock
 
 # Nodes start from a process that has imported them already.
 node.start = warm.Popen
@@ -21,6 +24,18 @@ def _forget_encrypted_apps() -> Iterator[None]:
     yield
     for app in [one for one in list(APPS) if one.encryption is not None]:
         del APPS[app]
+
+
+@pytest.fixture
+async def _steady_loop() -> None:
+    SteadyClock(asyncio.get_running_loop())
+
+
+@pytest.fixture
+def steady_clock(request: pytest.FixtureRequest) -> None:
+    """If the test is a coroutine, its loop gets a `SteadyClock`."""
+    if inspect.iscoroutinefunction(request.function):
+        request.getfixturevalue("_steady_loop")
 
 
 @pytest.fixture

@@ -29,6 +29,9 @@ import taskq
 
 app = taskq.App(queue="shop")
 
+def begin():
+    open(os.path.join(os.path.dirname(__file__), "begun"), "w").close()
+
 @app.task(name="add")
 def add(a, b=1):
     return {"sum": a + b, "given": (a, b)}
@@ -39,6 +42,7 @@ def fail(text):
 
 @app.task(name="nap", queue="naps", max_retries=0)
 def nap(secs):
+    begin()
     time.sleep(secs)
     return "slept"
 
@@ -59,6 +63,7 @@ def about():
 
 @app.task(name="until_cancelled", queue="naps", max_retries=0)
 def until_cancelled():
+    begin()
     while not taskq.current_task().is_cancelled:
         time.sleep(0.01)
     return "asked to stop"
@@ -66,6 +71,7 @@ def until_cancelled():
 @app.task(name="sleep_async", queue="naps", max_retries=0)
 async def sleep_async(secs):
     import asyncio
+    begin()
     await asyncio.sleep(secs)
 
 @app.task(name="outer")

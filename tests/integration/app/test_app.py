@@ -158,8 +158,7 @@ def test_cancellation_reaches_every_kind_of_run(
 ) -> None:
     shop.work("--concurrency=1", f"--executor={executor}", "--cancel-grace=1s")
     handle = getattr(shop.module, task).submit(*arguments)
-    until(lambda: handle.status().state is TaskState.LEASED)
-    time.sleep(0.2)  # the run has begun
+    until((shop.folder / "begun").exists)
     began = time.monotonic()
     assert handle.cancel().requested
     if isinstance(ending, str):

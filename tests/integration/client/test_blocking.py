@@ -17,7 +17,7 @@ import pytest
 
 import taskq
 from taskq import commands as c
-from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent, ThreadedNode
+from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, ThreadedNode
 
 
 @pytest.fixture
@@ -206,7 +206,7 @@ def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(node):
         from taskq.client.runtime.loop_thread import loop_thread
         # Ignored where the tests run in the background of a shell.
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        client = taskq.Client(sys.argv[1])
+        client = taskq.Client(sys.argv[1], timeout=3600)  # only the signal ends the call
         client.ping()
         print("ready", flush=True)
         try:
@@ -222,10 +222,8 @@ def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(node):
         assert process.stdout.readline() == "ready\n"
         while not node.count(c.GetStats):
             time.sleep(0.01)
-        interrupted = time.monotonic()
         process.send_signal(signal.SIGINT)
         assert process.stdout.readline() == "ended\n"
-        assert time.monotonic() - interrupted < 1
         assert process.wait(10) == 0
     assert [task.queue for task in node.tasks.values()] == ["after"]
     assert node.connection_count == 1
@@ -247,11 +245,15 @@ def test_a_program_that_forgets_its_client_ends_quietly(node):
 
 
 def test_a_thread_waits_for_its_own_answer_only(node):
-    node.script = lambda command: Delayed(0.5) if isinstance(command, c.GetStats) else None
+    loop = node.server.get_loop()
+    held = loop.create_future()
+    node.script = lambda command: held if isinstance(command, c.GetStats) else None
     with taskq.Client(node.url) as client, ThreadPoolExecutor(1) as pool:
         client.ping()
         slow = pool.submit(pytest.raises, taskq.InvalidRequest, client.stats)
-        started = time.monotonic()
+        while not node.count(c.GetStats):
+            time.sleep(0.01)
         client.submit("q")
-        assert time.monotonic() - started < 0.4
+        assert not slow.done()
+        loop.call_soon_threadsafe(held.set_result, None)
         slow.result()

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import time
 import warnings
-from pathlib import Path
 
 import pytest
 import uvloop
@@ -14,27 +12,17 @@ import uvloop
 from taskq import AsyncClient, ConnectionFailed, OutcomeUnknown, TaskqError, TaskState
 from taskq import commands as c
 from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent, settled
+from tests.integration.steady_clock import now
 
-# Beyond the deadline: what the machine that runs the tests may need.
+# Beyond the deadline: what the client may compute.
 SLACK_SECONDS = 0.1
 
 
-class Took(float):
-    """Seconds. `own`: without those in which other processes had the processors."""
-
-
-def queued_seconds():
-    stats = Path("/proc/thread-self/schedstat")
-    return int(stats.read_text().split()[1]) / 1e9 if stats.exists() else 0.0
-
-
 async def timed(awaitable):
-    queued, started = queued_seconds(), time.perf_counter()
+    started = now()
     with pytest.raises((TaskqError, TimeoutError)) as caught:
         await awaitable
-    took = Took(time.perf_counter() - started)
-    took.own = took - (queued_seconds() - queued)
-    return took, caught.value
+    return now() - started, caught.value
 
 
 @pytest.mark.parametrize("action", [Silent(), Drop(carried_out=False), Delayed(5.0)])
@@ -44,7 +32,7 @@ async def test_a_deadline_is_kept(action):
         node.script = lambda command: action
         seconds, error = await timed(client.submit("q", timeout=0.3))
         assert seconds >= 0.3
-        assert seconds.own < 0.3 + SLACK_SECONDS
+        assert seconds < 0.3 + SLACK_SECONDS
         assert isinstance(error, OutcomeUnknown)
 
 
@@ -52,7 +40,7 @@ async def test_a_deadline_is_kept_while_connecting(unused_tcp_port):
     async with AsyncClient(f"taskq://127.0.0.1:{unused_tcp_port}") as client:
         seconds, error = await timed(client.submit("q", timeout=0.3))
         assert seconds >= 0.3
-        assert seconds.own < 0.3 + SLACK_SECONDS
+        assert seconds < 0.3 + SLACK_SECONDS
         assert isinstance(error, ConnectionFailed)
 
 
@@ -62,10 +50,10 @@ async def test_the_shorter_of_two_deadlines_ends_first():
         long = asyncio.create_task(timed(client.submit("q", timeout=0.5)))
         await asyncio.sleep(0)
         seconds, _ = await timed(client.submit("q", timeout=0.1))
-        assert seconds.own < 0.1 + SLACK_SECONDS
+        assert seconds < 0.1 + SLACK_SECONDS
         seconds, _ = await long
         assert seconds >= 0.5
-        assert seconds.own < 0.5 + SLACK_SECONDS
+        assert seconds < 0.5 + SLACK_SECONDS
 
 
 async def test_result_gives_up_in_time():
@@ -76,7 +64,7 @@ async def test_result_gives_up_in_time():
         assert isinstance(error, TimeoutError)
         assert "has not ended within 0.3 s" in str(error)
         assert seconds >= 0.29
-        assert seconds.own < 0.3 + SLACK_SECONDS
+        assert seconds < 0.3 + SLACK_SECONDS
 
 
 async def test_a_timeout_of_nothing_asks_once():
@@ -218,9 +206,9 @@ async def test_pings_keep_an_idle_connection():
 async def test_a_silent_connection_is_given_up_for_another():
     async with ScriptedNode(idle_timeout_ms=1_000) as node, AsyncClient(node.url) as client:
         node.script = lambda command: Silent() if node.connection_count == 1 else None
-        started = time.perf_counter()
+        started = now()
         await client.submit("q", timeout=5)
-        assert time.perf_counter() - started < 1.0
+        assert now() - started < 1.0
         assert node.connection_count == 2
 
 
@@ -276,9 +264,12 @@ def test_the_loop_of_the_caller_may_be_uvloop():
             assert len(node.tasks) == 100
             assert node.connection_count == 2
             node.script = lambda command: Silent()
-            seconds, error = await timed(client.submit("q", timeout=0.2))
-            assert seconds.own < 0.2 + SLACK_SECONDS
-            assert isinstance(error, OutcomeUnknown)
+            # uvloop cannot be given a steady clock, but a stall keeps the order of its timers.
+            call = asyncio.create_task(client.submit("q", timeout=0.2))
+            await asyncio.sleep(0)
+            await asyncio.sleep(0.2 + SLACK_SECONDS)
+            assert call.done()
+            assert isinstance(call.exception(), OutcomeUnknown)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(rounds())

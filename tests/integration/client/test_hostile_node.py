@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import struct
-import time
 import tracemalloc
 
 import msgpack
@@ -13,6 +12,7 @@ import pytest
 from taskq import AsyncClient, ConnectionFailed, OutcomeUnknown
 from taskq import commands as c
 from tests.integration.client.scripted_node import Raw, ScriptedNode, settled
+from tests.integration.steady_clock import now
 
 
 def frame(kind: int, value: object) -> bytes:
@@ -77,9 +77,9 @@ async def test_half_a_frame_and_then_nothing():
     async with ScriptedNode(idle_timeout_ms=1_000) as node, AsyncClient(node.url) as client:
         half = frame(0x90, [1, 2, [b"i" * 16]])[:-3]
         node.script = lambda command: Raw(half) if node.connection_count == 1 else None
-        started = time.perf_counter()
+        started = now()
         await client.submit("q", timeout=5)
-        assert time.perf_counter() - started < 2
+        assert now() - started < 2
 
 
 async def test_a_flood_holds_no_more_than_a_frame():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from typing import Any
 
 import pytest
@@ -15,6 +14,7 @@ from taskq.client.calls import call
 from taskq.client.network import leader_search, race
 from taskq.errors import ErrorCode, Refusal, refuse
 from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, settled
+from tests.integration.steady_clock import now
 
 OUT_OF_REACH = "127.0.0.1:1"
 PAUSE_SECS = 3.0
@@ -43,9 +43,9 @@ def silent(_: Any) -> Silent:
 
 
 async def submitted_within(client: AsyncClient, seconds: float) -> None:
-    started = time.perf_counter()
+    started = now()
     await client.submit("q")
-    assert time.perf_counter() - started < seconds
+    assert now() - started < seconds
 
 
 async def test_a_new_leader_that_is_announced_is_followed():
@@ -117,10 +117,10 @@ async def test_an_idle_connection_that_breaks_costs_no_pause_either():
             worker = client.worker()
             claiming = asyncio.create_task(worker.claim(["q"], wait=5))
             await settled(lambda: a.count(c.ClaimTask) == 1)
-            started = time.perf_counter()
+            started = now()
             await a.stop()
             await settled(lambda: b.count(c.ClaimTask) == 1)
-            assert time.perf_counter() - started < PAUSE_SECS / 2
+            assert now() - started < PAUSE_SECS / 2
             claiming.cancel()
 
 
@@ -160,9 +160,9 @@ async def test_a_leader_that_hangs_is_left_as_soon_as_the_others_have_another():
             assert b.connection_count >= 1
             assert a.connection_count == 1, "b takes a for the leader still"
             group(a, b, leader=b, term=2)
-            started = time.perf_counter()
+            started = now()
             await call
-            assert time.perf_counter() - started < 0.5
+            assert now() - started < 0.5
 
 
 async def test_a_node_without_a_leader_is_left_for_one_that_has_one():

@@ -8,7 +8,6 @@ import ssl
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -50,11 +49,14 @@ def test_a_silent_address_of_a_name_is_passed_over(
     new_loop: Callable[[], asyncio.AbstractEventLoop],
     tls: bool,
     tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """With TLS the certificate is for the name."""
+    # The first round of dialling must succeed: the call would not outlast it.
+    monkeypatch.setattr("taskq.client.network.dial.CONNECT_SECONDS", 10.0)
     files = Files(tmp_path)
 
-    async def submit() -> float:
+    async def submit() -> None:
         node = ScriptedNode()
         if tls:
             node.tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -65,14 +67,12 @@ def test_a_silent_address_of_a_name_is_passed_over(
             if tls:
                 url = f"taskqs://queue.test:{node.port}?ca_file={files.ca}"
             with black_hole(SILENT, node.port):
-                began = time.monotonic()
                 async with AsyncClient(url, timeout=5) as client:
                     await client.submit("q")
                 assert len(node.tasks) == 1
-                return time.monotonic() - began
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        assert runner.run(submit()) < 0.9, "the first round of dialling was given up"
+        runner.run(submit())
 
 
 async def test_the_other_node_behind_a_name_takes_over(names: dict[str, list[str]]) -> None:

@@ -13,6 +13,7 @@ from taskq import results as r
 from taskq.client.worker_session import completed, failed
 from taskq.errors import ErrorCode, refuse
 from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent, settled
+from tests.integration.steady_clock import now
 
 STALE = refuse(ErrorCode.STALE_TOKEN, "someone else owns the task")
 
@@ -47,8 +48,9 @@ async def test_the_life_of_a_worker():
         assert node.received[8].lowest_unanswered == 2
 
 
-async def test_after_a_silence_the_worker_registers_again():
+async def test_after_a_silence_the_worker_registers_again(monkeypatch):
     """A cluster takes it for dead by then, and knows neither its name nor its interval any more."""
+    monkeypatch.setattr("taskq.client.worker_session._now", lambda: (now(), now()))
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         node.script = lambda command: (
             r.Registered(30_000, 100, 200) if isinstance(command, c.RegisterWorker) else None

@@ -265,5 +265,9 @@ def test_a_released_worker_gives_the_task_back(tmp_path: Path, version: str) -> 
         seal_spec(spec, taskq.Encrypted([OLD]).first)
         handle = lab.client.submit_spec(spec)
         lab.work("old:app", "--executor=thread", **released)
-        until(lambda: lab.client.status(handle.id).waits.code == "unknown_name")
+        try:
+            until(lambda: lab.client.status(handle.id).waits.code == "unknown_name")
+        except AssertionError as error:
+            error.add_note(f"{lab.client.status(handle.id)}\nThe worker's log:\n{lab.log()}")
+            raise
         assert OLD_ID in lab.client.status(handle.id).args

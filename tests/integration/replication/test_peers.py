@@ -38,6 +38,8 @@ from cluster.replication.peers.timings import Timings
 from cluster.replication.peers.trust import Trust, trust_certificates, trust_loopback, trust_secret
 from tests.integration.black_hole import black_hole
 
+pytestmark = pytest.mark.usefixtures("steady_clock")
+
 HOST = "127.0.0.1"
 SECRET = trust_secret("a secret of the tests")
 # Short enough that the tests of time-outs are quick, long enough for a busy machine.

@@ -14,6 +14,7 @@ import pytest
 import taskq
 from taskq.client.runtime import loop_thread as module
 from taskq.client.runtime.loop_thread import loop_thread
+from tests.integration.client.scripted_node import Silent, ThreadedNode
 
 SHORT, LONG = 0.2, 30
 
@@ -75,10 +76,14 @@ def test_an_async_hook_does_not_make_a_submit_hang(url: str) -> None:
             app.task(name="nothing")(nothing).submit()
 
 
-def test_a_call_that_was_under_way_has_an_unknown_outcome(url: str) -> None:
-    with taskq.Client(url, timeout=SHORT) as client, ThreadPoolExecutor(1) as threads:
+def test_a_call_that_was_under_way_has_an_unknown_outcome(request: pytest.FixtureRequest) -> None:
+    threaded, arrived = ThreadedNode(), threading.Event()
+    request.addfinalizer(threaded.stop)
+    with taskq.Client(threaded.node.url, timeout=SHORT) as client, ThreadPoolExecutor(1) as threads:
+        client.ping(timeout=LONG)
+        threaded.node.script = lambda command: arrived.set() or Silent()
         claim = threads.submit(client.worker().claim, ["empty"], wait=0.6)
-        time.sleep(0.3)
+        assert arrived.wait(LONG)
         with stalled():
             with pytest.raises(taskq.OutcomeUnknown, match="does not respond"):
                 claim.result(10)

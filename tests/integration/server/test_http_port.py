@@ -14,6 +14,8 @@ from cluster.server.monitoring.http_port import HttpPort
 from cluster.server.monitoring.metrics import Metrics, probes
 from tests.integration.server.sockets import listening
 
+pytestmark = pytest.mark.usefixtures("steady_clock")
+
 
 @pytest.fixture
 async def port() -> AsyncIterator[tuple[HttpPort, int]]:

@@ -14,7 +14,10 @@ from taskq.limits import MIB
 from taskq.protocol.connection import ClientConnection
 from taskq.results import HelloReply, Submitted
 from tests.integration.server.sockets import listening, until
+from tests.integration.steady_clock import now
 from tests.unit.server.rig import claim, submit, task_id
+
+pytestmark = pytest.mark.usefixtures("steady_clock")
 
 
 async def test_pipelined_requests_are_answered_out_of_order() -> None:
@@ -36,10 +39,10 @@ async def test_a_parked_claim_is_answered_as_soon_as_its_task_is_ready() -> None
         for number in range(1, 21):
             (request_id,) = worker.send(claim(number))
             await asyncio.sleep(0.005)
-            start = time.perf_counter()
+            start = now()
             producer.send(submit(number))
             await worker.answer(request_id)
-            delays.append(time.perf_counter() - start)
+            delays.append(now() - start)
         assert sorted(delays)[10] < 0.1, delays
 
 

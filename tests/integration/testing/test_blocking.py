@@ -165,6 +165,6 @@ def test_programs_reach_it_by_its_url(broker: Broker) -> None:
 def test_connections_to_the_port_end_with_the_broker() -> None:
     with Broker() as broker:
         client = taskq.Client(broker.url, timeout=0.3)
-        client.ping()
+        client.ping(timeout=30)
     with client, pytest.raises(taskq.ConnectionFailed):
         client.ping()

@@ -27,6 +27,8 @@ from tests.integration.server.sockets import listening, until
 from tests.integration.tls.files import LOCAL, Files
 from tests.unit.server.memory_replica import MemoryReplica
 
+pytestmark = pytest.mark.usefixtures("steady_clock")
+
 
 @pytest.fixture
 def files(tmp_path: Path) -> Files:

@@ -52,6 +52,13 @@ def sleep(secs: float) -> str:
     return "slept"
 
 
+def wait_for_removal(path: str) -> None:
+    """Makes the file, and runs until the test removes it."""
+    Path(path).touch()
+    while Path(path).exists():
+        time.sleep(0.01)
+
+
 def wait_for_cancel() -> str:
     deadline = time.monotonic() + 20
     while not current_task().is_cancelled:

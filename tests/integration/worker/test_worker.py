@@ -179,6 +179,7 @@ async def test_cancellation_is_seen_through_the_flag(
     assert (outcome.ok, json.loads(outcome.result)) == (True, "stopped by the flag")
 
 
+@pytest.mark.usefixtures("steady_clock")
 async def test_coroutine_functions_run_on_the_loop_and_are_cancelled(
     cluster: Any, start: Any, until: Any
 ) -> None:
@@ -247,14 +248,17 @@ async def test_outcome_is_repeated_when_refused_for_now(cluster: Any, start: Any
 
 
 async def test_drain_lets_running_tasks_end_and_claims_no_more(
-    cluster: Any, start: Any, until: Any
+    cluster: Any, start: Any, until: Any, tmp_path: Path
 ) -> None:
-    worker, serving = await start("sleep", concurrency=1)
-    task = cluster.submit(0.5)
-    await until(cluster.ready.empty)
-    await asyncio.sleep(0.1)
+    running = tmp_path / "running"
+    worker, serving = await start("wait_for_removal", concurrency=1)
+    task = cluster.submit(str(running))
+    await until(running.exists)
     worker.stop()
-    left = cluster.submit(0)
+    left = cluster.submit(str(running))
+    await asyncio.sleep(0.3)
+    assert not serving.done()
+    running.unlink()
     await asyncio.wait_for(serving, 10)
     assert cluster.outcomes[task.token].ok
     assert left.token not in cluster.outcomes
@@ -299,13 +303,17 @@ async def test_drain_gives_back_at_once_what_was_not_started(
     assert list(cluster.outcomes) == [tasks[0].token]
 
 
-async def test_cancelled_before_its_start_is_not_run(cluster: Any, start: Any, until: Any) -> None:
-    await start("sleep", concurrency=1, prefetch=1)
-    cluster.submit(0.5)
-    second = cluster.submit(60)
-    await until(cluster.ready.empty)
+async def test_cancelled_before_its_start_is_not_run(
+    cluster: Any, start: Any, until: Any, tmp_path: Path
+) -> None:
+    running = tmp_path / "running"
+    await start("wait_for_removal", concurrency=1, prefetch=1)
+    cluster.submit(str(running))
+    second = cluster.submit(str(tmp_path / "second"))
+    await until(lambda: running.exists() and cluster.ready.empty())
     await asyncio.sleep(0.1)
     cluster.on_cancel(second.token)
+    running.unlink()
     assert "before it was started" in (await cluster.outcome(second, 5)).error
 
 
