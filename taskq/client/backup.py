@@ -110,8 +110,8 @@ async def open_backup(
 
     `node`: its id or address. If it is empty, a follower is asked if one can be reached, to spare
     the leader. The state holds everything that was acknowledged before this call; with `stale` it
-    holds what is on the node's disk now. Raises ValueError if the cluster does not name the node,
-    and TaskqError.
+    holds what is on the node's disk now. Raises ValueError if the cluster does not name the node
+    or another one is at its address, and TaskqError.
     """
     async with AsyncClient(url, timeout=timeout, name="taskq backup") as client:
         least_index = 0 if stale else (await client.stats()).applied_index
@@ -119,12 +119,18 @@ async def open_backup(
         places = _places(
             status, node, parse_url(url or os.environ.get(URL_VARIABLE) or URL_DEFAULT)
         )
+        is_id = any(member[0] == node for member in status.members)
         failure: TaskqError | None = None
         for place in places:
             channel = Channel(url, timeout, "taskq backup", None, only=place)
             try:
                 await channel.send(Ping(), timeout / len(places))
                 begun = await channel.send(BeginBackup(least_index), TIMEOUT_SECS)
+                if is_id and begun.node_id != node:
+                    raise ValueError(
+                        f"{node} advertises {place}, but {begun.node_id} answers there: correct"
+                        f" broker.advertise of {node}, or specify its host:port"
+                    )
                 return BackupSource(channel, begun, stale=stale)
             except BaseException as error:
                 await channel.close()

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from taskq.cli.terminal.quantity import list_text
 from taskq.client import Client
 from taskq.client.network.address import Address, parse_address
 from taskq.client.network.channel import Channel
@@ -32,12 +33,13 @@ HEALTHY_SECS = 0.25
 _CUT = (Condition.SILENT, Condition.ONE_WAY)
 # Each answer may name further nodes, which are asked in the next round.
 ROUNDS_MAX = 3
+_FORGOT = "lost its log, or has not yet received the entry that added it: it has no vote"
 
 
 class Survey(NamedTuple):
     """`status`: the merged answer. `unasked`: members that could not be asked, because no node
-    knows their addresses. `remarks`: sentences about nodes of another cluster, and nodes that run
-    twice. `silent`: members that did not answer, or were not asked.
+    knows their addresses. `remarks`: sentences about nodes of another cluster, nodes that run
+    twice, and wrong addresses. `silent`: members that did not answer, or were not asked.
     """
 
     status: ClusterStatus
@@ -88,7 +90,21 @@ def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:
             found.append(
                 f"{node_id} is running twice: stop the duplicate at {' and at '.join(copies)}."
             )
-    return found
+    return [*found, *_shared_addresses(status)]
+
+
+def _shared_addresses(status: ClusterStatus) -> list[str]:
+    """Running members that advertise one address. Clients can find at most one of them there."""
+    names: dict[str, list[str]] = {}
+    for one in (MemberView(*row) for row in status.members):
+        if one.address and one.role in COUNTED:
+            names.setdefault(one.address, []).append(one.node_id)
+    return [
+        f"{list_text(sharing)} advertise the same address, {address}: set broker.advertise of each"
+        " node to its own."
+        for address, sharing in names.items()
+        if len(sharing) > 1
+    ]
 
 
 def ask_all(client: Client, first: ClusterStatus) -> Answers:
@@ -176,7 +192,7 @@ def merged(answers: list[ClusterStatus]) -> ClusterStatus:
     if best.leader:
         members = [_beside_leader(one, best, same) for one in members]
     else:
-        members = [_without_leader(one, same) for one in members]
+        members = [_without_leader(one, best, same) for one in members]
     return best._replace(members=[*members, *_removed(same, {one.node_id for one in members})])
 
 
@@ -223,10 +239,18 @@ def _beside_leader(
     return member._replace(state=text, condition=Condition.ONE_WAY.value)
 
 
-def _without_leader(member: MemberView, answers: Mapping[str, ClusterStatus]) -> MemberView:
+def _without_leader(
+    member: MemberView, best: ClusterStatus, answers: Mapping[str, ClusterStatus]
+) -> MemberView:
     """A member as it describes itself, or else as another node that reaches it describes it."""
     own = _own_view(answers.get(member.node_id), member.node_id)
     if own is not None:
+        # With an empty folder, a member that was added after the founding takes itself for a
+        # newcomer. Only a leader can correct that.
+        behind = answers[member.node_id].commit_index < best.commit_index
+        if behind and own.role == MemberRole.LEARNER and member.role not in OUTSIDE:
+            role, condition = MemberRole.NON_VOTING.value, Condition.LOST_LOG.value
+            own = own._replace(role=role, state=_FORGOT, condition=condition)
         return _filled(own, member)
     views = [_own_view(one, member.node_id) for one in answers.values()]
     known = [one for one in views if one is not None]

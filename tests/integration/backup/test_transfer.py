@@ -11,6 +11,7 @@ import pytest
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient
 from taskq.backup.contents import Contents
+from taskq.client import backup
 from taskq.client.backup import BackupInterrupted, open_backup
 from taskq.commands import TransferLeadership
 from tests.integration.backup.backed_up import fetch, reader_of
@@ -58,6 +59,16 @@ async def test_every_node_gives_what_was_acknowledged_before(
         assert reader_of(tmp_path / "any").head.node_id != leader
         with pytest.raises(ValueError, match="members are n1, n2, n3"):
             await fetch(cluster.url, tmp_path / "none", node="n9")
+
+
+async def test_another_node_at_the_address_is_not_read(
+    cluster: LiveCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As if n2 advertised the address of n1."""
+    places = backup._places
+    monkeypatch.setattr(backup, "_places", lambda status, _, url: places(status, "n1", url))
+    with pytest.raises(ValueError, match=r"n2 advertises 127\S+:\d+, but n1 answers there"):
+        await open_backup(cluster.url, node="n2", stale=True)
 
 
 async def test_a_change_of_leader_meanwhile_does_not_matter(

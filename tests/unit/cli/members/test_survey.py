@@ -154,3 +154,34 @@ async def test_the_name_of_a_healthy_member_is_not_waited_for_nor_believed(
     channel: Any = SimpleNamespace(addresses=[parse_address("n2:6379")])
     assert not any((await survey._ask_all(channel, first)).values())
     assert [host for host, secs in waited.items() if secs < survey.ANSWER_SECS] == ["n3"]
+
+
+@pytest.mark.parametrize("seen_as", [FOLLOWER, MemberRole.LEARNER])
+def test_added_members_that_lost_their_disks_stay_members(
+    monkeypatch: pytest.MonkeyPatch, seen_as: MemberRole
+) -> None:
+    """After a restore, n1 founded the cluster alone. n2 and n3 have only its first entry."""
+    n1 = told("n1", "", member("n1", FOLLOWER), member("n2", seen_as), member("n3", seen_as))
+    empty = {
+        one: told(
+            *(one, "", member("n1", FOLLOWER)),
+            member(one, MemberRole.LEARNER, state="no member yet"),
+            commit_index=1,
+        )
+        for one in ("n2", "n3")
+    }
+    text = said(asked(monkeypatch, n1, n1=n1, **empty))
+    if seen_as == FOLLOWER:
+        assert "1 of 3 nodes available; 2 must" in text
+        assert "n2 lost its log" in text
+        assert "taskq cluster recover" in text
+    else:
+        assert "1 of 1 nodes available" in text
+
+
+def test_running_members_with_one_address_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    same = {"address": "n1:6379"}
+    members = member("n1", LEADER), member("n2", FOLLOWER, **same), member("n3", GONE, **same)
+    leader = told("n1", "n1", *members)
+    (remark,) = asked(monkeypatch, leader, n1=leader).remarks
+    assert remark.startswith("n1 and n2 advertise the same address, n1:6379: set broker.advertise")
