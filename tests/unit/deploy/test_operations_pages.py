@@ -67,6 +67,11 @@ def test_every_reason_to_wait_is_explained() -> None:
     assert [code for code in WaitCode if code and code not in SPANS] == []
 
 
+def test_every_alert_is_explained() -> None:
+    alerts = re.findall(r"- alert: (\w+)", (ROOT / "docs/metrics.md").read_text("utf-8"))
+    assert set(alerts) == {span for span in SPANS if re.fullmatch(r"Taskq[A-Z]\w+", span)}
+
+
 def test_error_codes_exist() -> None:
     codes = {span for span in SPANS if re.fullmatch(r"(?!TASKQ)[A-Z]+(_[A-Z]+)+", span)}
     assert len(codes) > 4
