@@ -9,7 +9,7 @@ import pytest
 
 from chaos import record
 from chaos.live.nemeses import ALL_NEMESES
-from chaos.page import FAMILIES, PLOTS, TWO, family, page
+from chaos.page import FAMILIES, NOT_RUN, PLOTS, TWO, family, page
 from chaos.record import PAGE, RESULTS, append, results, rows
 
 
@@ -72,6 +72,15 @@ def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
     before = len(rows("chaos"))
     append("chaos", rows("chaos")[0])
     assert len(rows("chaos")) == before + 1
+    append("chaos", {**rows("chaos")[0], "version": "9.0.0"})
+    assert [one["version"] for one in rows("chaos")] == ["9.0.0"]
+
+
+def test_runs_of_another_version_do_not_count() -> None:
+    told = changed("chaos", version="9.0.0", when="2099-01-01 00:00")
+    strikes = len(rows("chaos")[-1]["strikes"])
+    assert told.startswith(f"# Results of fault injection: taskq 9.0.0\n\n**{strikes} faults")
+    assert f"| `make soak` | {NOT_RUN} |" in told
 
 
 def test_a_seed_that_broke_a_promise_is_told() -> None:
