@@ -125,7 +125,8 @@ class FeatureLoad:
                 self._submits.append(_Submit(name, payload, handle.id.bytes))
                 self.seen[f"{name} joined" if handle.joined else name] += 1
             await self._send(AddToKey(QUEUE, "count", 1, change_id=new_task_id()))
-            await self._send(SetKey(f"{QUEUE}-log", None, payload, change_id=new_task_id()))
+            last = self._submits[-1].payload
+            await self._send(SetKey(f"{QUEUE}-log", None, last, change_id=new_task_id()))
             count = await until_answered(partial(client.maps[QUEUE].pair, "count"))
             assert count is not None, "the count is lost"
             self._versions.append(count.version)
