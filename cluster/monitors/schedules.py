@@ -7,14 +7,14 @@ import structlog
 from taskq.cron.due_times import zone_of
 from taskq.machine.machine import Machine
 from taskq.machine.schedules.memory import Schedules
-from taskq.machine.schedules.planner import Planner
+from taskq.machine.schedules.planner import LOOK_MS, Planner
 from taskq.messages.schedules import Fire
 
 log = structlog.get_logger(__name__)
 
-# The longest time between two checks while there are schedules: wall time can move without an
-# entry. And the same while there are none.
-LOOK_MS, IDLE_LOOK_MS = 1_000, 60_000
+# Wall time can move without an entry, so schedules are checked every LOOK_MS. While there are none,
+# this is enough.
+IDLE_LOOK_MS = 60_000
 
 
 class ScheduleMonitor:

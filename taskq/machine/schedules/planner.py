@@ -20,6 +20,10 @@ from taskq.messages.schedules import Fire, Firing
 
 # A greater move of wall time is a jump. If it goes back by less, schedules wait for it.
 JUMP_MS = 60_000
+# The longest time between two looks of a leader while there are schedules.
+LOOK_MS = 1_000
+# A greater step between two looks is taken for a move of wall time.
+LOOK_GAP_MS = 5 * LOOK_MS
 # Missed due times of a cron expression are counted one by one: at most this many of one outage.
 MISSED_COUNT_MAX = 1_000
 # Schedules that are reviewed at once, at most.
@@ -39,6 +43,8 @@ class Planner:
         # Wall time at the last look, and its last move that the log knows.
         self._wall = 0
         self._wall_moved: tuple[int, int] | None = None
+        # How far wall time has at least moved, when it last moved forward.
+        self._jump_ms = 0
 
     def begin(self, state: State) -> None:
         """This node leads from now on."""
@@ -48,6 +54,8 @@ class Planner:
         """The wall time at which `plan` has something to do, or NEVER."""
         if wall < self._wall or state.wall_moved != self._wall_moved:
             self._reviewed = ""
+        if wall - self._wall > LOOK_GAP_MS:
+            self._jump_ms = wall - self._wall - LOOK_MS
         self._wall, self._wall_moved = wall, state.wall_moved
         if not state.memory(Schedules).names:
             self._reviewed = None
@@ -57,7 +65,7 @@ class Planner:
         """What has to be proposed now, at most as much as one entry should do."""
         if self.next_wake(state, wall) > wall:
             return None
-        batch = _Batch(wall, self._inherited)
+        batch = _Batch(wall, self._inherited, self._jump_ms)
         if self._reviewed is not None:
             self._review_some(state, self._reviewed, batch)
         for schedule in state.memory(Schedules).awake(wall):
@@ -82,9 +90,10 @@ class Planner:
 class _Batch:
     """The firings of one entry."""
 
-    def __init__(self, wall: int, inherited: int) -> None:
+    def __init__(self, wall: int, inherited: int, jump_ms: int) -> None:
         self.wall = wall
         self._inherited = inherited
+        self._jump_ms = jump_ms
         self.firings: list[Firing] = []
         self._size = 0  # bytes of the tasks
         self.effort = Effort()
@@ -114,9 +123,12 @@ class _Batch:
 
     def _made_at(self, schedule: Schedule) -> int:
         """When a schedule was put or resumed. If that was under this leader and seems long ago,
-        wall time had yet to follow the clocks, as after a restart: nothing was missed."""
+        wall time had yet to follow the clocks, as after a restart. Then the time is corrected by
+        that jump: only the due times of the wait for the clocks have passed."""
         ago = self.wall - schedule.since
         jumped = ago > JUMP_MS and schedule.revision > self._inherited
+        if jumped and 0 <= ago - self._jump_ms <= JUMP_MS:
+            return schedule.since + self._jump_ms
         return self.wall if jumped or ago < -JUMP_MS else schedule.since
 
     def _next_run(self, schedule: Schedule) -> Firing:

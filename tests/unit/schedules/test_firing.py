@@ -220,6 +220,17 @@ def test_due_times_that_ran_early_do_not_run_again(leader: Leader, back_to: int)
     assert leader.dues() == [60, 120, 180, 240]
 
 
+@pytest.mark.parametrize("outage", [50, DAY - 10])
+def test_a_schedule_made_during_the_wait_for_the_clocks_runs_what_was_due_in_it(
+    leader: Leader, outage: int
+) -> None:
+    leader.apply(PutSchedule("s", "q", cron="* * * * *", catch_up="all"))
+    for secs in range(31):  # the leader looks, and proposes nothing
+        leader.planner.next_wake(leader.machine.state, START + secs * 1000)
+    leader.at(outage + 31)
+    assert leader.dues() == [outage + 10]
+
+
 def test_a_schedule_made_just_after_an_outage_has_missed_nothing(leader: Leader) -> None:
     leader.apply(PutSchedule("before", "q", cron="@daily"))
     leader.planner.begin(leader.machine.state)
