@@ -105,7 +105,7 @@ class FlowActors(Crowd):
         terms = dict(chance.choice(KEYS)) if chance.random() < 0.5 else {}
         if chance.random() < 0.6:
             terms |= {"lane": chance.choice(LANES), "lane_concurrency": chance.choice("0112")}
-            if terms.get("unique") != "latest":  # the checkers do not follow what a debounce merges
+            if terms.get("unique") != "latest":  # the checkers do not merge rates in a debounce
                 terms["lane_rate"] = chance.choice(("", "", "1/2s", "1/2s", "3/4s"))
         if chance.random() < 0.6:
             terms["limits"] = chance.choice((*LIMITS, ",".join(LIMITS)))

@@ -14,12 +14,15 @@ from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.flow.task import Known
 from chaos.sim.world import World
 from taskq.machine.machine import Machine
+from taskq.machine.schedules.planner import JUMP_MS
 from taskq.messages.schedules import DUE_HEADER, SCHEDULE_HEADER, GetSchedule, PutSchedule
 
 QUEUE = "timed"
 CRON, CRON_MS = "*/5 * * * * *", 5_000
 START_MS = round(WALL_START_SECS * 1000) // CRON_MS * CRON_MS
 END_MS = START_MS + 62_000
+# So long schedules wait after a jump of the clocks, with the election before it.
+CLOCK_WAIT_MS = 40_000
 
 
 def _schedule(name: str, **fields: Any) -> PutSchedule:
@@ -51,7 +54,16 @@ class DueTimes:
     def __init__(self, world: World) -> None:
         self._world = world
         self._put_at: dict[str, int] = {}
+        self._offset = 0  # of wall time against cluster time
         self._served: dict[str, set[int]] = defaultdict(set)
+
+    def begin(self, elapsed: int, wall: int) -> None:
+        """Before each entry. If wall time jumps forward, a schedule that has not run yet may have
+        been put while wall time lagged behind the clocks: it was put that much later."""
+        jump, self._offset = wall - elapsed - self._offset, wall - elapsed
+        if jump + CLOCK_WAIT_MS > JUMP_MS:
+            for name in self._put_at:
+                self._put_at[name] += 0 if self._served[name] else jump
 
     def put(self, name: str, wall: int) -> None:
         """A schedule was put, perhaps again."""

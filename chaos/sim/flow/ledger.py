@@ -39,6 +39,7 @@ class Ledger:
         """An entry was applied; both times in ms."""
         machine = self._machine
         self._starts.end_blocks(wall)
+        self._due_times.begin(elapsed, wall)
         fired = any(isinstance(command, Fire) for command in commands)
         if fired:
             self._find_runs(elapsed, wall)
@@ -112,6 +113,8 @@ class Ledger:
             self.answers[new.id] = answer
             if answer.joined:
                 self._keys.met(task)
+                if "debounce_ms" in task.terms:
+                    self._tasks[answer.task_id].debounce(task, self._starts.limit_names)
             else:
                 self._open(task)
 

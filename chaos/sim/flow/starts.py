@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from typing import Any
 
 from chaos.sim.flow.task import Known
@@ -30,6 +30,11 @@ class Starts:
         self._closed_until: dict[str, int] = defaultdict(int)
         self._paused_by: set[int] = set()  # tokens: a repeat closes nothing
         self._blocks: dict[tuple[str, str], int] = {}  # name and lane -> wall time of its end
+
+    @property
+    def limit_names(self) -> Set[str]:
+        """The limits that exist."""
+        return self._limits.keys()
 
     def end_blocks(self, wall: int) -> None:
         """Before each entry."""

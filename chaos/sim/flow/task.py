@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from dataclasses import dataclass
 
 
@@ -31,4 +31,15 @@ class Known:
     @property
     def limits(self) -> list[str]:
         """The names of its limits."""
-        return self.terms["limits"].split(",") if "limits" in self.terms else []
+        return self.terms["limits"].split(",") if self.terms.get("limits") else []
+
+    def debounce(self, submit: Known, limit_names: Set[str]) -> None:
+        """Takes the terms of a debounced submit that has joined it. It counts against the limits of
+        both, and keeps its lane unless the submit names another."""
+        limits = {*self.limits, *submit.limits} & limit_names
+        terms = {**submit.terms, "limits": ",".join(sorted(limits))}
+        if submit.lane in ("", self.lane):
+            both = (int(one.terms.get("lane_concurrency", 0)) for one in (self, submit))
+            least = min(filter(None, both), default=0)
+            terms |= {"lane": self.lane, "lane_concurrency": str(least)}
+        self.terms = terms
