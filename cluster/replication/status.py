@@ -251,6 +251,8 @@ def _other(
     if told is not None and not condition and role == MemberRole.FOLLOWER:
         if told.condition != Outside.JOINING:  # else it said so before it was added
             condition, words = told.condition, told.words
+        elif not replica.leader:  # it has no log that makes it a member, and nobody to send one
+            condition, words = Condition.LOST_LOG, ""
         if condition == Condition.DISK_FAILED:
             role = MemberRole.UNREACHABLE
         elif condition == Outside.FOUNDING and not replica.leader:

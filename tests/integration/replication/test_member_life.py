@@ -25,7 +25,7 @@ from taskq.commands import AddMember, RemoveMember
 from taskq.condition import Condition
 from taskq.errors import ErrorCode, Refusal
 from taskq.levels import LEVEL_MAX, Build
-from taskq.results import ChangeStage, MemberChange
+from taskq.results import ChangeStage, MemberChange, MemberRole
 from tests.integration.replication.group import Members, members, until
 from tests.integration.replication.node import Client
 
@@ -106,6 +106,34 @@ async def test_a_new_node_has_lost_nothing_and_tells_its_peers(
     assert added.configured == ["n1", "n2", "n3"]
     assert "had lost its log" not in said
     assert [one for one in said.splitlines() if "a member is un" in one and node_id in one] == []
+
+
+async def test_without_a_leader_an_added_member_with_an_empty_folder_does_not_count(
+    tmp_path: Path,
+) -> None:
+    """It takes itself for a newcomer, and only a leader could correct that."""
+    group = Members(tmp_path)
+    addresses, group.addresses = group.addresses, {"n1": group.addresses["n1"]}
+    try:
+        await group.start("n1")
+        await group.submit(1)
+        await group.stop("n1")
+        group.addresses = addresses
+        await group.start("n1", "n2")
+        await changed(group, AddMember("n2", addresses["n2"]))
+        await group.submit(2)
+        await group.all_hold(1, 2)
+        await group.stop("n1", "n2")
+        shutil.rmtree(group.folder("n2"))
+        await group.start("n1", "n2")
+
+        def seen() -> list[tuple[str, str]]:
+            views = group.replicas["n1"].cluster_status().members
+            return [(one.role, one.condition) for one in views if one.node_id == "n2"]
+
+        await until(lambda: seen() == [(MemberRole.NON_VOTING, Condition.LOST_LOG)])
+    finally:
+        await group.stop()
 
 
 async def test_a_node_of_a_version_that_cannot_run_the_level_is_not_added(tmp_path: Path) -> None:
