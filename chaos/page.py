@@ -268,7 +268,7 @@ def _seeds(rows: Sequence[Row]) -> tuple[object, ...]:
     for row in rows:
         counts.update(row["counts"])
     return (
-        f"{_sum(rows, 'run'):,} seeds, {_sum(rows, 'virtual_secs') / 3600:.0f} virtual hours",
+        f"{_sum(rows, 'run'):,} seeds, {_sum(rows, 'virtual_secs') / 3600:.1f} virtual hours",
         f"{counts['kill']:,} kills, {counts['power cut']:,} power cuts",
         _broken_count(rows),
     )

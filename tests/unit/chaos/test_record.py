@@ -25,11 +25,12 @@ def test_the_page_of_results_is_up_to_date() -> None:
     assert PAGE.read_text() == page(results()), "chaos/RESULTS.md differs from chaos/results/"
 
 
-def test_the_plots_of_the_newest_soak_are_kept() -> None:
-    row = rows("soak")[-1]
-    plots = (RESULTS / PLOTS).read_text()
-    assert f"{row['when']} UTC, commit {row['commit']}" in plots
-    assert f"{row['acknowledged']:,}" in plots
+def test_only_the_plots_of_the_newest_soak_are_kept() -> None:
+    assert (RESULTS / PLOTS).exists() == bool(rows("soak"))
+    for row in rows("soak")[-1:]:
+        plots = (RESULTS / PLOTS).read_text()
+        assert f"{row['when']} UTC, commit {row['commit']}" in plots
+        assert f"{row['acknowledged']:,}" in plots
 
 
 def test_every_run_of_kills_had_requests_unanswered_at_each_kill() -> None:
