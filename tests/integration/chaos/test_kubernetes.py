@@ -23,6 +23,7 @@ from chaos.live.verdict import Verdict
 ROW = {
     "exercise": "drains",
     "form": "helm",
+    "version": "1.0",
     "commit": "abc",
     "when": "2026-01-01 10:00",
     "machine": "2 cores",

@@ -54,8 +54,8 @@ def test_a_lost_task_is_in_the_verdict_and_in_the_row_of_its_fault() -> None:
 
 
 def test_a_goal_that_was_missed_is_told() -> None:
-    assert "missed" not in page(results())
-    assert "missed" in changed("failover", gaps=[9.0])
+    assert "**missed**" not in page(results())
+    assert "**missed**" in changed("failover", gaps=[9.0])
 
 
 def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
@@ -66,7 +66,7 @@ def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
     monkeypatch.setattr(record, "RESULTS", tmp_path)
     monkeypatch.setattr(record, "PAGE", tmp_path / "page.md")
     (row,) = rows("kill")
-    append("kill", {**row, "violations": 1, "seed": 2})
+    append("kill", {**row, "violations": 1, "first_violations": ["lost"], "seed": 2})
     append("kill", {**row, "seed": 3})
     append("kill", {**row, "seed": 4})
     assert [one["seed"] for one in rows("kill")] == [2, 4]

@@ -33,7 +33,13 @@ def told(**changed: Any) -> dict[str, Any]:
         "worst_secs": 0.1,
         "wrong": [],
     }
-    run = {"when": "2026-11-22 07:00", "commit": "abc", "noise_secs": 120, "wall_secs": 300.0}
+    run = {
+        "when": "2026-11-22 07:00",
+        "version": "1.0",
+        "commit": "abc",
+        "noise_secs": 120,
+        "wall_secs": 300.0,
+    }
     return {**run, "machine": "2 cores", "rows": [{**row, **changed}]}
 
 
