@@ -111,7 +111,7 @@ _HABITS = {
     "eta": "write run_at, among the options of a submit",
     "expires": "write ttl, which counts from the time when the task is due",
     "ignore_result": "write keep_result=False",
-    "rate_limit": "make a limit with `taskq limits put`, and name it in limits=[...]",
+    "rate_limit": "make a limit with `taskq limits put NAME`, and name it in limits=[...]",
     "retries": "write max_retries",
     "retry_backoff": "write backoff",
     "retry_backoff_max": "write backoff_max",
