@@ -10,6 +10,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+# The paths of the product, as arguments of git.
+SOURCES = ("--", ":/taskq", ":/cluster")
 
 
 def stamp() -> dict[str, str]:
@@ -33,12 +35,13 @@ def version() -> str:
 def commit() -> str:
     """The commit that was tried, with `+` if the product differs from it."""
     try:
-        head = _git("rev-parse", "--short", "HEAD")
-        return head + ("+" if _git("status", "--porcelain", "--", "taskq", "cluster") else "")
+        head = git("rev-parse", "--short", "HEAD")
+        return head + ("+" if git("status", "--porcelain", *SOURCES) else "")
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
 
 
-def _git(*words: str) -> str:
+def git(*words: str) -> str:
+    """The output of a git command. Raises OSError or CalledProcessError."""
     done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=True)
     return done.stdout.strip()

@@ -6,7 +6,6 @@ import json
 import os
 import platform
 import subprocess
-import tomllib
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Any
 
 from bench.report.markdown import Row
 from bench.report.page import page
+from chaos import stamp
 from taskq.compiled import BUILD
 
 ROOT = Path(__file__).parents[2]
@@ -29,44 +29,24 @@ SAME = {
     "where": ("load",),
     "backlog": ("tasks", "size", "queues"),
 }
-_SOURCES = ("--", ":/taskq", ":/cluster")
-
-
-def version() -> str:
-    """The version of the sources."""
-    return str(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"])
-
-
-def commit() -> str:
-    """The commit that is measured, with `+` where the tree differs from it."""
-    try:
-        head = _git("rev-parse", "--short", "HEAD")
-        return head + ("+" if _git("status", "--porcelain", *_SOURCES) else "")
-    except (OSError, subprocess.CalledProcessError):
-        return "unknown"
 
 
 def is_of_present_code(row: Row) -> bool:
     """Whether it was measured on the compiled build of the sources as they are now."""
-    if row["version"] != version() or row.get("build") != "compiled":
+    if row["version"] != stamp.version() or row.get("build") != "compiled":
         return False
     try:
-        return not _git("diff", "--name-only", row["commit"], *_SOURCES)
+        return not stamp.git("diff", "--name-only", row["commit"], *stamp.SOURCES)
     except (OSError, subprocess.CalledProcessError):  # also for a commit with `+`
         return False
-
-
-def _git(*words: str) -> str:
-    done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=True)
-    return done.stdout.strip()
 
 
 def circumstances() -> dict[str, Any]:
     """When, of which code, and on what kind of machine something was just measured."""
     return {
         "when": datetime.now(UTC).strftime("%Y-%m-%d %H:%M"),
-        "version": version(),
-        "commit": commit(),
+        "version": stamp.version(),
+        "commit": stamp.commit(),
         "build": "compiled" if BUILD.is_compiled else "pure",
         "load_average": round(os.getloadavg()[0], 1),
         "machine": f"{os.cpu_count()} cores, Python {platform.python_version()}",
@@ -94,7 +74,7 @@ def save(name: str, *rows: Row) -> None:
 
 
 def write_page() -> None:
-    PAGE.write_text(page(results(), version()), "utf-8")
+    PAGE.write_text(page(results(), stamp.version()), "utf-8")
 
 
 def _key(row: Row, same: Iterable[str]) -> tuple[Any, ...]:

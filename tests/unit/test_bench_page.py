@@ -19,6 +19,7 @@ from bench.report.page import page
 from bench.report.parts import PARTS
 from bench.sizing.tables import with_tables
 from bench.stalls import questions
+from chaos import stamp
 from taskq.machine.machine import QUESTIONS
 
 SIZING = (record.ROOT / "docs/operations/sizing.md").read_text("utf-8")
@@ -43,13 +44,13 @@ def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty folder of results, for the version of `LISTING`."""
     monkeypatch.setattr(record, "RESULTS", tmp_path)
     monkeypatch.setattr(record, "PAGE", tmp_path / "page.md")
-    monkeypatch.setattr(record, "version", lambda: "1.2.0")
+    monkeypatch.setattr(stamp, "version", lambda: "1.2.0")
     return tmp_path
 
 
 def test_the_page_is_made_from_the_results_and_is_short() -> None:
     text = record.PAGE.read_text("utf-8")
-    assert text == page(record.results(), record.version()), "out of date: make docs"
+    assert text == page(record.results(), stamp.version()), "out of date: make docs"
     assert len(text.splitlines()) <= 60
 
 
@@ -99,7 +100,7 @@ def test_a_second_run_continues_with_what_has_no_result(monkeypatch: pytest.Monk
         return CliRunner().invoke(everything.main, ["listing", "backup", *words]).output
 
     monkeypatch.setattr(subprocess, "run", run)
-    monkeypatch.setattr(record, "_git", lambda *_: changed)
+    monkeypatch.setattr(stamp, "git", lambda *_: changed)
     monkeypatch.setattr(everything, "BUILD", everything.BUILD._replace(is_compiled=True))
     assert "no result of backup;" in measure()
     measure()
