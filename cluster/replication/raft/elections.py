@@ -199,15 +199,21 @@ class Elections:
     def pre_vote(self, peer_id: str, ask: PreVote) -> None:
         """Answers a pre-vote. The proposed term is not adopted (A4)."""
         raft = self._raft
+        up_to_date = self._up_to_date(ask.last_index, ask.last_term)
         granted = (
             ask.proposed > raft.term
             and not self.hears_leader()
-            and self._up_to_date(ask.last_index, ask.last_term)
+            and up_to_date
             and not self._asks_with_better_right(peer_id, ask)
         )
-        if granted and self._asking_since is not None:
-            self.stop_asking()
-            self._again()
+        if self._asking_since is not None:
+            if granted:
+                self.stop_asking()
+                self._again()
+            elif not up_to_date and peer_id in self._denied:
+                # The peer refused while it still heard the leader. Now it does not, and its log is
+                # too short to win, so this node asks again at once.
+                self.deadline = self._now()
         reply = PreVoteReply(raft.term, raft.flag, ask.proposed, granted, raft.uncertain)
         self._outbox.send(peer_id, reply)
 

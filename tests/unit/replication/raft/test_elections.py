@@ -136,6 +136,26 @@ def test_a_node_that_notices_late_that_the_leader_is_gone_costs_no_time_out(
     assert group.leaders(), "both know, and nobody waits for a time-out"
 
 
+@pytest.mark.parametrize("late", ["n2", "n3"])
+def test_the_longer_log_asks_again_as_soon_as_the_late_node_has_noticed(
+    group: Group, late: str
+) -> None:
+    """The late node cannot win with its shorter log, and the other one was refused too early."""
+    group.elect("n1")
+    group.hold("n1", late)
+    group.submit("n1", [1])
+    group.crash("n1", noticed=False)
+    early = "n3" if late == "n2" else "n2"
+    assert group[early].raft.last_index > group[late].raft.last_index
+    group.cut("n1", early)
+    group.tick(BOTH_ASKED_SECS, steps=20)
+    assert group.leaders() == []
+    group.cut("n1", late)
+    group.tick(BOTH_ASKED_SECS + FIRST_ASKS_SECS, steps=20)
+    assert group.leaders() == [early]
+    assert len(said(group, early, late, PreVote)) == 2
+
+
 def test_a_flap_of_the_leaders_connection_elects_nobody(group: Group) -> None:
     group.elect("n1")
     for _ in range(5):
