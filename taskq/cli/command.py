@@ -165,10 +165,9 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, Failure | TaskError) or "\n" in text:
         return text
     if isinstance(error, ConnectionFailed):
-        return (
-            f"Cannot reach the cluster: {text}. Is it running? Set its address with --url or"
-            f" {URL_VARIABLE}."
-        )
+        hint = f" Is it running? Set its address with --url or {URL_VARIABLE}."
+        has_answered = "certificate" in text
+        return f"Cannot reach the cluster: {text}.{'' if has_answered else hint}"
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import Timing
 from taskq.cron.misreadings import cron_warnings, interval_warnings
-from taskq.messages.schedules import PutSchedule
+from taskq.messages.schedules import EVERY_MS_MIN, PutSchedule
 from taskq.registry import MESSAGE_OF
 from taskq.text.duration import duration_warning
 
@@ -17,6 +17,8 @@ def canonical(put: PutSchedule) -> PutSchedule:
         return put
     if line.every and put.every_ms is not None:
         raise ValueError("cron, every: specify exactly one of them")
+    if line.every_ms is not None and line.every_ms < EVERY_MS_MIN:
+        raise ValueError(f"cron: the interval must be at least {EVERY_MS_MIN} ms, not {line.every}")
     if line.timezone and put.timezone.lower() not in ("utc", line.timezone.lower()):
         text = (
             f"cron specifies {line.timezone}, and timezone is {put.timezone}. Specify only one of"

@@ -129,7 +129,9 @@ def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
         return _flaw_of_many(codec, value, depth + 1)
     if isinstance(value, bytes):
         return None if codec is MSGPACK else ("", 'is bytes, which need codec="msgpack"')
-    text = f"is a {type(value).__name__}, which {codec.name} cannot carry"
+    name = type(value).__name__
+    article = "an" if name[:1].lower() in "aeio" else "a"  # a UUID, a User
+    text = f"is {article} {name}, which {codec.name} cannot carry"
     return None if isinstance(value, Placeholder) else ("", text)
 
 

@@ -58,7 +58,7 @@ def test_what_is_left_out_takes_no_bytes(app: App) -> None:
         ((1,), {"a": 2}, "multiple values for argument 'a'"),
         (({1},), {}, "argument a is a set, not an int"),
         ((1, 2, 3, {"k": [b"x"]}), {}, "argument rest[1]['k'][0] is bytes"),
-        ((1,), {"other": object()}, "argument other is a object"),
+        ((1,), {"other": object()}, "argument other is an object"),
         ((1,), {"flag": float("nan")}, "argument flag is nan"),
     ],
 )

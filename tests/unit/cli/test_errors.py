@@ -63,6 +63,13 @@ def test_error_is_one_sentence_and_an_exit_code(
     assert 'File "' not in outcome.stderr
 
 
+def test_a_refused_certificate_is_not_blamed_on_a_stopped_node(fake: Any, taskq: Any) -> None:
+    fake.answers["stats"] = ConnectionFailed("the node's certificate was refused: expired")
+    outcome = taskq("stats")
+    assert outcome.exit_code == 3
+    assert outcome.stderr.endswith("the node's certificate was refused: expired.\n")
+
+
 @pytest.mark.parametrize(("error", "code", "text"), CASES, ids=lambda v: type(v).__name__)
 def test_error_as_a_document(error: Exception, code: int, text: str, fake: Any, taskq: Any) -> None:
     fake.answers["stats"] = error

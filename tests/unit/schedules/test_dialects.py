@@ -85,7 +85,7 @@ def test_intervals_become_every(line):
         (put("every 5 minutes"), "every='5 minutes'"),
         (put("at(2027-01-01T00:00:00)"), "at="),
         (put("@every 1 month"), "@monthly"),
-        (put("@every 1ms"), "every_ms"),
+        (put("@every 1ms"), "the interval must be at least 100 ms, not 1ms"),
         (put("@every 1m", every_ms=1000), "exactly one"),
         (put("TZ=Asia/Tokyo @daily", timezone="Europe/Berlin"), "only one"),
     ],

@@ -255,7 +255,7 @@ def test_mistakes_are_named_before_the_submit(app: taskq.App, shop: Shop) -> Non
         (lambda: part.value["url"], TypeError, "Pass it whole"),
         (lambda: part.value.url, AttributeError, "cannot read .url"),
         (lambda: shop.echo.spec({part.value: 1}), TypeError, "has the key"),
-        (lambda: shop.echo.spec([part.value, object()]), TypeError, r"value\[1\] is a object"),
+        (lambda: shop.echo.spec([part.value, object()]), TypeError, r"value\[1\] is an object"),
         (lambda: app.graph().submit(shop.add.spec(part.value)), ValueError, "another graph"),
         (lambda: graph.submit(shop.add.options(step="one").spec(1)), ValueError, "used twice"),
         (lambda: graph.add(shop.add(1)), TypeError, "must be task.spec"),
