@@ -376,7 +376,8 @@ class Faults:
         if not self._wall_may_go_back():
             return False  # at feature level 1 nothing makes up for it
         secs = WRONG_SECS[fault.number % len(WRONG_SECS)]
-        if fault.number // len(WRONG_SECS) % 2:
+        # With durability `interval`, only one node at a time may crash.
+        if fault.number // len(WRONG_SECS) % 2 and not self._lazy:
             self._kill(one, fault, len(self._machines))
         self._set_clocks(secs)
         self._after(fault.secs, lambda: None if self._over else self._set_clocks(-secs))
