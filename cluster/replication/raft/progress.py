@@ -151,9 +151,10 @@ class Progress:
 
     def missed(self, sent: int, verified: int, last: int, *, answers: int) -> None:
         """The peer answered heartbeat number `answers`, which was sent after the append up to
-        `sent`. It agrees only up to `verified`, and its log ends at `last`. So the append or its
-        answer was lost, unless it was sent again since."""
-        if max(verified, self.match) >= sent or self.stage is Stage.SNAPSHOT:
+        `sent`. It agrees only up to `verified`, and its log ends at `last`. So the append was lost,
+        unless it was sent again since, or the peer has reopened its folder. What it acknowledged
+        earlier is no proof: it applies only what it has verified since."""
+        if verified >= sent or self.stage is Stage.SNAPSHOT:
             return
         if answers < self._since or sent >= self.next_index:
             return

@@ -123,7 +123,7 @@ def test_a_lost_link_sends_again_what_is_not_acknowledged() -> None:
         pytest.param(15, 0, 12, 13, id="it says nothing of this term"),
         pytest.param(15, 0, 40, 16, id="the same, with a longer log"),
         pytest.param(20, 12, 12, None, id="asked before the last probe began"),
-        pytest.param(9, 0, 30, None, id="acknowledged already"),
+        pytest.param(9, 9, 30, None, id="acknowledged already"),
     ],
 )
 def test_what_a_heartbeat_shows_to_be_missing(
@@ -146,6 +146,19 @@ def test_a_lost_probe_is_seen_by_the_next_heartbeat() -> None:
     assert peer.sent_index == 12
     peer.missed(12, 0, 30, answers=0)
     assert (peer.next_index, peer.probe_prev) == (10, None)
+
+
+@pytest.mark.parametrize("was_unreachable", [False, True])
+def test_a_peer_that_has_reopened_its_folder_is_probed_again(was_unreachable: bool) -> None:
+    """It has all entries, so a probe is empty. It drops what arrives while the folder is closed."""
+    peer = replicating(10, 11)
+    if was_unreachable:
+        peer.lost()
+        peer.sent(10, 0)
+    peer.asked(1)
+    peer.missed(peer.sent_index, 0, 10, answers=1)
+    assert peer.may_send(10)
+    assert peer.next_index == 11
 
 
 def test_one_loss_is_sent_again_once_however_many_heartbeats_show_it() -> None:
