@@ -7,6 +7,7 @@ It runs in a thread of its own at a low pace. LevelDB works outside the interpre
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import structlog
@@ -54,17 +55,15 @@ _DRAINED = (
 )
 
 
-def compact(core: Core) -> None:
-    """Gives back the space of dropped log entries and of emptied ranges of the state. It blocks.
+def compaction(core: Core) -> Iterator[int]:
+    """Gives back the space of dropped log entries and of emptied ranges of the state. Each step
+    blocks, and the node can stop between two steps.
 
     Only ranges before the first remaining key are compacted (L7): the rest would be rewritten for
     nothing.
     """
-    core.log.compact()
-    for family in _DRAINED:
-        left = core.state.scan(family, None, 1)
-        stop = left[0][0] if left else bytes((family[0] + 1,))
-        core.state.compact(family, stop)
+    yield from core.log.compaction()
+    yield from core.state.compaction(_DRAINED)
 
 
 class Upkeep:
@@ -99,9 +98,10 @@ class Upkeep:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(interval_secs)
-            started = loop.time()
+            started, steps = loop.time(), compaction(self._core)
             try:
-                await loop.run_in_executor(self._executor, compact, self._core)
+                while await loop.run_in_executor(self._executor, next, steps, None) is not None:
+                    pass
             except DataDamaged:
                 raise
             except StorageError as error:

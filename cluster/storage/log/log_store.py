@@ -27,6 +27,7 @@ from cluster.storage.folder.witness import (
     read_witness,
 )
 from cluster.storage.leveldb.batches import FENCE, Batches, batch_key
+from cluster.storage.leveldb.compaction import compaction
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
@@ -276,9 +277,9 @@ class LogStore:
             raise DataDamaged(self._db.directory, f"entry {index} is missing")
         return entry_term(record)
 
-    def compact(self) -> None:
-        """Give back the disk space of dropped entries. It blocks. Raises StorageFailed."""
-        self._db.compact_range(entry_key(0), entry_key(self._head.lowest))
+    def compaction(self) -> Iterator[int]:
+        """Give back the disk space of dropped entries, in steps. Raises StorageFailed."""
+        return compaction(self._db, [(entry_key(0), entry_key(self._head.lowest))])
 
     def size(self) -> int:
         """Bytes of entries in table files, without those that are only in memory."""

@@ -8,7 +8,7 @@ thread; reads may come from another. A checkpoint must never drop log entries ab
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -16,6 +16,7 @@ from pathlib import Path
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.leveldb.batches import FENCE, Batches, batch_key, check_batches, newest_batch
+from cluster.storage.leveldb.compaction import compaction
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.state.gaps.keeper import GapKeeper
@@ -239,12 +240,19 @@ class StateStore:
             return self._exports[-1]
 
     def compact(self, start: bytes = b"", stop: bytes | None = None) -> None:
-        """Give back the disk space of deleted keys in start <= key < stop. It blocks.
-
-        Use it for emptied ranges only, not for the whole state. Raises StorageFailed.
-        """
+        """Rewrite start <= key < stop without outdated records. It blocks until it is done, so a
+        node uses `compaction`. Raises StorageFailed."""
         end = after_prefix(DATA) if stop is None else DATA + stop
         self._db.compact_range(DATA + start, end)
+
+    def compaction(self, prefixes: Iterable[bytes]) -> Iterator[int]:
+        """Give back, in steps, the disk space before the first remaining key with each prefix.
+        Raises StorageFailed and DataDamaged."""
+        return compaction(self._db, map(self._emptied, prefixes))
+
+    def _emptied(self, prefix: bytes) -> tuple[bytes, bytes]:
+        left = self.scan(prefix, None, 1)
+        return DATA + prefix, DATA + left[0][0] if left else _stop_of(prefix)
 
     @property
     def wants_search(self) -> bool:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import threading
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -10,8 +12,9 @@ from unittest import mock
 import pytest
 
 from cluster.replication.replica import Replica
-from cluster.replication.upkeep import compact
-from cluster.storage.state.state_store import StateStore
+from cluster.replication.upkeep import compaction
+from cluster.storage.leveldb.database import Database
+from cluster.storage.state.state_records import DATA
 from taskq.commands import CancelTask, PurgeQueue, Retain, SubmitTask, SubmitTasks
 from taskq.errors import Refusal
 from tests.integration.replication.node import Client, holds, running, until
@@ -37,6 +40,10 @@ def core_of(replica: Replica) -> Any:
     return replica._core
 
 
+async def compact(replica: Replica) -> None:
+    await asyncio.to_thread(list, compaction(core_of(replica)))
+
+
 async def written(replica: Replica) -> None:
     """The state on disk is at the applied index."""
     await until(lambda: not core_of(replica).applier.unwritten)
@@ -55,19 +62,20 @@ async def test_emptied_ranges_give_their_space_back(tmp_path: Path) -> None:
         state = tmp_path / "d" / "state"
         before = folder_size(state)
         assert before > COUNT * SIZE
-        ranges: list[tuple[bytes, bytes | None]] = []
-        compact_range = StateStore.compact
+        ranges: list[tuple[bytes, bytes]] = []
+        compact_range = Database.compact_range
 
-        def noting(self: StateStore, start: bytes = b"", stop: bytes | None = None) -> None:
-            ranges.append((start, stop))
+        def noting(self: Database, start: bytes, stop: bytes) -> None:
+            if start.startswith(DATA):
+                ranges.append((start, stop))
             compact_range(self, start, stop)
 
-        with mock.patch.object(StateStore, "compact", noting):
-            await asyncio.to_thread(compact, core_of(replica))
+        with mock.patch.object(Database, "compact_range", noting):
+            await compact(replica)
         assert folder_size(state) < before / 4
-        assert len(ranges) > 10
+        assert ranges
         for key, _ in core_of(replica).state.iterate():
-            inside = [one for one in ranges if one[0] <= key and (one[1] is None or key < one[1])]
+            inside = [one for one in ranges if one[0] <= DATA + key < one[1]]
             assert not inside, f"the live key {key!r} was rewritten"
         assert holds(replica, live)
     async with running(tmp_path / "d") as (replica, _):
@@ -90,7 +98,7 @@ async def test_retention_and_checkpoints_empty_the_folder(tmp_path: Path) -> Non
             await written(replica)
             for _ in range(COUNT // 8):
                 await client.propose(Retain(100_000))
-            await asyncio.to_thread(compact, core_of(replica))
+            await compact(replica)
             sizes.append(folder_size(tmp_path / "d" / "state"))
             sizes.append(folder_size(tmp_path / "d" / "log"))
         assert replica.machine is core_of(replica).applier.machine
@@ -112,3 +120,16 @@ async def test_compaction_runs_by_itself_and_a_stop_waits_for_it(tmp_path: Path)
         await asyncio.sleep(0.3)
         assert not upkeep[0].done()
         assert holds(replica, 10**6)
+
+
+async def test_a_stop_ends_a_compaction_after_its_present_step(tmp_path: Path) -> None:
+    has_begun = threading.Event()
+
+    def endless(_core: Any) -> Any:
+        has_begun.set()
+        return itertools.repeat(0)
+
+    with mock.patch("cluster.replication.upkeep.compaction", endless):
+        async with running(tmp_path / "d", compact_secs=0.01) as (replica, _):
+            await until(has_begun.is_set)
+    assert replica._core is None
