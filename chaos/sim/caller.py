@@ -11,6 +11,7 @@ from typing import Any
 from chaos.history import OK, REFUSED, UNKNOWN, Call, History, Kill
 from chaos.sim.lines import LOST, NOT_SENT, Line, Lines
 from chaos.sim.world import World
+from taskq.commands import UpgradeCluster
 from taskq.errors import ErrorCode, Refusal
 
 # The slowest and the fastest clock of a node: cluster time runs at a rate between them. Durations
@@ -73,6 +74,11 @@ class Caller:
             call.outcome, call.reply = OK, read(value)
         world.note(f"{kind} {call.outcome}", "", f"{args} {call.code} {call.reply}")
         return call, value
+
+    async def upgrade(self) -> None:
+        """Does what the refusal `UNKNOWN_MESSAGE` asks for. A cluster stays at feature level 1 if
+        all its founders are restarted before one of them has raised it."""
+        await self.attempt(UpgradeCluster())
 
     async def attempt(self, request: Any) -> Any:
         """The reply; None if it was refused, or if the client gave up."""

@@ -42,6 +42,8 @@ HELD_SECS = 27.0
 DRIFT_SECS = 4.0
 # What a new leader makes up for at once, and a second for what is on its way.
 AT_ONCE_SECS = 61.0
+# A leader looks at the clocks with each heartbeat, so it may miss a shorter break.
+UNSEEN_SECS = 0.5
 
 
 class Believable:
@@ -58,6 +60,10 @@ class Believable:
         a leader may go by. Until the cluster is `founded` its log has no time, and any is
         believed."""
         ahead = max(sorted(clocks, reverse=True)[len(clocks) // 2] for clocks in sets) - now
+        while (
+            self._seen and self._seen[-1][0] > now - UNSEEN_SECS and self._seen[-1][1] < ahead - 1
+        ):
+            self._seen.pop()
         self._seen.append((now, ahead))
         while len(self._seen) > 1 and self._seen[1][0] <= now - HELD_SECS:
             self._seen.popleft()

@@ -56,9 +56,12 @@ class FlowActors(Crowd):
 
     async def _operator(self, caller: Caller, chance: random.Random) -> None:
         rules = [_limit(name, chance) for name in LIMITS]
-        for request in (*ageing_queues(), *rules, *SCHEDULES.values()):
-            while await caller.attempt(request) is None and await self._go_on(chance, 0.1):
-                pass
+        for queue in ageing_queues():
+            await caller.attempt(queue)  # it is refused if a producer was first
+        for request in (*rules, *SCHEDULES.values()):
+            while not self._stopping and await caller.attempt(request) is None:
+                await caller.upgrade()
+                await asyncio.sleep(0.1)
         while await self._go_on(chance, 0.8):
             for request in self._change(chance):
                 await caller.attempt(request)

@@ -111,7 +111,9 @@ async def _live(
         kind, args = type(request).__name__, request._asdict()
         while True:
             _, reply = await caller.call(kind, request, args, lambda _: {}, TIMEOUT_SECS)
-            if isinstance(reply, Refusal) and reply.code != ErrorCode.DISK_FULL:
+            if isinstance(reply, Refusal) and reply.code == ErrorCode.UNKNOWN_MESSAGE:
+                await caller.upgrade()
+            elif isinstance(reply, Refusal) and reply.code != ErrorCode.DISK_FULL:
                 return as_exception(reply)
             if not isinstance(reply, Refusal) and reply not in (LOST, NOT_SENT):
                 return reply
