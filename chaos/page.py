@@ -284,12 +284,13 @@ def _broken_count(seeds: Iterable[Row]) -> int:
 def _broken(rows: Sequence[Row]) -> list[str]:
     """Runs in which a check failed, those of one cause together. `cause` is added to the files by
     hand."""
-    causes: dict[str, list[Row]] = defaultdict(list)
-    for row in rows:
+    causes: dict[str | int, list[Row]] = defaultdict(list)
+    for place, row in enumerate(rows):
         if row.get("rules") or row.get("broken") or row.get("violations"):
-            causes[row.get("cause", "not known yet")].append(row)
+            causes[row.get("cause", place)].append(row)
     lines = ["## Failed checks", "", *_head("commit", "seed", "what", "cause")]
-    for cause, found in causes.items():
+    for found in causes.values():
+        cause = found[0].get("cause", "not known yet")
         seeds = [seed for row in found for seed in row.get("broken") or [row.get("seed", "")]]
         told = [*found[0].get("first_violations", ()), *found[0].get("broken", {}).values()]
         what = told[0].partition(";")[0].replace("|", "/").replace("\n", " ")[:TOLD_MAX]
