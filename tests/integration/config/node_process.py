@@ -63,6 +63,14 @@ class NodeProcess:
         """The lines it has logged so far."""
         return self._log.read_text("utf-8").splitlines()
 
+    def line_with(self, text: str) -> str:
+        """The first line that has this text. It waits, because a thread writes the log."""
+        deadline = time.monotonic() + PATIENCE_SECS
+        while not (found := [line for line in self.log() if text in line]):
+            assert time.monotonic() < deadline, self.log()
+            time.sleep(POLL_SECS)
+        return found[0]
+
     def end(self, *signals: signal.Signals) -> int:
         """Sends the signals and waits for its end; the exit code."""
         for number in signals:

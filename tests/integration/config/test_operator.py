@@ -236,4 +236,4 @@ def test_a_configuration_may_come_through_a_pipe(tmp_path: Path) -> None:
     shell = ["bash", "-c", 'exec "$@" --config <(echo "raft: {node_id: piped}")', "bash"]
     with serving(tmp_path, command=[*shell, *TQ_BROKER]) as node:
         assert node.end(signal.SIGTERM) == 0
-        assert json.loads(node.log()[0])["node"] == "piped"
+        assert json.loads(node.line_with("serving"))["node"] == "piped"

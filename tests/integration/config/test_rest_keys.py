@@ -42,8 +42,7 @@ def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
         pytest.skip("another program has port 8080")
     with taken, serving(tmp_path, {"api.enable_rest": "true", "api.host": "127.0.0.3"}) as node:
         assert node.served["rest"] == ""
-        line = next(line for line in node.log() if "REST is not served" in line)
-        assert "change api.rest_port" in line
+        assert "change api.rest_port" in node.line_with("REST is not served")
 
 
 @acts("api.host_names", "api.cors_origins", "api.trusted_proxies")

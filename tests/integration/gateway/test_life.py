@@ -51,7 +51,7 @@ def test_it_is_started_again_and_clients_only_wait(tmp_path: Path) -> None:
         second = gateway_of(node)
         assert second is not None
         assert second.pid != first.pid
-        assert any("the gateway exited and is being restarted" in line for line in node.log())
+        assert node.line_with("the gateway exited and is being restarted")
         with taskq.Client(f"taskq://{node.served['broker']}") as broker:
             broker.submit("q")  # the node itself did not notice
 
@@ -81,7 +81,7 @@ def test_who_waits_when_the_node_stops_is_told_so(tmp_path: Path) -> None:
 
 def test_an_idle_gateway_has_no_connection_to_the_node(tmp_path: Path) -> None:
     with serving(tmp_path, REST) as node:
-        until(lambda: any("the gateway serves" in line for line in node.log()), "it serves")
+        node.line_with("the gateway serves")
         with httpx.Client() as client:
             page = client.get(f"http://{node.served['monitoring']}/metrics").text
         assert "\ntq_connections 0" in page or "\ntq_connections 0.0" in page

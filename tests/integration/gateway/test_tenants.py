@@ -160,7 +160,7 @@ def test_retry_after_holds_the_receiver_back_and_a_backlog_is_told(site: Site) -
     until(lambda: site.metric('tq_webhook_deliveries{state="scheduled"}') == 7, "they are put off")
     assert len(site.receiver.seen) == 1
     assert site.metric("tq_webhook_overflows_total") == len(list(client.dead())) == 2
-    assert any("webhooks became dead letters" in line for line in site.node.log())
+    assert site.node.line_with("webhooks became dead letters")
     client.submit("others").cancel()
 
 

@@ -212,7 +212,8 @@ class TestAFastWriter:
                 write(*self.TEXTS)
 
         items = list(ran(broker, app, fast).stream())
-        kept = tuple(items[items.index(Gap()) + 1 :])
+        # There are two gaps if the first write leaves after pieces were dropped.
+        kept = tuple(items[len(items) - items[::-1].index(Gap()) :])
         assert 100 < len(kept) < 200
         assert kept == self.TEXTS[-len(kept) :]
         assert caplog.text.count("write_async") == 1
