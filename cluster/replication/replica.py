@@ -222,7 +222,9 @@ class Replica:
             core.applier.subscribe(listener)
 
     def _look(self, watch: LeaderWatch, now: float) -> None:
-        watch.look(self._leader, now)
+        # A node cannot use its leader until it has installed the snapshot, which may take minutes.
+        sender = "" if self._membership is None else self._membership.receiver.sender
+        watch.look(self._leader or sender, now)
         self.level.look(now)
         self._keeper.look(now)
 

@@ -78,6 +78,11 @@ class SnapshotReceiver:
     # --- called by the owner ----------------------------------------------------------------------
 
     @property
+    def sender(self) -> str:
+        """The leader whose state is being received or installed; empty if there is none."""
+        return "" if self._current is None else self._current.peer_id
+
+    @property
     def held_index(self) -> int | None:
         """This node's log must keep the entries after this index, because the next opening of the
         folder may install the state with that index. None: there is no such state."""

@@ -509,6 +509,15 @@ def test_a_snapshot_at_or_below_what_is_applied_is_ignored(world: World) -> None
     assert (follower.events, follower.lives) == ([], 0)
 
 
+def test_the_sender_is_known_until_its_state_is_installed(world: World) -> None:
+    leader, follower = world.nodes.values()
+    leader.sender.begin("n2", 5)
+    world.run(until=lambda: len(world.said(Taken)) == 2)
+    assert follower.receiver.sender == "n1"
+    world.run()
+    assert follower.receiver.sender == ""
+
+
 def test_what_was_overtaken_is_not_finished(world: World) -> None:
     leader, follower = world.nodes.values()
     leader.sender.begin("n2", 5)
