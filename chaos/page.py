@@ -185,7 +185,7 @@ def _soak(row: Row) -> tuple[str, str]:
     rate = row["rate"]
     return (
         f"{row['load_secs'] / 60:.0f} minutes at {rate['wanted']:,} tasks/s"
-        f" ({rate['wanted'] / rate['peak']:.0%} of the peak) with full retention,"
+        f" ({rate['wanted'] / rate['peak']:.0%} of the peak with a backlog) with full retention,"
         f" {sum(row['strikes'].values())} faults",
         f"{row['acknowledged']:,} tasks; memory, files, log and disk"
         f" {'were checked' if row['violations'] else 'stay bounded'} ([plots](results/{PLOTS}))",
