@@ -29,8 +29,8 @@ BURST_SECS = 0.01
 OPEN_COUNT_MAX = 20_000
 # The peak: as fast as they are done, so many tasks on their way. A cluster in which nothing is
 # removed yet is faster: it is measured when records leave as they come, after one and a half times
-# the window in which removed ids are known (SETTINGS in `chaos.live.soak`). And it is measured with a
-# backlog, which every outage leaves: tasks that end before they are written to the state's
+# the window in which removed ids are known (SETTINGS in `chaos.live.soak`). And it is measured
+# with a backlog, which every outage leaves: tasks that end before they are written to the state's
 # database go twice as fast, so at half of that rate a backlog would never shrink.
 PEAK_COUNT = 100_000
 PEAK_START_SECS, PEAK_SECS = 90.0, 30.0
