@@ -33,6 +33,7 @@ from chaos.history import Call, History
 from chaos.live.alike import on_disk
 from chaos.live.bounded import GAUGES, JUDGED_SECS_MIN, Use, unbounded, use_of
 from chaos.live.campaign import GIVEN_UP, STOP_SECS
+from chaos.live.clock_faults import restore_monotonic_clocks
 from chaos.live.cluster import LiveCluster
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.gauges import anonymous_bytes, folder_bytes, open_files
@@ -155,7 +156,7 @@ async def run_soak(
             sampling = asyncio.create_task(_sample(soak, cluster))
             try:
                 with _noted(soak):
-                    await _strikes(soak, striker, load, probe, on_strike)
+                    await _strikes(soak, striker, scene, (load, probe), on_strike)
             finally:
                 sampling.cancel()
                 await asyncio.gather(sampling, return_exceptions=True)
@@ -184,8 +185,13 @@ def _noted(soak: Soak) -> Iterator[None]:
 
 
 async def _strikes(
-    soak: Soak, striker: Striker, load: SoakLoad, probe: Probe, on_strike: Callable[[Strike], None]
+    soak: Soak,
+    striker: Striker,
+    scene: Scene,
+    clients: tuple[SoakLoad, Probe],
+    on_strike: Callable[[Strike], None],
 ) -> None:
+    load, probe = clients
     for aim in soak.plan:
         soak.struck.append(aim)
         strike = await striker.strike(aim.nemesis, aim.target)
@@ -196,6 +202,7 @@ async def _strikes(
         on_strike(strike)
         if soak.stopped or time.monotonic() - soak.started > soak.secs:
             return
+        await restore_monotonic_clocks(scene)
     await asyncio.sleep(max(0.0, soak.started + soak.secs - time.monotonic()))
 
 
