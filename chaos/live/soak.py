@@ -246,6 +246,8 @@ async def _end(
         stats = await client.stats()
     soak.states, soak.totals = dict(stats.states), dict(stats.totals)
     soak.violations += soak.account.broken(soak.totals, soak.states, probes)
+    # Receipts of changes to maps expire one by one, each with an entry, until the window is over.
+    await asyncio.sleep(soak.settings["persistence.dedup_window_secs"])
     soak.violations += await on_disk(cluster)
 
 
