@@ -79,7 +79,7 @@ class SnapshotReceiver:
 
     @property
     def sender(self) -> str:
-        """The leader whose state is being received or installed; empty if there is none."""
+        """The ID of the node that is sending a snapshot, until it is installed; otherwise empty."""
         return "" if self._current is None else self._current.peer_id
 
     @property

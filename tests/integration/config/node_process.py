@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -51,6 +51,15 @@ def outcome(
     return done.returncode, said
 
 
+def until(condition: Callable[[], Any], what: str) -> Any:
+    """What the condition says once it is true; fails the test if it never is."""
+    deadline = time.monotonic() + PATIENCE_SECS
+    while not (found := condition()):
+        assert time.monotonic() < deadline, f"never happened: {what}"
+        time.sleep(POLL_SECS)
+    return found
+
+
 class NodeProcess:
     """A node that serves. `served` is what its ready file says."""
 
@@ -65,11 +74,7 @@ class NodeProcess:
 
     def line_with(self, text: str) -> str:
         """The first line that has this text. It waits, because a thread writes the log."""
-        deadline = time.monotonic() + PATIENCE_SECS
-        while not (found := [line for line in self.log() if text in line]):
-            assert time.monotonic() < deadline, self.log()
-            time.sleep(POLL_SECS)
-        return found[0]
+        return until(lambda: [line for line in self.log() if text in line], f"{text} is logged")[0]
 
     def end(self, *signals: signal.Signals) -> int:
         """Sends the signals and waits for its end; the exit code."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -11,7 +10,7 @@ from typing import Any
 import httpx
 import psutil
 
-from tests.integration.config.live_node import PATIENCE_SECS, POLL_SECS
+from tests.integration.config.live_node import PATIENCE_SECS
 from tests.integration.config.node_process import NodeProcess, serving
 
 REST = {"api.enable_rest": "true", "api.rest_port": 0}
@@ -32,12 +31,3 @@ def gateway_of(node: NodeProcess) -> psutil.Process | None:
     """The process of the gateway; None while there is none."""
     children = psutil.Process(node.process.pid).children()
     return next((one for one in children if "cluster.gateway.server" in one.cmdline()), None)
-
-
-def until(condition: Callable[[], Any], what: str) -> Any:
-    """What the condition says once it is true; fails the test if it never is."""
-    deadline = time.monotonic() + PATIENCE_SECS
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"never happened: {what}"
-        time.sleep(POLL_SECS)
-    return found

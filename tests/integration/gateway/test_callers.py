@@ -11,8 +11,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess
-from tests.integration.gateway.rest_node import rest_node, until
+from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.gateway.rest_node import rest_node
 from tests.integration.tls.files import Files
 
 KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail.*")}

@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 import taskq
-from tests.integration.config.node_process import serving
-from tests.integration.gateway.rest_node import REST, gateway_of, rest_node, until
+from tests.integration.config.node_process import serving, until
+from tests.integration.gateway.rest_node import REST, gateway_of, rest_node
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ import httpx
 import pytest
 
 from chaos.ports import free_ports
-from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving
-from tests.integration.gateway.rest_node import REST, until
+from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving, until
+from tests.integration.gateway.rest_node import REST
 from tests.integration.gateway.test_callers import lines
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")

@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 import taskq
-from tests.integration.config.node_process import NodeProcess
-from tests.integration.gateway.rest_node import rest_node, until
+from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.gateway.rest_node import rest_node
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from taskq.functions.encryption import Encrypted
 from taskq.messages.flow import RetryAfter
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.testing import Broker
-from tests.integration.gateway.rest_node import until
+from tests.integration.config.node_process import until
 from tests.unit.cli.documented import check
 
 
