@@ -205,15 +205,25 @@ class TestAFastWriter:
         assert tuple(ran(broker, app, fast).stream()) == self.TEXTS
 
     def test_loses_old_pieces_in_a_coroutine(
-        self, broker: Broker, app: taskq.App, caplog: Any
+        self, broker: Broker, app: taskq.App, caplog: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
+        has_left, take = threading.Event(), backlog.Backlog.take
+
+        def noting(self: backlog.Backlog, now: float) -> Any:
+            taken = take(self, now)
+            has_left.set()
+            return taken
+
+        monkeypatch.setattr(backlog.Backlog, "take", noting)
+
         async def fast() -> None:
             with broker._lock:  # the cluster answers nothing
-                write(*self.TEXTS)
+                write(self.TEXTS[0])
+                assert has_left.wait(5)  # a write that left later would take some of the rest
+                write(*self.TEXTS[1:])
 
         items = list(ran(broker, app, fast).stream())
-        # There are two gaps if the first write leaves after pieces were dropped.
-        kept = tuple(items[len(items) - items[::-1].index(Gap()) :])
+        kept = tuple(items[items.index(Gap()) + 1 :])
         assert 100 < len(kept) < 200
         assert kept == self.TEXTS[-len(kept) :]
         assert caplog.text.count("write_async") == 1
