@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 
@@ -46,29 +46,17 @@ def ready(kind: str) -> Ready:
     """Restarts the nodes whose processes have no clock of this kind, the leader last."""
 
     async def made_ready(scene: Scene) -> None:
-        await _restart(scene, lambda clock: not clock.is_on(kind), lambda clock: clock.put_on(kind))
+        cluster = scene.cluster
+        leader = await cluster.leader()
+        for name in sorted(cluster.nodes, key=lambda name: name == leader):
+            node = cluster.nodes[name]
+            if not Clock(node).is_on(kind):
+                await asyncio.to_thread(node.terminate)
+                Clock(node).put_on(kind)
+                cluster.start([name])
+                await cluster.whole()
 
     return made_ready
-
-
-async def restore_monotonic_clocks(scene: Scene) -> None:
-    """Restarts the nodes whose monotonic clock is faked. They read a file at every look at it,
-    which halves their throughput."""
-    await _restart(scene, lambda clock: clock.is_on(STEADY), Clock.take_off)
-
-
-async def _restart(
-    scene: Scene, is_due: Callable[[Clock], bool], change: Callable[[Clock], None]
-) -> None:
-    cluster = scene.cluster
-    leader = await cluster.leader()
-    for name in sorted(cluster.nodes, key=lambda name: name == leader):
-        node = cluster.nodes[name]
-        if is_due(Clock(node)):
-            await asyncio.to_thread(node.terminate)
-            change(Clock(node))
-            cluster.start([name])
-            await cluster.whole()
 
 
 @contextmanager
@@ -200,7 +188,5 @@ BEHIND = _steady("monotonic clock jumps back", _steady_jump(-1, *BACK_SECS), max
 FAST_CLOCK = _steady("clock 10 % fast", _rate(FAST), 0.0, FAST)
 SLOW_CLOCK = _steady("clock 10 % slow", _rate(SLOW), 0.0, SLOW)
 
-CLOCK_FAULTS = (
-    *(HOURS, YEARS, YEARS_BACK, YEAR_AHEAD, JUMPING),
-    *(AHEAD, BEHIND, FAST_CLOCK, SLOW_CLOCK),
-)
+MONOTONIC_FAULTS = (AHEAD, BEHIND, FAST_CLOCK, SLOW_CLOCK)
+CLOCK_FAULTS = (HOURS, YEARS, YEARS_BACK, YEAR_AHEAD, JUMPING, *MONOTONIC_FAULTS)

@@ -33,7 +33,7 @@ from chaos.history import Call, History
 from chaos.live.alike import on_disk
 from chaos.live.bounded import GAUGES, JUDGED_SECS_MIN, Use, unbounded, use_of
 from chaos.live.campaign import GIVEN_UP, STOP_SECS
-from chaos.live.clock_faults import restore_monotonic_clocks
+from chaos.live.clock_faults import MONOTONIC_FAULTS
 from chaos.live.cluster import LiveCluster
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.gauges import anonymous_bytes, folder_bytes, open_files
@@ -61,6 +61,9 @@ SETTINGS = {
     "persistence.dedup_window_secs": 60,
     "persistence.compact_interval_secs": 60,
 }
+# libfaketime reads a file at each look at a faked monotonic clock: 20,000 times a second under this
+# load. Such a follower cannot keep up, so these faults are left to the campaigns.
+FAULTS = tuple(name for name, one in ALL_NEMESES.items() if one not in MONOTONIC_FAULTS)
 SAMPLE_SECS = 5.0
 # From one strike to the next: a fault, and time in which nothing happens.
 CALM_SECS = 5.0
@@ -156,7 +159,7 @@ async def run_soak(
             sampling = asyncio.create_task(_sample(soak, cluster))
             try:
                 with _noted(soak):
-                    await _strikes(soak, striker, scene, (load, probe), on_strike)
+                    await _strikes(soak, striker, (load, probe), on_strike)
             finally:
                 sampling.cancel()
                 await asyncio.gather(sampling, return_exceptions=True)
@@ -187,7 +190,6 @@ def _noted(soak: Soak) -> Iterator[None]:
 async def _strikes(
     soak: Soak,
     striker: Striker,
-    scene: Scene,
     clients: tuple[SoakLoad, Probe],
     on_strike: Callable[[Strike], None],
 ) -> None:
@@ -202,7 +204,6 @@ async def _strikes(
         on_strike(strike)
         if soak.stopped or time.monotonic() - soak.started > soak.secs:
             return
-        await restore_monotonic_clocks(scene)
     await asyncio.sleep(max(0.0, soak.started + soak.secs - time.monotonic()))
 
 
@@ -278,7 +279,7 @@ def main(
     """
     console = Console(stderr=True, soft_wrap=True)
     seed = random.SystemRandom().randrange(2**32) if seed is None else seed
-    deck = aims(ground_of(form).abilities, nemesis)
+    deck = aims(ground_of(form).abilities, nemesis or FAULTS)
     soak = Soak(
         minutes * 60,
         rate,
