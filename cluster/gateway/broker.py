@@ -21,6 +21,7 @@ from cluster.gateway.bounds.waiting import Room
 from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
 from cluster.gateway.settings import Bounds
 from taskq.client.network.link import Link, Listener
+from taskq.client.runtime.shield import shielded
 from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun
@@ -179,7 +180,7 @@ class Broker:
     ) -> Any:
         answer, withdraw = shared.link.send_withdrawable(command, secs)
         try:
-            return await asyncio.shield(answer)
+            return await shielded(answer)
         except asyncio.CancelledError:
             withdraw()
             shared.calls += 1  # until the node has answered

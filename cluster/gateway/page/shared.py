@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import Any
 
+from taskq.client.runtime.shield import shielded
+
 # How old an answer may be. A page asks every 2 s. Seconds.
 AGE_SECS = 1.5
 # One that took long to make lives so many times as long: making it takes a small part of the time.
@@ -47,7 +49,7 @@ class Shared:
             answer = self._answers[name] = _Answer(asyncio.ensure_future(make()), age_secs)
             answer.value.add_done_callback(partial(self._made, name, answer, loop.time()))
         # The others still wait if this one goes away.
-        return await asyncio.shield(answer.value)
+        return await shielded(answer.value)
 
     def _made(
         self, name: Hashable, answer: _Answer, began: float, value: asyncio.Future[Any]

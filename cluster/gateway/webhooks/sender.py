@@ -20,6 +20,7 @@ import httpx
 from cluster.config.webhooks import Origin, Webhooks
 from cluster.gateway.webhooks.guard import Destination, Guard
 from taskq.client.network.names import Place, look_up
+from taskq.client.runtime.shield import shielded
 
 Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 
@@ -59,7 +60,7 @@ class Resolver:
         if host not in self._under_way:
             self._under_way[host] = asyncio.create_task(look_up(host, origin.port))
             self._under_way[host].add_done_callback(lambda _: self._ended(host))
-        places = await asyncio.shield(self._under_way[host])
+        places = await shielded(self._under_way[host])
         return list(dict.fromkeys(str(place[0]) for _, place in places))
 
     def _ended(self, host: str) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from taskq.client.runtime.loop_thread import is_shared
+from taskq.client.runtime.shield import shielded
 
 # (family, socket address)
 Place = tuple[int, tuple[Any, ...]]
@@ -118,7 +119,7 @@ class Names:
             await asyncio.wait([pending], timeout=SLOW_SECONDS)
             if key in self._last:
                 return self._last[key]
-        return await asyncio.shield(pending)
+        return await shielded(pending)
 
     def _forget(self, key: tuple[str, int], done: asyncio.Future[list[Place]]) -> None:
         self._pending.pop(key, None)
