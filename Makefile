@@ -89,10 +89,13 @@ test-fuzz-short: $(READY) ## Send a few generated requests to each REST route
 # A file stays with one worker, because its tests often judge one long run.
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root
+# The tutorial starts 20 programs in a row, which takes a whole core. It runs last, and alone.
+TUTORIAL := tests/integration/docs/test_tutorial.py
 .PHONY: test-long
 test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root (ROOT= without)
-	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
+	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) --ignore $(TUTORIAL) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
+	@$(BIN)/python -m pytest $(TUTORIAL) -q $(ARGS) || [ $$? = 5 ] # 5: ARGS has deselected it
 
 .PHONY: test-thorough
 test-thorough: test-fuzz ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)

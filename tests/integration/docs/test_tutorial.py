@@ -76,7 +76,7 @@ def test_the_tutorial(reader: Callable[..., Reader], packages: Packages, tmp_pat
         PREPARED=str(prepared),
         PIP_NO_INDEX="1",
         PIP_DISABLE_PIP_VERSION_CHECK="1",
-        PIP_NO_COMPILE="1",
+        PIP_COMPILE="0",
     )
     newcomer.follow((DOCS / "tutorial.md").read_text("utf-8"))
     where = (folder / "venv").resolve()
