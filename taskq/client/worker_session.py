@@ -14,10 +14,12 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from taskq.client.calls.batch import outcome_batches, state_of, states_in
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of
+from taskq.client.runtime.shield import shielded
 from taskq.commands import (
     Ack,
     CancelRequested,
@@ -99,6 +101,8 @@ class AsyncWorkerSession:
         self._renewing: asyncio.Future[Any] | None = None
         self._last_number = 0
         self._unanswered: dict[int, None] = {}  # the lowest first
+        # The answers to those of them whose callers were cancelled.
+        self._withdrawn: dict[int, asyncio.Future[Claimed]] = {}
 
     @property
     def worker_id(self) -> bytes:
@@ -116,7 +120,7 @@ class AsyncWorkerSession:
         parent's, and both would get the same tasks."""
         if self._pid != os.getpid():
             self._pid, self._worker_id = os.getpid(), os.urandom(16)
-            self._renewing, self._unanswered = None, {}
+            self._renewing, self._unanswered, self._withdrawn = None, {}, {}
             self._heard_at = -math.inf, -math.inf  # it registers with its next request
 
     @property
@@ -154,8 +158,10 @@ class AsyncWorkerSession:
         """Removes the worker. Tasks that it still held go back to their places; returns how
         many."""
         self._notice_fork()
-        if self._renewing is not None:
-            self._renewing.cancel()  # repeated later, it would make the worker known again
+        # Repeated later, these would make the worker known again.
+        for request in (self._renewing, *self._withdrawn.values()):
+            if request is not None:
+                request.cancel()
         reply = await self._client.send(DeregisterWorker(self.worker_id), timeout)
         return int(reply.released)
 
@@ -175,7 +181,8 @@ class AsyncWorkerSession:
         `max_batch_claim` (default 10), even if `max_tasks` is higher: more tasks may be ready.
 
         Several claims may be under way. After a broken connection a claim is repeated under its
-        number. Tasks that arrive after the call was cancelled or timed out are released.
+        number. Tasks that arrive after the call was cancelled or timed out are released. So are
+        those of a cancelled claim whose answer is lost.
         """
         self._renew()
         wait_ms = min(duration_ms(wait, "wait"), WAIT_MS_MAX)
@@ -185,26 +192,34 @@ class AsyncWorkerSession:
         command = ClaimTask(
             self.worker_id, number, lowest, list(queues), max_tasks, wait_ms, lease_ms
         )
+        withdrawal: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future: asyncio.Future[Claimed] = self._client.send(
-            command, timeout, wait=wait_ms / 1000, late=self._release_late
+            command, timeout, wait=wait_ms / 1000, late=self._release_late, withdrawal=withdrawal
         )
         self._last_number = number
         self._unanswered[number] = None
         try:
             with receiving(queues, self._name) as told:
-                claimed = await future
+                claimed = await shielded(future)
                 tasks = told(claimed.tasks)
             if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
                 self.claim_size = claimed.max_tasks
             self._heard_at = _now()
             return tasks
         except asyncio.CancelledError:
-            # The answer may have come in the same round of the loop as the cancellation.
-            if future.done() and not future.cancelled() and future.exception() is None:
-                self._release_late(future.result())
+            # It may have been granted. Until its answer tells, the cluster must remember it.
+            withdrawal.set_result(None)
+            self._withdrawn[number] = future
+            future.add_done_callback(partial(self._withdrawn_ended, number))
             raise
         finally:
-            del self._unanswered[number]
+            if not withdrawal.done():
+                del self._unanswered[number]
+
+    def _withdrawn_ended(self, number: int, future: asyncio.Future[Claimed]) -> None:
+        del self._unanswered[number], self._withdrawn[number]
+        if not future.cancelled() and future.exception() is None:
+            self._release_late(future.result())
 
     async def complete(
         self, task: ClaimedTask, result: bytes | None = None, timeout: Duration | None = None

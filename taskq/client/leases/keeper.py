@@ -25,6 +25,7 @@ from taskq.client.leases.holder import Holder, Report
 from taskq.client.leases.link import WorkerLink
 from taskq.client.leases.reports import Reports
 from taskq.client.worker_session import CLAIM_SIZE_DEFAULT, HEARTBEAT_SECONDS
+from taskq.commands import Nack
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
@@ -152,8 +153,19 @@ class Keeper:
             return tasks
         # The answer may be old, and its tasks with other workers. A heartbeat tells.
         tokens = [task.token for task in tasks]
-        reply = await self._contact.repeat(self._link.heartbeat, tokens, *self._holder.usage())
+        try:
+            reply = await self._contact.repeat(self._link.heartbeat, tokens, *self._holder.usage())
+        except asyncio.CancelledError:
+            if not self._is_closed:
+                for task in tasks:
+                    self.spawn(self._release_unseen(task))
+            raise
         return [task for task in tasks if task.token not in reply.invalid]
+
+    async def _release_unseen(self, task: ClaimedTask) -> None:
+        """Releases a task of a withdrawn claim, which the holder never got."""
+        with suppress(*FAILURES):  # the lease has ended, or will expire
+            await self._link.release([Nack(task.task_id, task.token)])
 
     async def _claim_all(self, claims: Claims) -> None:
         if not self.registered.is_set():
@@ -204,7 +216,8 @@ class Keeper:
             self.spawn(self._tell_withdrawn(cancelled))
 
     async def _tell_withdrawn(self, cancelled: list[asyncio.Task[None]]) -> None:
-        """A cancelled claim goes on waiting at the node. After a heartbeat it gets nothing."""
+        """The session withdraws cancelled claims. The node has read that when it answers the
+        heartbeat that follows."""
         try:
             await asyncio.wait(cancelled)
             await self._heartbeats.send_one()

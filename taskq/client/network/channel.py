@@ -86,6 +86,7 @@ class Channel:
         retry_full: bool = False,
         late: Callable[[Any], None] | None = None,
         earlier: Earlier | None = None,
+        withdrawal: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[Any]:
         """The future of the reply to a command; see `Link.send`.
 
@@ -96,7 +97,14 @@ class Channel:
         if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
         seconds = (self.timeout if timeout is None else timeout) + wait
-        return link.send(command, seconds, retry_full=retry_full, late=late, earlier=earlier)
+        return link.send(
+            command,
+            seconds,
+            retry_full=retry_full,
+            late=late,
+            earlier=earlier,
+            withdrawal=withdrawal,
+        )
 
     def ask_directly(self, command: Any, seconds: float) -> Any:
         """For a blocking caller; see `Direct.ask`."""

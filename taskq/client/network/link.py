@@ -106,29 +106,29 @@ class Link:
         retry_full: bool = False,
         late: Callable[[Any], None] | None = None,
         earlier: Earlier | None = None,
+        withdrawal: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[Any]:
         """The future of the reply to a command, to come within `timeout` seconds.
 
         It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
         Cancelling it leaves everything else as it is. `late` gets a reply that comes after that.
-        After an `earlier` attempt, `timeout` counts from that.
+        After an `earlier` attempt, `timeout` counts from that. When `withdrawal` is done, the
+        command is withdrawn; see `send_withdrawable`.
         """
-        return self._start(command, timeout, bool(retry_full), late, earlier).future
+        call = self._start(command, timeout, bool(retry_full), late, earlier)
+        if withdrawal is not None:
+            withdrawal.add_done_callback(lambda _: _withdraw(call))
+        return call.future
 
     def send_withdrawable(
         self, command: Any, timeout: float
     ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
         """As `send`, with a function that ends the command's wait at the node. The future then ends
-        soon: with DEADLINE_EXCEEDED, or with the reply if there is one."""
+        soon: with DEADLINE_EXCEEDED, or with the reply if there is one. It is cancelled if no node
+        can have carried the command out. Otherwise the command is still repeated, without a wait,
+        if its answer is lost."""
         call = self._start(command, timeout, False, None, None)
-
-        def withdraw() -> None:
-            if call.parks and not call.future.done():
-                call.command = call.command._replace(wait_ms=0)  # for attempts that follow
-                if call.connection is not None:
-                    call.connection.withdraw(call)
-
-        return call.future, withdraw
+        return call.future, lambda: _withdraw(call)
 
     def _start(
         self,
@@ -358,6 +358,17 @@ class Link:
                 call.fail(OutcomeUnknown(f"{call.row.name}: may have been carried out: {error}"))
             else:
                 call.fail(copy(error))  # a copy each, because a traceback is stored in it
+
+
+def _withdraw(call: Call) -> None:
+    if call.future.done():
+        return
+    if call.connection is None and not call.unknown:
+        call.future.cancel()
+    elif call.parks:
+        call.command = call.command._replace(wait_ms=0)  # for attempts that follow
+        if call.connection is not None:
+            call.connection.withdraw(call)
 
 
 def _pause(number: int) -> float:

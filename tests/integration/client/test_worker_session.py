@@ -139,6 +139,63 @@ async def test_tasks_that_come_after_the_caller_has_gone_are_released(ends):
         assert node.received[-1] == c.Nack(next(iter(node.tasks)), 1, 0)
 
 
+async def cancelled(claim: asyncio.Task) -> None:
+    claim.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await claim
+
+
+@pytest.mark.parametrize("wait", [0, 20])
+@pytest.mark.parametrize("cancel", ["before the loss", "during the outage"])
+async def test_tasks_of_a_cancelled_claim_are_released_though_its_answer_is_lost(wait, cancel):
+    async with ScriptedNode() as node, AsyncClient(node.url) as client:
+        await client.submit_many([{"queue": "q"}] * 2)
+        node.script = lambda command: Silent() if isinstance(command, c.ClaimTask) else None
+        worker = client.worker()
+        claim = asyncio.create_task(worker.claim(["q"], 2, wait=wait))
+        await settled(lambda: claims(node))
+        granted = node.claim(claims(node)[0]).tasks
+        if cancel == "before the loss":
+            await cancelled(claim)
+            await worker.heartbeat([])
+            assert node.received[-1].lowest_unanswered == 1, "the cluster would forget the claim"
+        await node.stop()
+        await settled(lambda: not client.channel.connected)
+        if cancel == "during the outage":
+            await cancelled(claim)
+        node.script = lambda command: None
+        await node.start()
+        await settled(lambda: node.count(c.Nack) == 2)
+        assert node.received[-2:] == [c.Nack(task.task_id, task.token) for task in granted]
+        assert [(one.claim_number, one.wait_ms) for one in claims(node)[1:]] == [(1, 0)]
+        assert worker.lowest_unanswered == 2
+
+
+async def test_a_cancelled_claim_that_no_node_has_seen_is_not_sent():
+    async with ScriptedNode() as node, AsyncClient(node.url) as client:
+        worker = client.worker()
+        claim = asyncio.create_task(worker.claim(["q"], wait=20))
+        await asyncio.sleep(0)
+        await cancelled(claim)
+        await worker.heartbeat([])
+        assert claims(node) == []
+        assert worker.lowest_unanswered == 2
+
+
+async def test_a_cancelled_claim_is_not_repeated_after_the_deregistration():
+    async with ScriptedNode() as node, AsyncClient(node.url) as client:
+        node.script = lambda command: Silent() if isinstance(command, c.ClaimTask) else None
+        worker = client.worker()
+        claim = asyncio.create_task(worker.claim(["q"], wait=20))
+        await settled(lambda: claims(node))
+        await cancelled(claim)
+        await worker.deregister()
+        node.drop_all()
+        await client.ping()
+        await client.ping()
+        assert len(claims(node)) == 1
+
+
 async def test_a_stale_token_is_told_also_in_a_batch():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         await client.submit_many([{"queue": "q"}] * 2)

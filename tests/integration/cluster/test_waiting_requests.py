@@ -66,3 +66,30 @@ async def test_they_are_carried_over_to_the_next_leader(cluster: LiveCluster) ->
     assert ended.state == TaskState.CANCELLED
     cluster.start([leader])
     await cluster.whole()
+
+
+@pytest.mark.slow
+async def test_a_withdrawn_claim_leaves_no_task_leased_if_the_leader_dies(
+    cluster: LiveCluster,
+) -> None:
+    """The leader has granted the claim, and its answer never arrives."""
+    leader = await cluster.leader()
+    async with AsyncClient(cluster.url) as client, AsyncClient(cluster.url) as deaf:
+        worker = deaf.worker()
+        await worker.register()
+        claim = asyncio.create_task(worker.claim(["withdrawn"], wait=20, lease=600))
+        await asyncio.sleep(0.2)  # it waits at the leader
+        transport = deaf.channel._link._connection._transport
+        transport.pause_reading()
+        task = await client.submit("withdrawn")
+        while (await client.status(task.id)).state != TaskState.LEASED:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        cluster.kill(leader)
+        claim.cancel()
+        await asyncio.wait([claim])
+        transport.abort()
+        await worker.heartbeat([], timeout=15)
+        (again,) = await client.worker().claim(["withdrawn"], wait=15)
+    assert (again.task_id, again.attempt) == (task.id.bytes, 1)
+    cluster.start([leader])
+    await cluster.whole()

@@ -329,13 +329,26 @@ async def test_a_task_that_comes_after_a_stall_is_started(rig: Rig) -> None:
 
 
 @with_rig()
+async def test_a_claim_that_is_withdrawn_before_that_heartbeat_ends_is_released(rig: Rig) -> None:
+    await rig.hold(1)
+    loop: Any = asyncio.get_running_loop()
+    loop.now += 300
+    rig.delay_secs = 1.0
+    await rig.hold(2)
+    rig.room = 1
+    rig.keeper.withdraw_if_full()
+    await asyncio.sleep(5)
+    assert (rig.taken, len(rig.sent("release"))) == ([1], 1)
+
+
+@with_rig()
 async def test_a_claim_that_is_answered_as_the_stop_begins_brings_nothing(rig: Rig) -> None:
     (task,) = await rig.hold(1)
     rig.ready.put_nowait(task._replace(token=2))
     rig.keeper.claim_from()
     await rig.keeper.flush(1)
     assert rig.taken == [1]
-    assert rig.sent("heartbeat") == [[1]], "it withdraws the claim at the node"
+    assert rig.sent("heartbeat") == [[1]], "its answer shows that the node knows of the withdrawal"
 
 
 @with_rig()
