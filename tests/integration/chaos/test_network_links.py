@@ -18,7 +18,7 @@ import pytest
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.ground import CLIENTS, Way
-from chaos.live.namespaces import NAMESPACES, Namespaces, sweep
+from chaos.live.namespaces import NAMESPACES, SLOTS, Namespaces, sweep
 from chaos.live.nemesis import Nemesis, Scene
 from chaos.live.network_faults import (
     DEAF,
@@ -166,10 +166,13 @@ def test_segments_of_one_large_send_are_lost_one_by_one(ground: Namespaces) -> N
 
 # --- what is left ---------------------------------------------------------------------------------
 
-RUN = """
+# A slot that the runs of other tests neither take nor sweep.
+OWN_SLOT = SLOTS.stop
+RUN = f"""
 import subprocess, sys, time
-from chaos.live.namespaces import Namespaces
-with Namespaces() as ground:
+from chaos.live import namespaces
+namespaces.SLOTS = [{OWN_SLOT}]
+with namespaces.Namespaces() as ground:
     ground.prepare(["n1", "n2"])
     mend = ground.links.worsen([("n1", "n2")], delay_secs=9, jitter_secs=0, loss=0)
     held = subprocess.Popen([*ground.inside("n1"), "sleep", "1000"], start_new_session=True)
@@ -211,8 +214,9 @@ def test_ctrl_c_leaves_nothing() -> None:
 
 
 def test_what_a_killed_run_left_is_removed_by_the_next_and_that_of_a_living_one_is_not(
-    ground: Namespaces,
+    ground: Namespaces, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("chaos.live.namespaces.SLOTS", [*SLOTS, OWN_SLOT])
     namespace, pid = interrupted(signal.SIGKILL)
     assert len(hosts_of(namespace)) == 4
     assert runs(pid)
