@@ -54,7 +54,7 @@ def ready(kind: str) -> Ready:
                 await asyncio.to_thread(node.terminate)
                 Clock(node).put_on(kind)
                 cluster.start([name])
-                await cluster.whole()
+                await scene.whole()
 
     return made_ready
 

@@ -39,7 +39,7 @@ async def copied(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]:
     async with stopped(scene, names):
         for name, copy in zip(names, copies, strict=True):
             await asyncio.to_thread(shutil.copytree, cluster.nodes[name].folder, copy.folder)
-    await cluster.whole()
+    await scene.whole()
     with ExitStack() as running:
         for copy in copies:
             running.enter_context(copy).spawn()

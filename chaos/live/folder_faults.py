@@ -71,7 +71,7 @@ async def _noted(scene: Scene, names: tuple[str, ...]) -> None:
     disks = {name: scene.cluster.nodes[name].disk for name in names}
     if not any(disks.values()):
         return
-    await scene.cluster.whole()
+    await scene.whole()
     await kill(scene, names)
     for disk in disks.values():
         if disk is not None:

@@ -63,7 +63,7 @@ async def unread(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]:
             finally:
                 node.output = None
                 log.close_writer()
-            await cluster.whole()
+            await scene.whole()
         yield
     finally:
         for log in logs:

@@ -18,6 +18,8 @@ from chaos.live.cluster import LiveCluster
 # nemesis. A minority is any one of three; a majority any two of three; of five: two and three.
 LEADER, FOLLOWER, MINORITY, MAJORITY, ALL = "leader", "follower", "minority", "majority", "all"
 TARGETS = (LEADER, FOLLOWER, MINORITY, MAJORITY, ALL)
+# After a fault a member may need a snapshot of the whole state, under load and over a slow link.
+WHOLE_SECS = 120.0
 
 
 @dataclass
@@ -26,6 +28,10 @@ class Scene:
 
     cluster: LiveCluster
     chance: random.Random
+
+    async def whole(self) -> None:
+        """Waits until the cluster has recovered. Raises NotWhole, NodeDied."""
+        await self.cluster.whole(timeout_secs=WHOLE_SECS)
 
     async def members(self, target: str) -> tuple[str, ...]:
         """Names of members for this target, now. Raises NotWhole where nobody leads."""

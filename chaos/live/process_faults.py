@@ -59,7 +59,7 @@ async def wiped_and_relied_on(scene: Scene, names: tuple[str, ...]) -> AsyncIter
     """As `wiped`, of a minority. When the cluster is whole again, so many others crash that nothing
     goes on without the votes and the disks of those that were wiped."""
     async with wiped(scene, names):
-        await scene.cluster.whole()
+        await scene.whole()
     async with killed(scene, scene.others(names)):
         yield
 
@@ -79,7 +79,7 @@ async def restarted_in_turn(scene: Scene, names: tuple[str, ...]) -> AsyncIterat
     for name in sorted(names, key=lambda name: name != leader):
         async with stopped(scene, (name,)):
             pass
-        await scene.cluster.whole()
+        await scene.whole()
     yield
 
 

@@ -45,7 +45,7 @@ def _rotten(how: str, *, running: bool) -> Harm:
             if running:
                 await kill(scene, alive)
             scene.cluster.start(names)
-            await scene.cluster.whole()
+            await scene.whole()
             for one in done:
                 one.mend()
 
@@ -109,7 +109,7 @@ async def relied_on_for_its_state(scene: Scene, names: tuple[str, ...]) -> Async
     done = await _flip_at_the_end(scene, leader)
     async with wiped(scene, scene.others((leader,))):
         yield
-    await scene.cluster.whole()
+    await scene.whole()
     done.mend()
 
 
@@ -129,7 +129,7 @@ async def backed_up(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]
             continue
         contents.check()
     yield
-    await scene.cluster.whole()
+    await scene.whole()
     for one in done:
         one.mend()
 

@@ -23,8 +23,6 @@ SETTLE_SECS = 1.0
 # so until it has, or for so long. (A leader whose disk is full leads, and refuses.)
 WITHOUT_SECS = 10.0
 SERVED_SECS = 60.0
-# A snapshot of all that there is goes over a link that is slow.
-WHOLE_SECS = 120.0
 
 
 @dataclass
@@ -102,7 +100,7 @@ class Striker:
     async def strike(self, nemesis: Nemesis, target: str, name: str = "") -> Strike:
         """One fault (`name`: its word in the history); returns when the cluster is whole again.
         Raises NotWhole, NodeDied, and TimeoutError where there is no service again."""
-        await self._cluster.whole(timeout_secs=WHOLE_SECS)
+        await self._scene.whole()
         await self._made_ready(nemesis)
         await asyncio.sleep(self._calm_secs + self._scene.chance.uniform(0, 0.5))
         nodes = await self._scene.members(target)
@@ -121,7 +119,7 @@ class Striker:
         await self._probe.served_after(strike.mended, SERVED_SECS)
         await asyncio.sleep(self._settle_secs)
         strike.over = time.monotonic()
-        await self._cluster.whole(timeout_secs=WHOLE_SECS)
+        await self._scene.whole()
         kill.over = strike.whole = time.monotonic()
         self.under_way = None
         return strike
