@@ -159,10 +159,13 @@ class FeatureLoad:
     async def _work(self, number: int) -> None:
         worker = b"features%08d" % number
         await self._send(RegisterWorker(worker, heartbeat_interval_ms=HEARTBEAT_MS))
-        for claim in itertools.count(1):
-            if not self._is_working:
-                break
+        claim = 1
+        while self._is_working:
             claimed = await self._send(ClaimTask(worker, claim, claim, [QUEUE], 1, 200, LEASE_MS))
+            # A late copy of an empty claim may take a task, and no lease expires in time here.
+            # Only a claim under the same number gets that task.
+            if claimed.tasks:
+                claim += 1
             for task in claimed.tasks:
                 await self._run(ClaimedTask(*task))
         await self._send(DeregisterWorker(worker))

@@ -253,6 +253,16 @@ def test_a_repeat_of_an_answered_claim_is_never_parked() -> None:
     assert rig.peer().ask(claim(7, worker=W1)) == answer
 
 
+def test_the_task_of_a_late_copy_is_found_under_its_number() -> None:
+    rig = Rig()
+    worker, abandoned = rig.peer(), rig.peer()
+    assert ids_of(worker.ask(claim(7, worker=W1, wait_ms=0))) == []
+    rig.peer().ask(submit(1))
+    late = abandoned.ask(claim(7, worker=W1, wait_ms=0))
+    assert ids_of(late) == [task_id(1)]
+    assert worker.ask(claim(7, worker=W1)) == late
+
+
 def test_a_repeat_that_was_parked_gets_what_the_first_was_granted() -> None:
     rig = Rig()
     first, _ = waiting(rig, W1, number=7)
