@@ -43,6 +43,7 @@ from cluster.replication.state.state_writer import StateWriter
 from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import MIB
 from taskq.machine.machine import Applied
 from taskq.results import MemberChange
 
@@ -61,6 +62,8 @@ CROWD_COUNT = 3
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
 # At full load on shared cores, a follower is at times two seconds behind anyway.
 LAG_MS_MAX = 3_000
+# With so many bytes unwritten it waits however far behind it is, as one that returns may be.
+UNWRITTEN_SIZE_MAX = 48 * MIB
 # Bytes of entries that one page of a disk takes.
 SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
@@ -341,6 +344,8 @@ class Driver:
             return False
         if self._stopping or self.leader in ("", self.raft.node_id):
             return False
+        if self.applier.unwritten_size >= UNWRITTEN_SIZE_MAX:
+            return True
         lag_ms = self.consensus.following.heard.elapsed_ms - self.applier.machine.elapsed_ms
         return lag_ms < LAG_MS_MAX
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cluster.replication import driver
 from cluster.replication.driver import LAG_MS_MAX, SHORT_ROUNDS_SECS
 from cluster.replication.state import applier
 
@@ -47,6 +48,17 @@ def test_it_does_not_wait_for_a_disk_that_hangs(group, hang):
     assert group["n2"].raft.behind
     group.tick(LAG_MS_MAX / 1000 + HEARTBEAT_SECS, steps=10)
     assert group["n2"].raft.applied_index == group["n1"].raft.applied_index
+
+
+def test_one_that_is_far_behind_waits_before_its_memory_is_full(group, hang, monkeypatch):
+    monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
+    finish, follower = hang("n2"), group["n2"]
+    load(group, 20)
+    group.tick(LAG_MS_MAX / 1000 + HEARTBEAT_SECS, steps=10)
+    assert follower.applier.unwritten_size < 2 * SIZE_MAX
+    while finish():
+        group.flow()
+    assert not follower.raft.behind
 
 
 def test_it_takes_over_as_fast_as_ever(group, hang):
