@@ -92,8 +92,9 @@ async def test_a_new_node_has_lost_nothing_and_tells_its_peers(
 ) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
+        await group.all_hold(1)  # a removal is refused until the third member has joined
         node_id = (await group.follower()).node_id
-        await changed(group, RemoveMember(node_id))
+        assert isinstance(await changed(group, RemoveMember(node_id)), MemberChange)
         capsys.readouterr()
         await group.stop(node_id)
         shutil.rmtree(group.folder(node_id))
