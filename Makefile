@@ -11,6 +11,9 @@ WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo 
 # Runs a command where it reaches containers, if the engine has its own network namespace.
 NEAR_ENGINE := chaos/docker-engine.sh run
 
+# Helm and SeaweedFS, where `chaos/kubernetes/kubernetes.sh fetch` puts them.
+export PATH := $(PATH):$(or $(KUBERNETES_STATE),/var/tmp/kubernetes)/extras/bin
+
 .DEFAULT_GOAL := help
 
 # Some containers set it. Then every process that starts compiles its sources again.
