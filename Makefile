@@ -102,7 +102,7 @@ test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root
 
 .PHONY: test-thorough
 test-thorough: test-fuzz ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)
-	@$(NEAR_ENGINE) $(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
+	@PATH="$$PATH:$(CURDIR)/$(VENV)/pythons/bin" $(NEAR_ENGINE) $(BIN)/python -m pytest tests -q -n $(WORKERS) --dist loadfile \
 		-m "thorough $(if $(ROOT),,and not root)" $(ARGS)
 
 # What keeps data, or reads dates. ARGS=tests for all.
