@@ -67,7 +67,7 @@ def is_missed(load: Row) -> bool:
 
 
 def loads(*rows: Row) -> Iterator[Line]:
-    """The loads on three nodes repeat those that have rivals. So only a miss shows their figure."""
+    """The loads on three nodes repeat those that have rivals. So a miss shows only a ratio."""
     by_name = {row["load"]: row for row in rows}
     forms = {
         "batches of 100": "{rate:,.0f} tasks/s in batches of 100",
@@ -83,8 +83,8 @@ def loads(*rows: Row) -> Iterator[Line]:
 
 def _miss(load: Row) -> str:
     if load["goal"]:
-        return f"{load['load']}, {load['rate']:,.0f}/s for {load['goal']:,}/s"
-    return f"{load['load']}, {load['p50_ms']:.2f} ms for {load['goal_ms']:g} ms"
+        return f"{load['load']}, {load['rate'] / load['goal']:.2f} x the goal's rate"
+    return f"{load['load']}, {load['p50_ms'] / load['goal_ms']:.2f} x the goal's time"
 
 
 def where(*rows: Row) -> Iterator[Line]:

@@ -69,7 +69,7 @@ def test_a_missed_goal_is_shown_and_counted() -> None:
     text = page({"results": loads, "listing": [slow]}, "1.2.0")
     assert "**2 of 3 goals are missed.**" in text
     assert "| 51 ms | 50 ms: **missed** |" in text
-    assert "3 nodes: batches of 100, 11/s for 12/s: **missed**" in text
+    assert "3 nodes: batches of 100, 0.92 x the goal's rate: **missed**" in text
 
 
 def test_a_result_replaces_the_one_of_the_same_load(results: Path) -> None:
