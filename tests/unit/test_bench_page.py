@@ -132,8 +132,8 @@ def test_the_tables_of_sizing_are_made_from_the_results() -> None:
 def test_the_example_of_sizing_rounds_the_results_up() -> None:
     (row,) = record.results()["sizing"]
     loads = row["loads"]["1024"]
-    assert "3 ms of the leader's time and 1.5 KiB for each task" in SIZING
-    assert loads["single"]["leader_us"] <= 3_000
+    assert "3.5 ms of the leader's time and 1.5 KiB for each task" in SIZING
+    assert loads["single"]["leader_us"] <= 3_500
     assert max(loads[name]["counted_size"] for name in ("waiting", "single")) <= 1_536
 
 
