@@ -43,6 +43,22 @@ def test_it_is_short_and_promises_no_more_than_holds() -> None:
     assert "exactly " + "once" not in README.lower()
 
 
+def test_its_figures_are_those_of_the_results() -> None:
+    """A row repeats the page to which its first cell links, or else the benchmarks."""
+    number = r"\d+(?:[.,]\d+)*"
+    table = README.partition("| measured | taskq | best rival |\n")[2].partition("\n\n")[0]
+    rows = table.splitlines()[1:]
+    assert rows
+    for row in rows:
+        what, _, figures = row.partition(" | ")
+        link = re.search(r"\]\(([^#)]+)", what)
+        source = link[1] if link else "bench/RESULTS.md"
+        measured = re.findall(number, (ROOT / source).read_text("utf-8"))
+        stated = re.findall(rf"({number})(?:/s| m?s)", figures)
+        assert stated, row
+        assert set(stated) <= set(measured), f"copy the figures from {source}: {row}"
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
     text = page.read_text("utf-8")
