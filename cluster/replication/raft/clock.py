@@ -179,7 +179,9 @@ class ClusterClock:
     def _go_back(self, reached: float, by_ms: float) -> None:
         """The clocks show much less than the log's wall time."""
         self.jump = None
-        self._wall_ms = reached
+        before_ms, self._wall_ms = self._wall_ms, reached
+        if before_ms - reached < NEAR_MS - ROUND_MAX_MS:
+            return  # this leader was frozen, and has not heard the other clocks since
         by_secs = round(by_ms / 1000)
         if self.may_go_back:
             log.warning(

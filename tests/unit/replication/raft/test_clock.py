@@ -317,3 +317,20 @@ def test_an_old_log_is_no_warning_but_a_jump_under_a_leader_is() -> None:
         machine.wall += 3600
         clock.advance()
     assert [line["log_level"] for line in said] == ["info", "info", "warning"]
+
+
+@pytest.mark.parametrize("may_go_back", [False, True])
+@pytest.mark.parametrize(("set_back_secs", "warnings"), [(0, 0), (3600, 1)])
+def test_a_frozen_leader_warns_only_of_clocks_that_went_back(
+    may_go_back: bool, set_back_secs: int, warnings: int
+) -> None:
+    machine = Machine()
+    clock = led(machine)
+    clock.may_go_back = may_go_back
+    last_heard_ms = (machine.wall - set_back_secs) * 1000
+    clock.reached = lambda own_ms: last_heard_ms
+    machine.passes(20)
+    with capture_logs() as said:
+        clock.advance()
+    assert len(said) == warnings
+    assert clock.wall_ms == (last_heard_ms if may_go_back else START * 1000)
