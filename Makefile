@@ -11,7 +11,7 @@ WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo 
 # Runs a command where it reaches containers, if the engine has its own network namespace.
 NEAR_ENGINE := chaos/docker-engine.sh run
 
-# Helm and SeaweedFS, where `chaos/kubernetes/kubernetes.sh fetch` puts them.
+# Helm, SeaweedFS and grpcurl, where `chaos/kubernetes/kubernetes.sh fetch` puts them.
 export PATH := $(PATH):$(or $(KUBERNETES_STATE),/var/tmp/kubernetes)/extras/bin
 
 .DEFAULT_GOAL := help
