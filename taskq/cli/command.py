@@ -43,6 +43,7 @@ OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 _TASK_ID = "taskq.task_id"
 # Celery's ids are UUIDs of version 4, and those that taskq makes of version 7.
 _RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
+_NOT_EMPTY = re.compile(r"queue (\S+) is not empty: (.*)")
 _NAME_FIRST = re.compile(r"[\w-]*(\d|\.\w)")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -171,10 +172,15 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:
-            hint = f" Set the key in {KEY_VARIABLE}, or in the URL: taskq://KEY@host:port."
+            hint = f" Set the key in {KEY_VARIABLE}, or in the URL, as KEY@ before the first host."
         return f"Not allowed: {text}.{hint}"
     if isinstance(error, NotFound) and (found := _RANDOM_TASK_ID.search(text)):
         hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
+        return f"{text[:1].upper()}{text[1:]}. {hint}"
+    if isinstance(error, RequestRefused) and (found := _NOT_EMPTY.match(text)):
+        hint = f"Use `taskq queues purge {found[1]}` and `taskq dead delete --queue {found[1]}`."
+        if "scheduled" in found[2]:
+            hint = f"Suspended workflows count as scheduled. {hint}"
         return f"{text[:1].upper()}{text[1:]}. {hint}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
         # A name at the beginning, such as taskq-1 or raft.peers, keeps its spelling.

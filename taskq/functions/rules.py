@@ -72,7 +72,7 @@ class Pause(Retry):
         self.limit = limit
 
     def __str__(self) -> str:
-        return f"the limit {self.limit} is closed"
+        return f"asked to close the limit {self.limit}"
 
 
 def _seconds(value: Duration | str, name: str) -> float:

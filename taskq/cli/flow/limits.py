@@ -30,6 +30,7 @@ def list_limits(client: Client, as_json: bool) -> None:
         print_json({"limits": limits})
     elif not limits:
         note("No limits. To create one: taskq limits put NAME --rate 10/s --concurrency 5")
+        note("An API key for some queues sees only the limits that match its pattern.")
     else:
         rows = [
             (

@@ -72,4 +72,4 @@ def test_the_arguments_of_a_client():
         assert table.get_many([mails]) == {"mails": table.get(mails)} == {"mails": b"2"}
         session = client.worker(name=mails)
         assert len(session.claim([mails], one)) == 1
-    assert str(taskq.Pause(mails, one)) == "the limit mails is closed"
+    assert str(taskq.Pause(mails, one)) == "asked to close the limit mails"

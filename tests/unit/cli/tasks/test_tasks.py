@@ -352,13 +352,16 @@ def test_purge_asks_first(fake: Any, taskq: Any) -> None:
 
 
 def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
-    full = RequestRefused("WRONG_STATE", "queue b is not empty: 1 dead")
+    full = RequestRefused("WRONG_STATE", "queue b is not empty: 2 scheduled, 1 dead")
     fake.answers["delete_queue"] = lambda name: (_ for _ in ()).throw(full) if name == "b" else None
     assert taskq("queues", "delete", "a").stdout == "Queue a deleted.\n"
     outcome = taskq("queues", "delete", "a", "b", "c")
     assert outcome.exit_code == 1
     assert outcome.stdout == "Queue a deleted.\nQueue c deleted.\n"
-    assert outcome.stderr == "Queue b is not empty: 1 dead [WRONG_STATE]\n"
+    assert outcome.stderr == (
+        "Queue b is not empty: 2 scheduled, 1 dead [WRONG_STATE]. Suspended workflows count as"
+        " scheduled. Use `taskq queues purge b` and `taskq dead delete --queue b`.\n"
+    )
     told = json.loads(taskq("queues", "delete", "b", "c", "--json").stdout)
     assert told == {"deleted": ["c"], "errors": {"b": str(full)}}
     assert taskq("queues", "delete", "b").exit_code == 1
