@@ -178,10 +178,7 @@ def sentence(error: BaseException) -> str:
         hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
         return f"{text[:1].upper()}{text[1:]}. {hint}"
     if isinstance(error, RequestRefused) and (found := _NOT_EMPTY.match(text)):
-        hint = f"Use `taskq queues purge {found[1]}` and `taskq dead delete --queue {found[1]}`."
-        if "scheduled" in found[2]:
-            hint = f"Suspended workflows count as scheduled. {hint}"
-        return f"{text[:1].upper()}{text[1:]}. {hint}"
+        return f"{text[:1].upper()}{text[1:]}. {_how_to_empty(found[1], found[2])}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
         # A name at the beginning, such as taskq-1 or raft.peers, keeps its spelling.
         first = text[:1] if _NAME_FIRST.match(text) else text[:1].upper()
@@ -189,6 +186,17 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, OSError) and error.strerror:
         return f"{f'{error.filename}: ' if error.filename else ''}{error.strerror}."
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."
+
+
+def _how_to_empty(queue: str, left: str) -> str:
+    """Advice for the states that `left` names, such as "2 ready, 1 dead"."""
+    advice = {
+        "ready|scheduled|retrying": f"Cancel the waiting tasks with `taskq queues purge {queue}`.",
+        "scheduled": "Suspended workflows count as scheduled.",
+        "leased": f"Wait for the running tasks, or stop them with `taskq cancel --queue {queue}`.",
+        "dead": f"Delete the dead tasks with `taskq dead delete --queue {queue}`.",
+    }
+    return " ".join(text for states, text in advice.items() if re.search(states, left))
 
 
 def confirm(question: str, verb: str, done: str) -> None:

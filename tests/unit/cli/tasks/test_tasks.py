@@ -359,12 +359,30 @@ def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
     assert outcome.exit_code == 1
     assert outcome.stdout == "Queue a deleted.\nQueue c deleted.\n"
     assert outcome.stderr == (
-        "Queue b is not empty: 2 scheduled, 1 dead [WRONG_STATE]. Suspended workflows count as"
-        " scheduled. Use `taskq queues purge b` and `taskq dead delete --queue b`.\n"
+        "Queue b is not empty: 2 scheduled, 1 dead [WRONG_STATE]. Cancel the waiting tasks with"
+        " `taskq queues purge b`. Suspended workflows count as scheduled. Delete the dead tasks"
+        " with `taskq dead delete --queue b`.\n"
     )
     told = json.loads(taskq("queues", "delete", "b", "c", "--json").stdout)
     assert told == {"deleted": ["c"], "errors": {"b": str(full)}}
     assert taskq("queues", "delete", "b").exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("state", "command"),
+    [
+        ("ready", "taskq queues purge dead"),
+        ("retrying", "taskq queues purge dead"),
+        ("leased", "taskq cancel --queue dead"),
+        ("dead", "taskq dead delete --queue dead"),
+    ],
+)
+def test_a_refused_deletion_names_only_the_command_that_helps(
+    fake: Any, taskq: Any, state: str, command: str
+) -> None:
+    full = RequestRefused("WRONG_STATE", f"queue dead is not empty: 1 {state}")
+    fake.answers["delete_queue"] = lambda _: (_ for _ in ()).throw(full)
+    assert taskq("queues", "delete", "dead").stderr.split("`")[1::2] == [command]
 
 
 def test_create_pause_resume(fake: Any, taskq: Any) -> None:
