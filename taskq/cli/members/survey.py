@@ -70,7 +70,11 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
         if one.node_id not in heard
         and (one.role not in COUNTED or not one.address or silent & {*_addresses([one.address])})
     ]
-    return Survey(status, unasked, _remarks(status, asked), mute)
+    remarks, wrong = _remarks(status, asked), _wrong_addresses(status, asked)
+    # A single address is often that of a load balancer or a tunnel.
+    if wrong and not remarks and len(client.core.channel.addresses) > 1:
+        remarks = wrong
+    return Survey(status, unasked, remarks, mute)
 
 
 def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:
@@ -91,6 +95,23 @@ def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:
                 f"{node_id} is running twice: stop the duplicate at {' and at '.join(copies)}."
             )
     return [*found, *_shared_addresses(status)]
+
+
+def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
+    """Members that answer at an address of the URL, but not at the one that they advertise."""
+    answering = {
+        address: one.node_id
+        for address, one in sorted(asked.items(), key=str)
+        if one is not None and one.cluster_id == status.cluster_id
+    }
+    found_at = {node_id: address for address, node_id in answering.items()}
+    return [
+        f"{one.node_id} answers at {found_at[one.node_id]}, but not at {advertised}, which it"
+        " advertises. If clients run on this network, correct its broker.advertise."
+        for one in (MemberView(*row) for row in status.members)
+        for advertised in _addresses([one.address])
+        if one.node_id in found_at and answering.get(advertised) != one.node_id
+    ]
 
 
 def _shared_addresses(status: ClusterStatus) -> list[str]:

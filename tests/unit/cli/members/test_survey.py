@@ -37,10 +37,14 @@ SERVING = told(
 )
 
 
-def asked(monkeypatch: pytest.MonkeyPatch, first: ClusterStatus, **answers: Any) -> survey.Survey:
+def asked(
+    monkeypatch: pytest.MonkeyPatch, first: ClusterStatus, url: str = "", **answers: Any
+) -> survey.Survey:
     found: dict[Address, Any] = {parse_address(one): status for one, status in answers.items()}
     monkeypatch.setattr(survey, "ask_all", lambda *_: found)
-    return survey.survey(None, first)  # type: ignore[arg-type]
+    channel = SimpleNamespace(addresses=[parse_address(one) for one in url.split() or answers])
+    client = SimpleNamespace(core=SimpleNamespace(channel=channel))
+    return survey.survey(client, first)  # type: ignore[arg-type]
 
 
 def said(found: survey.Survey) -> str:
@@ -185,3 +189,16 @@ def test_running_members_with_one_address_are_named(monkeypatch: pytest.MonkeyPa
     leader = told("n1", "n1", *members)
     (remark,) = asked(monkeypatch, leader, n1=leader).remarks
     assert remark.startswith("n1 and n2 advertise the same address, n1:6379: set broker.advertise")
+
+
+@pytest.mark.parametrize("there", ["", "n1", "n2"])
+def test_a_member_that_is_not_at_its_address_is_named(
+    monkeypatch: pytest.MonkeyPatch, there: str
+) -> None:
+    members = member("n1", LEADER), member("n2", FOLLOWER, address="other:6379"), member("n3", GONE)
+    nodes = {one: told(one, "n1", *members) for one in ("n1", "n2")}
+    answers = {**nodes, "n3": None, "other": nodes.get(there)}
+    remarks = asked(monkeypatch, nodes["n1"], "n1 n2 n3", **answers).remarks
+    wrong = "n2 answers at n2:6379, but not at other:6379, which it advertises"
+    assert [one.partition(".")[0] for one in remarks] == ([] if there == "n2" else [wrong])
+    assert asked(monkeypatch, nodes["n1"], "n2", **answers).remarks == []
