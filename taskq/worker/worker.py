@@ -35,7 +35,7 @@ from taskq.client.leases.holder import Holder
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, WorkerLink
 from taskq.commands import Nack, Ping
-from taskq.errors import NotFound, StaleToken, TaskqError
+from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
@@ -249,6 +249,8 @@ class Worker:
         try:
             if self._given_link is None:
                 await self._client.send(Ping(), REACH_SECS)
+        except PermissionDenied:
+            pass  # a broker has answered, and the worker's first request reports its refusal
         except TaskqError as error:
             _log.warning("Cannot reach a broker yet; the worker keeps trying. %s", error)
 

@@ -11,6 +11,7 @@ from typing import Any, TextIO
 import click
 from click.core import ParameterSource
 
+from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli import exits
 from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
@@ -25,6 +26,7 @@ from taskq.cli.workers.relays import (
 )
 from taskq.cli.workers.size import SIZE
 from taskq.cli.workers.worker_environment import ARGUMENTS, WorkerCommand
+from taskq.client.network.address import parse_url
 from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.logs.lines import TextLines, configure
@@ -120,6 +122,7 @@ def worker_command(
     # After the app's modules were loaded: they may have configured logging.
     asked = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
     start_log(as_json, log_level.upper() if asked else None)
+    _warn_of_two_clusters(url, worker._workload.url)
     with running(relays, outbox_metrics):
         worker.run()
     counts = {name: worker.counts[name] for name in ("completed", "failed", "dropped")}
@@ -141,6 +144,22 @@ def _prepare(url: str | None) -> None:
     if url is not None:
         # For tasks that submit tasks, here and in pool processes.
         os.environ[URL_VARIABLE] = url
+
+
+def _warn_of_two_clusters(url: str | None, app_url: str | None) -> None:
+    """Tasks submit to the URL that their app names, wherever the worker takes them from."""
+    try:
+        ours, apps = (parse_url(one or "").addresses for one in (url, app_url))
+    except ValueError:
+        return  # one is missing, or is reported when it is used
+    if set(ours).isdisjoint(apps):
+        logging.getLogger("taskq.worker").warning(
+            "This worker takes tasks from %s, but its app submits to %s. If these are different"
+            " clusters, set %s instead of --url.",
+            ours[0],
+            apps[0],
+            APP_URL_VARIABLE,
+        )
 
 
 def start_log(as_json: bool, level: str | None = None) -> None:

@@ -9,6 +9,9 @@ from typing import Any
 
 import pytest
 
+from taskq.testing import Broker
+from tests.integration.cli.conftest import wait_for
+
 WORK = """
 import time
 
@@ -182,3 +185,16 @@ def test_second_signal_gives_running_tasks_back(work: Any, queue: str, until: An
     assert worker.returncode == 0
     status = work.json("status", task_id)
     assert (status["state"], status["retries"], status["lease_expiries"]) == ("ready", 0, 0)
+
+
+@pytest.mark.parametrize("same", [True, False])
+def test_a_worker_warns_if_its_app_submits_elsewhere(work: Any, *, same: bool) -> None:
+    with Broker() as broker, Broker() as other:
+        app = f"taskq.App({(broker if same else other).url!r}, queue='q')"
+        code = f"import taskq\napp = {app}\n@app.task(name='f')\ndef f(): pass\n"
+        (work.folder / "fixed.py").write_text(code)
+        worker = work.start("worker", "fixed:app", "--url", broker.url, "--executor", "thread")
+        client = broker.client()
+        wait_for(lambda: list(client.workers()))
+        worker.terminate()
+        assert ("but its app submits to" in worker.communicate()[1]) != same
