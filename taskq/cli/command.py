@@ -192,7 +192,8 @@ def _how_to_empty(queue: str, left: str) -> str:
     """Advice for the states that `left` names, such as "2 ready, 1 dead"."""
     advice = {
         "ready|scheduled|retrying": f"Cancel the waiting tasks with `taskq queues purge {queue}`.",
-        "scheduled": "Suspended workflows count as scheduled.",
+        "scheduled": "Suspended workflows count as scheduled; to let them undo their steps, use"
+        f" `taskq cancel --queue {queue}` instead.",
         "leased": f"Wait for the running tasks, or stop them with `taskq cancel --queue {queue}`.",
         "dead": f"Delete the dead tasks with `taskq dead delete --queue {queue}`.",
     }

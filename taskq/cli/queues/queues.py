@@ -148,6 +148,10 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     tasks = None if yes else _waiting_tasks(client, name)
     if tasks is not None:
         if tasks.total:
+            note(
+                "Purged workflows end with their children, and cannot undo their steps;"
+                f" `taskq cancel --queue {name}` lets them."
+            )
             confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
         run = Run(client, PURGE, tasks.total)
         run.on_counted(tasks)

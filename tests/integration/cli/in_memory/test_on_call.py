@@ -126,6 +126,7 @@ def test_an_action_touches_what_its_question_named(
     person.answer, person.meanwhile = True, lambda: later.extend(three())
     outcome = taskq(*command.split())
     assert (outcome.exit_code, person.questions) == (0, [question] * 2), outcome.output
+    assert ("cannot undo their steps" in outcome.stderr) == ("purge" in command)
 
     def changed(tasks: list[Any]) -> int:
         now = client.statuses([task.id for task in tasks])

@@ -209,6 +209,7 @@ def test_suspended_workflows_are_listed_and_purged(browser: Browser, site: Simpl
         page.keyboard.press("Escape")
         page.goto(f"{site.office.url}#/queues/shop?state=suspended")
         page.get_by_role("button", name="Purge shop").click()
+        page.get_by_text("cannot undo their steps").wait_for()
         confirm(page, "Purge")
         page.get_by_text("tasks are cancelled.").wait_for()
     assert [one.status().reason for one in (handle, later)] == ["purged"] * 2

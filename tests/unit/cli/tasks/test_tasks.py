@@ -360,7 +360,8 @@ def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
     assert outcome.stdout == "Queue a deleted.\nQueue c deleted.\n"
     assert outcome.stderr == (
         "Queue b is not empty: 2 scheduled, 1 dead [WRONG_STATE]. Cancel the waiting tasks with"
-        " `taskq queues purge b`. Suspended workflows count as scheduled. Delete the dead tasks"
+        " `taskq queues purge b`. Suspended workflows count as scheduled; to let them undo their"
+        " steps, use `taskq cancel --queue b` instead. Delete the dead tasks"
         " with `taskq dead delete --queue b`.\n"
     )
     told = json.loads(taskq("queues", "delete", "b", "c", "--json").stdout)

@@ -15,6 +15,7 @@ export const ACTIONS = {
   delete: { yes: "Delete", states: ["ready", "scheduled", "retrying", "dead", "completed", "cancelled", "expired"], will: "will be deleted permanently, including the arguments", done: "deleted", danger: true },
 };
 const RUNNING = " A running task is asked to stop, and may still run to completion.";
+const NO_UNDO = " Workflows end with their children, and cannot undo their steps.";
 const NEEDS_ARGUMENTS = " Cancelled and expired tasks run again only if they have the option keep_args.";
 const needsArguments = (action, { state }) => action === "redrive" && ["cancelled", "expired"].includes(state);
 const INEXACT = "An answer of the cluster was lost. More tasks may have been changed, also among the skipped ones.";
@@ -121,7 +122,7 @@ export function onMatching(page, action, filter, { states = statesOf(action, fil
     if (!all.count) return { text: `There is no ${kind(parts)}${conditions(filter)}${parts.length > 4 ? " that is not running" : ""}.`, yes: null };
     const some = parts.filter((part) => part.count);
     const each = some.length > 1 && ` That is ${listed(some.map((part) => `${count(part.count)} ${STATES[part.filter.state]}`), "and")}.`;
-    return { text: [`${upper(counted(all.count, kind(some)))}${conditions(filter)} ${will}.`, each, some.some((part) => part.filter.state === "leased") && RUNNING, needsArguments(action, filter) && NEEDS_ARGUMENTS] };
+    return { text: [`${upper(counted(all.count, kind(some)))}${conditions(filter)} ${will}.`, each, purge && NO_UNDO, some.some((part) => part.filter.state === "leased") && RUNNING, needsArguments(action, filter) && NEEDS_ARGUMENTS] };
   }
 
   async function run({ tell, stopped }) {
