@@ -14,7 +14,7 @@ def keep_lost(cluster, copy, answer="y"):
     page = (DOCS / "operations" / "backup.md").read_text("utf-8")
     (script,) = [one.body for one in blocks_of(page) if "keep_lost.py" in one.paragraph]
     return subprocess.run(
-        [sys.executable, "-c", script, copy.url, "shop"],
+        [sys.executable, "-c", script, copy.url.rpartition(":")[2], "shop"],
         env={**os.environ, "TASKQ_URL": cluster.url},
         input=answer,
         capture_output=True,
@@ -52,9 +52,28 @@ def test_only_lost_tasks_run_and_no_workflow_undoes_its_steps():
         assert "0 lost tasks found. Nothing was changed." in keep_lost(cluster, cluster).stderr
         assert "4 lost tasks found. Nothing was changed." in keep_lost(cluster, copy, "n").stderr
         outcome = keep_lost(cluster, copy)
-        assert "4 of 4 lost tasks will run." in outcome.stdout, outcome.stderr
+        assert "4 of 4 lost tasks were kept." in outcome.stdout, outcome.stderr
+        assert "already prepared" in keep_lost(cluster, copy).stderr
         for _ in range(2):
             copy.advance(61)
             copy.run(app)
         assert sorted(done) == ["mail deleted", "mail purged"]
         assert live.status(ids["kept"]).state == taskq.TaskState.READY
+
+
+def test_the_child_of_a_finished_workflow_is_judged_by_itself():
+    with Broker() as cluster, Broker() as copy, taskq.App(copy.url, queue="shop") as app:
+
+        @app.task(name="mail")
+        def mail():
+            pass
+
+        @app.workflow(name="order")
+        def order():
+            for queue in ("shop", "mails"):
+                mail.options(queue=queue, delay=60).submit()
+
+        order.submit()
+        copy.run(app)
+        assert "1 of 1 lost tasks were kept." in keep_lost(cluster, copy).stdout
+        assert [task.queue for task in copy.client().tasks(state="scheduled")] == ["shop"]
