@@ -1,16 +1,18 @@
 """`python -m cluster` and `tq-broker`: handles signals first, then imports the rest."""
 
-from __future__ import annotations
-
-import gc
+# Only modules that Python has loaded already: a Ctrl-C that arrives inside an import can be lost.
+import _signal  # type: ignore[import-not-found]
+import os
 import sys
-from importlib import import_module
-
-from cluster.early_signals import answer_early_signals
 
 
 def main() -> None:
     """Runs one broker node; see `cluster/node.py`."""
+    _signal.signal(_signal.SIGINT, lambda *_: os._exit(0))
+    import gc
+
+    from cluster.early_signals import answer_early_signals
+
     answer_early_signals()
     gc.disable()  # imports make many objects and little garbage
     try:
@@ -37,7 +39,7 @@ def _import_structlog_without_rich() -> None:
         return
     sys.modules["rich"] = None  # type: ignore[assignment]  # an import then raises ImportError
     try:
-        import_module("structlog")
+        import structlog  # noqa: F401
     finally:
         del sys.modules["rich"]
 

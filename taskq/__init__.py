@@ -13,6 +13,11 @@
 Delivery is at least once: a function may run twice; one completion is accepted.
 """
 
+# ruff: noqa: E402
+from taskq.primitives.interrupts import keep_interrupts as _keep_interrupts
+
+_restore_hook = _keep_interrupts()  # for the imports below
+
 from typing import TYPE_CHECKING
 
 from taskq import compiled as compiled  # first: it decides which build later imports find
@@ -81,6 +86,8 @@ from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
 from taskq.workflows.graphs.building import Graph, Part, chain, group
 from taskq.workflows.signals import Signal
 from taskq.workflows.steps import now, restart, sleep, sleep_async, step, step_async, uuid
+
+_restore_hook()
 
 __all__ = [
     "ActionResult",
