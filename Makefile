@@ -65,6 +65,11 @@ test: $(READY) ## Run every test that needs neither root nor Docker and is not m
 	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist worksteal \
 		-m "not root and not docker and not slow" $(ARGS)
 
+.PHONY: test-properties
+test-properties: $(READY) ## Before a release: run the property tests with fresh seeds and FACTOR=100 times the examples
+	@EXAMPLES_FACTOR=$(or $(FACTOR),100) $(BIN)/python -m pytest tests -q -n $(or $(JOBS),auto) --dist worksteal \
+		-m hypothesis --timeout 0 $(ARGS)
+
 # pytest's own process otherwise runs pure Python. These tests reach compiled modules in it.
 IN_PROCESS := $(addprefix tests/unit/,client machine protocol replication schedules server test_scripts.py) \
 	tests/integration/client tests/integration/replication/test_peers.py

@@ -20,13 +20,22 @@ from hypothesis import HealthCheck, settings
 
 UNIT = Path(__file__).parent / "unit"
 
-# CI draws the same examples every time, so that a red build is about the change; people draw new
-# ones. No deadline: a shared machine stalls for longer than any example takes.
+# Everybody draws the same examples, so that a failure is about the change. `make test-properties`
+# sets this variable, to draw that many times the examples from fresh seeds.
+EXAMPLES_FACTOR = int(os.environ.get("EXAMPLES_FACTOR") or 0)
 settings.register_profile(
-    "here", max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "taskq",
+    max_examples=50,
+    derandomize=not EXAMPLES_FACTOR,
+    database=None,
+    print_blob=True,
+    deadline=None,  # a shared machine stalls for longer than any example takes
+    suppress_health_check=[HealthCheck.too_slow],
 )
-settings.register_profile("ci", parent=settings.get_profile("here"), derandomize=True)
-settings.load_profile("ci" if os.environ.get("CI") else "here")
+settings.load_profile("taskq")
+# Hypothesis also draws constants from the modules that are loaded, which depends on earlier tests.
+if not EXAMPLES_FACTOR and (module := sys.modules.get("hypothesis.internal.conjecture.providers")):
+    module.is_local_module_file = lambda _: False
 
 # Tests ask servers of this machine, which a proxy of the developer's does not reach.
 os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
@@ -69,6 +78,16 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """A thorough test is slow, too, so that `make test` leaves it out."""
     if item.get_closest_marker("thorough") is not None:
         item.add_marker(pytest.mark.slow)
+
+
+@pytest.fixture(autouse=bool(EXAMPLES_FACTOR))
+def _more_examples(request, monkeypatch):
+    """A profile would not reach the tests and state machines that have their own settings."""
+    places = (request.function, "_hypothesis_internal_use_settings"), (request.cls, "settings")
+    for owner, name in places:
+        if isinstance(own := getattr(owner, name, None), settings):
+            more = settings(own, max_examples=own.max_examples * EXAMPLES_FACTOR)
+            monkeypatch.setattr(getattr(owner, "__func__", owner), name, more)
 
 
 @pytest.hookimpl(wrapper=True)

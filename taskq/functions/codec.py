@@ -70,6 +70,8 @@ def _read_msgpack(data: bytes) -> Any:
         return msgpack.unpackb(data, strict_map_key=False)
     except msgpack.UnpackException as error:
         raise ValueError(str(error) or "unexpected end of data") from error
+    except TypeError as error:
+        raise ValueError("a map or an array is used as a key") from error
 
 
 JSON = Codec("json", CONTENT_TYPE_JSON, (str,), _write_json, json.loads)

@@ -8,7 +8,7 @@ from enum import IntEnum
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from taskq.functions.codec import DEPTH_MAX, JSON, MSGPACK, Codec, codec_of
@@ -103,6 +103,8 @@ def test_what_one_of_them_cannot_carry(codec: Codec, value: Any, text: str) -> N
 
 
 @given(st.binary())
+@example(b"\x82\x00\x00\x80\x00")
+@example(b"\x81\x90\x00")
 def test_bytes_from_outside_are_a_value_or_a_value_error(data: bytes) -> None:
     for codec in (JSON, MSGPACK):
         try:
