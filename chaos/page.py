@@ -67,18 +67,24 @@ GOALS = {
 }
 
 
+def counts_for(row: Row, version: str) -> bool:
+    """A release counts only its own runs. A development version adds to the earlier ones."""
+    return ".dev" in version or row["version"] == version
+
+
 def page(found: Mapping[str, str]) -> str:
-    """The page for the content of the files of results, by name. It counts only runs of the version
-    of the newest run."""
+    """The page for the content of the files of results, by name. It shows the runs that count for
+    the version of the newest run."""
     kept = {name: [json.loads(line) for line in text.splitlines()] for name, text in found.items()}
     version = max(chain(*kept.values()), key=itemgetter("when"))["version"]
     rows: dict[str, list[Row]] = defaultdict(list)
     for name, each in kept.items():
-        rows[name] = [row for row in each if row["version"] == version]
+        rows[name] = [row for row in each if counts_for(row, version)]
     runs = sorted(chain(*rows.values()), key=itemgetter("when"))
+    versions = " and ".join(dict.fromkeys(row["version"] for row in runs))
     commits = ", ".join(dict.fromkeys(row["commit"] for row in runs))
     parts = [
-        [f"# Results of fault injection: taskq {version}"],
+        [f"# Results of fault injection: taskq {versions}"],
         _verdict(rows["chaos"], rows["soak"][-1:], rows["sim"]),
         [
             f"Clients and nodes shared {_machine(runs)}. Code: {commits}. Generated from"

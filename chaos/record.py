@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
-from chaos.page import case, page
+from chaos.page import case, counts_for, page
 from chaos.stamp import stamp
 
 if TYPE_CHECKING:
@@ -95,10 +95,10 @@ def spread(values: Iterable[float]) -> dict[str, float]:
 
 
 def append(name: str, row: Mapping[str, Any]) -> None:
-    """Puts a line into results/`name`.jsonl, drops those of other versions, and makes the page
-    anew. Several experiments may run at once."""
+    """Puts a line into results/`name`.jsonl, drops those that do not count for its version, and
+    makes the page anew. Several experiments may run at once."""
     with _locked():
-        before = [one for one in rows(name) if one["version"] == row["version"]]
+        before = [one for one in rows(name) if counts_for(one, row["version"])]
         if name not in ADDED_UP:
             before = [one for one in before if one.get("violations") or case(one) != case(row)]
         lines = [json.dumps(one, sort_keys=True) + "\n" for one in (*before, row)]

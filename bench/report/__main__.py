@@ -11,7 +11,7 @@ import click
 
 from bench.peers import installed
 from bench.report import record
-from bench.report.parts import PARTS, Part, release_of
+from bench.report.parts import PARTS, Part
 from chaos import stamp
 from taskq.compiled import BUILD
 
@@ -48,7 +48,7 @@ def main(*, names: tuple[str, ...], again: bool, is_listing: bool, is_page_only:
 
 
 def _is_done(part: Part) -> bool:
-    rows = part.rows(record.results(), release_of(stamp.version()))
+    rows = part.rows(record.results(), stamp.version())
     return bool(rows) and all(map(record.is_of_present_code, rows))
 
 

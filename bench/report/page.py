@@ -14,8 +14,7 @@ _COMMIT_COUNT_MAX = 3
 
 
 def page(results: Mapping[str, list[Row]], version: str) -> str:
-    """`results`: the rows of each file. Only those of `version` are shown."""
-    version = release_of(version)
+    """`results`: the rows of each file. Only those that count for `version` are shown."""
     lines: list[tuple[str, Line]] = []
     used, missing = [], []
     for part in PARTS:
@@ -26,8 +25,9 @@ def page(results: Mapping[str, list[Row]], version: str) -> str:
             used += rows
         else:
             missing.append(f"`{part.name}`")
+    measured = sorted({release_of(row["version"]) for row in used}) or [version]
     blocks = [
-        f"# Benchmarks of taskq {version}",
+        f"# Benchmarks of taskq {' and '.join(measured)}",
         _wrapped(f"{_verdict(one for _, one in lines)} {provenance(used)}") if used else "",
         _wrapped(
             "Unless a line says otherwise, three nodes sync every write, payloads have 100 bytes,"

@@ -25,11 +25,16 @@ class Part(NamedTuple):
     lines: Callable[..., Iterable[Line]] | None
 
     def rows(self, results: Mapping[str, list[Row]], version: str) -> list[Row]:
-        """Its results of this version. A development build counts for the version it leads to."""
+        """Its results that count for this version.
+
+        A release counts its own results and those of its development builds. A development version
+        counts all, so that a figure stays until it is measured again.
+        """
         return [
             row
             for row in results.get(self.file, ())
-            if self.fields.items() <= row.items() and release_of(row["version"]) == version
+            if self.fields.items() <= row.items()
+            and (".dev" in version or release_of(row["version"]) == version)
         ]
 
 

@@ -63,6 +63,15 @@ def test_only_results_of_the_version_are_shown(version: str, is_shown: int) -> N
     assert ("`listing`" in missing) != is_shown
 
 
+def test_a_development_version_shows_a_figure_until_it_is_measured_again() -> None:
+    released = {"listing": [LISTING]}
+    assert page(released, "1.3.0.dev0") == page(released, "1.2.0")
+    newer = {**load("batches of 100", 222, 1), "version": "1.3.0.dev0", "when": "2027-02-01 10:00"}
+    text = page({**released, "results": [newer]}, "1.3.0.dev0")
+    for words in ("| 12 ms |", "222 tasks/s", "version 1.2.0 and 1.3.0.dev0"):
+        assert words in text
+
+
 def test_a_missed_goal_is_shown_and_counted() -> None:
     loads = [load("batches of 100", 30, 20), load("3 nodes: batches of 100", 11, 12)]
     slow = {**LISTING, "listing": {"by queue": [51, 1]}}

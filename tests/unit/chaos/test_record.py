@@ -73,8 +73,16 @@ def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
     before = len(rows("chaos"))
     append("chaos", rows("chaos")[0])
     assert len(rows("chaos")) == before + 1
+    append("chaos", {**rows("chaos")[0], "version": "9.0.0.dev0"})
+    assert len(rows("chaos")) == before + 2
     append("chaos", {**rows("chaos")[0], "version": "9.0.0"})
     assert [one["version"] for one in rows("chaos")] == ["9.0.0"]
+
+
+def test_a_run_of_a_development_version_leaves_the_other_figures() -> None:
+    told = changed("chaos", version="9.0.0.dev0", when="2099-01-01 00:00")
+    assert told.splitlines()[0].endswith(" and 9.0.0.dev0")
+    assert told.partition("\n|")[2] == page(results()).partition("\n|")[2]
 
 
 def test_runs_of_another_version_do_not_count() -> None:
