@@ -24,21 +24,29 @@ class Release(NamedTuple):
 
     def unpack(self, folder: Path) -> Path:
         """Writes this version to `folder`; see `upgrade.environment`. Raises NoHistory."""
-        command = ["git", "archive", "--format=zip", self.commit, "taskq", "cluster"]
+        name_version(self.extract(folder, "taskq", "cluster"), self.version)
+        return folder
+
+    def extract(self, folder: Path, *paths: str) -> Path:
+        """Writes these paths of its tree to `folder`, or the whole tree. Raises NoHistory."""
+        command = ["git", "archive", "--format=zip", self.commit, *paths]
         try:
             archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
         except (OSError, subprocess.CalledProcessError) as error:
             text = f"git does not find commit {self.commit} in {ROOT}: use a full clone"
             raise NoHistory(text) from error
         zipfile.ZipFile(io.BytesIO(archive)).extractall(folder)
-        name_version(folder, self.version)
         return folder
 
 
 # By version, the oldest first.
 RELEASES = {
     release.version: release
-    for release in (Release("0.1.0", "3f17f6a", 1), Release("0.2.0", "1386694", 2))
+    for release in (
+        Release("0.1.0", "3f17f6a", 1),
+        Release("0.2.0", "1386694", 2),
+        Release("0.3.0", "7febf5cb", 3),
+    )
 }
 
 

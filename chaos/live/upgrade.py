@@ -172,9 +172,13 @@ class _Rolling:
         for name in names:
             await self._roll(name, later)
         await self._look("all new again")
+        level_before = (await self._ask(GetCluster())).level
         run.raised = await self._ask(UpgradeCluster())
         await self._look("raised")
-        await self._start_old(names[1])
+        if run.raised.level > level_before:
+            await self._start_old(names[1])
+        else:  # both versions have the same highest level, so the way back stays open
+            await self._roll(names[1], run.earlier)
         await self._roll(names[1], later)
         await self._look("after")
 
@@ -218,7 +222,7 @@ class _Rolling:
             self._run.refusals.append(error.message)
 
     async def _send_long_lists(self) -> None:
-        """A command that the old nodes do not know, to each node: the new one forwards it."""
+        """A command that nodes before 0.3.0 do not know, to each node: the new one forwards it."""
         command = ActOnTasks("cancel", [new_task_id() for _ in range(100)])
         for url in self._cluster.urls:
             async with AsyncClient(url) as client:

@@ -2,7 +2,7 @@
 
     python -m tests.formats.random_log FILE ENTRIES SEED...
 
-It is run with the packages of version 0.2.0, so it uses only names that this version has. FILE gets
+It is run with the packages of a release, at the highest level of that release. FILE gets
 a msgpack array per seed: the entries, each with what `Observed.apply` said, and what occurred.
 """
 
@@ -85,8 +85,8 @@ class Log:
         self.do(self.settings(), *map(self.register, WORKERS))
         for _ in range(self.pick(0, 0, 20)):  # tasks of level 1 stay in the state
             self.do(self.pick(self.submit, self.submit, self.claim, self.end)())
-        self.level = 2
-        self.do(commands.RaiseLevel(2), *map(self.put_limit, LIMITS))
+        self.level = LEVEL_MAX
+        self.do(commands.RaiseLevel(LEVEL_MAX), *map(self.put_limit, LIMITS))
         while len(self.steps) < entry_count:
             count = self.pick(1, 1, 1, 2, 3, 8)
             steps = self.random.choices(list(self.weights), self.weights.values(), k=count)
@@ -329,7 +329,7 @@ class Log:
 
 
 def main(target, entry_count, *seeds):
-    assert LEVEL_MAX == 2, "run it with the packages of version 0.2.0"
+    assert Path(commands.__file__).parents[1] != Path(__file__).parents[2], "run it on a release"
     with Path(target).open("wb") as file:
         for seed in seeds:
             log = Log(int(seed))

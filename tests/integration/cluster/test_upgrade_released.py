@@ -34,11 +34,12 @@ def rolled(old: str, home: Path) -> Run:
     assert ("one new", {"n1": new, "n2": old, "n3": old}, level, level) in run.seen
     assert ("all new", {"n1": new, "n2": new, "n3": new}, level, LEVEL_MAX) in run.seen
     assert ("all old again", {"n1": old, "n2": old, "n3": old}, level, level) in run.seen
-    assert run.too_new == ["UNKNOWN_MESSAGE"] * 3
+    assert run.too_new == (["UNKNOWN_MESSAGE"] * 3 if level < 3 else [])
     (why,) = run.refusals
-    assert f"stays at {level}: n2 is taskq {old}" in why
     assert run.raised == Upgraded(level, LEVEL_MAX)
-    assert f"start a version that runs level {LEVEL_MAX}" in run.old_said
+    if level < LEVEL_MAX:
+        assert f"stays at {level}: n2 is taskq {old}" in why
+        assert f"start a version that runs level {LEVEL_MAX}" in run.old_said
     return run
 
 
@@ -47,8 +48,9 @@ def test_from_0_1_nothing_is_lost_and_limits_come_with_the_level(tmp_path: Path)
     assert answers == ["UNKNOWN_MESSAGE", "UNKNOWN_MESSAGE", "done"]
 
 
-def test_from_0_2_nothing_is_lost_while_its_features_are_in_use(tmp_path: Path) -> None:
-    run = rolled("0.2.0", tmp_path)
+@pytest.mark.parametrize("old", list(RELEASES)[1:])
+def test_nothing_is_lost_while_the_features_of_level_2_are_in_use(old: str, tmp_path: Path) -> None:
+    run = rolled(old, tmp_path)
     assert [answer for _, answer in run.marked] == ["done"] * 3
     wanted = {"joining joined", "debounced joined", "successor", "replaced", "limited", "alone"}
     assert wanted <= set(+run.features)

@@ -1,4 +1,4 @@
-"""At feature level 2, today's machine does what that of version 0.2.0 does: same replies, and the
+"""At the feature level of a release, today's machine does what the release does: same replies, and
 same writes in the same order. Otherwise nodes of the two versions would diverge in one cluster.
 
 For more logs, or other ones: RELEASED_SEEDS=100:400.
@@ -21,16 +21,16 @@ from tests.unit.machine.held_back import HeldBack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-SEEDS = range(*map(int, os.environ.get("RELEASED_SEEDS", "0:40").split(":")))
+SEEDS = range(*map(int, os.environ.get("RELEASED_SEEDS", "0:20").split(":")))
 ENTRY_COUNT = 700
 
 
-@pytest.fixture(scope="module")
-def logs(tmp_path_factory):
-    """Seed -> (the entries with what version 0.2.0 did, what occurred)."""
+@pytest.fixture(scope="module", params=list(RELEASES)[1:])
+def logs(request, tmp_path_factory):
+    """Seed -> (the entries with what the release did, what occurred)."""
     home = tmp_path_factory.mktemp("released")
     try:
-        packages = RELEASES["0.2.0"].unpack(home / "packages")
+        packages = RELEASES[request.param].unpack(home / "packages")
     except NoHistory as error:
         pytest.skip(str(error))
     arguments = map(str, (home / "logs", ENTRY_COUNT, *SEEDS))
@@ -62,7 +62,7 @@ def replay(steps, restart_every):
             for part, wanted in released.items():
                 assert today[part] == wanted or known(today[part], wanted) == wanted, (
                     f"{part} of entry {index}, {name} machine: {decode_entry(entry)!r:.3000}\n"
-                    f"today: {today[part]!r:.3000}\n0.2.0: {wanted!r:.3000}"
+                    f"today: {today[part]!r:.3000}\nreleased: {wanted!r:.3000}"
                 )
 
 
