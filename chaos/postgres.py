@@ -35,7 +35,7 @@ class Postgres:
     """
 
     def __init__(self, *, fsync: bool = True) -> None:
-        self._options = ["-k", "", "-c", f"fsync={fsync}"]
+        self._options = ["-k", "", "-c", f"fsync={fsync}", "-c", "max_prepared_transactions=4"]
         self._home = Path(tempfile.mkdtemp(prefix="taskq-postgres-"))
         self._user: dict[str, Any] = {}
         if psutil.POSIX and psutil.Process().uids().effective == 0:

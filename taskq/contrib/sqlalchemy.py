@@ -5,23 +5,26 @@ outbox_table(Base.metadata)
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
 from taskq.client import Client
-from taskq.outbox.after_commit import Added
-from taskq.outbox.connections import Joined
-from taskq.outbox.table import INDEXES, NAME, Table
+from taskq.outbox.after_commit import Added, leave_to_relay
+from taskq.outbox.connections import DRIVERS, Joined, library_of, on_cursor
+from taskq.outbox.table import INDEXES, NAME, Inserted, Table
 
 __all__ = ["outbox_table"]
 
-# Keys of `Session.info`.
-_ADDED, _SEND = "taskq.outbox.added", "taskq.outbox.send"
+# For each session, the rows that it has added on each of its connections.
+_added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, Added]] = WeakKeyDictionary()
+# For each session or connection, what is called before the commit of its current transaction.
+_checks: WeakKeyDictionary[Any, list[Callable[[], None]]] = WeakKeyDictionary()
 
 
 def outbox_table(metadata: Any) -> Any:
@@ -45,25 +48,27 @@ def outbox_table(metadata: Any) -> Any:
 
 
 def unscoped(given: Any) -> Any:
-    """The current session of a scoped session, or a session or connection itself. Raises TypeError
-    for anything else, such as an engine."""
+    """The current session of a scoped session, the driver's connection of `raw_connection()`, or a
+    session or connection itself. Raises TypeError for anything else, such as an engine."""
+    driver = getattr(given, "dbapi_connection", None)
+    if library_of(driver) in DRIVERS:
+        return driver
     given = given() if hasattr(given, "registry") else given
     if not hasattr(given, "in_transaction"):
         raise TypeError(
             f"connection: must be a session or a connection, not {type(given).__name__}"
         )
-    return given
+    return getattr(given.in_transaction, "__self__", given)  # events need the object behind a proxy
 
 
 def join(given: Any) -> Joined:
     """The transaction of a session or a connection."""
-    given = unscoped(given)
     if not isinstance(given, Session):
         return Joined(_table(given))
-    table = _table(given.connection())
+    connection = given.connection()
     # A session on a connection may be part of an outer transaction, which its commit does not end.
     is_own = isinstance(given.get_bind(), sa.Engine)
-    return Joined(table, partial(_note, given) if is_own else None)
+    return Joined(_table(connection), partial(_note, given, connection) if is_own else None)
 
 
 def _table(connection: Any) -> Table:
@@ -74,28 +79,78 @@ def _table(connection: Any) -> Table:
     return Table(connection.dialect.name, execute)
 
 
-def _note(session: Any, client: Client, row_id: int) -> None:
-    if _ADDED not in session.info:
-        session.info[_ADDED] = Added()
-        event.listen(session, "before_commit", _before_commit)
+def _note(session: Any, connection: Any, client: Client, row: Inserted) -> None:
+    if session not in _added:
+        _added[session] = WeakKeyDictionary()
+        # An event cannot get a listener while it runs. In this one, a session cannot add rows.
         event.listen(session, "after_commit", _after_commit)
-        event.listen(session, "after_transaction_end", _after_end)
-    session.info[_ADDED].note(client, row_id)
-
-
-def _before_commit(session: Any) -> None:
-    """A session cannot read after its commit. An error here must fail the commit: PostgreSQL has
-    aborted the transaction then."""
-    if session.info[_ADDED] and not session.in_nested_transaction():
-        session.info[_SEND] = session.info[_ADDED].read(_table(session.connection()))
+    _added[session].setdefault(connection, Added()).note(client, row)
 
 
 def _after_commit(session: Any) -> None:
-    if not session.in_nested_transaction() and _SEND in session.info:
-        session.info.pop(_SEND)()
+    """The session still holds its connections. This also runs for savepoints."""
+    for connection, added in list(_added[session].items()):
+        if added and not connection.closed and not connection.in_transaction():
+            try:
+                _send(connection, added)
+            except Exception as error:  # noqa: BLE001 - the commit has succeeded
+                leave_to_relay(error)
+            except BaseException:  # cancelled in the middle of a statement
+                connection.invalidate()
+                raise
+
+
+def _send(connection: Any, added: Added) -> None:
+    """Reads by DB-API, so that the application's listeners see no second transaction."""
+    driver = connection.connection.dbapi_connection
+    table = Table(connection.dialect.name, partial(on_cursor, driver))
+    if added.is_serializable and driver.autocommit:
+        added.send_in_autocommit(table)
+        return
+    try:
+        if added.is_serializable:
+            table.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        added.send(table)
+    finally:
+        driver.commit()  # after a rollback, psycopg would drop its prepared statements
+
+
+def check_before_commit(given: Any, check: Callable[[], None]) -> None:
+    """Calls `check` before an async session or connection commits its current transaction. If that
+    raises, nothing is committed."""
+    target = given.sync_session if hasattr(given, "sync_session") else given.sync_connection
+    if target is None:  # the connection has not been started
+        return
+    if target not in _checks:
+        _checks[target] = []
+        if isinstance(target, Session):
+            event.listen(target, "before_commit", _check)
+            event.listen(target, "after_transaction_end", _after_end)
+        else:
+            event.listen(target, "commit", _check_connection)
+            event.listen(target, "rollback", _forget_checks)
+    _checks[target].append(check)
+
+
+def _check(target: Any) -> None:
+    for check in _checks[target]:
+        check()
+    _forget_checks(target)
+
+
+def _check_connection(connection: Any) -> None:
+    try:
+        _check(connection)
+    except RuntimeError:
+        _forget_checks(connection)
+        connection.connection.rollback()  # SQLAlchemy sends none after a failed commit
+        raise
 
 
 def _after_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
-        session.info[_ADDED].take()
-        session.info.pop(_SEND, None)
+        _forget_checks(session)
+
+
+def _forget_checks(target: Any) -> None:
+    _checks[target].clear()

@@ -14,12 +14,13 @@ from taskq.client import Client
 from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
 from taskq.client.submission import TaskSpec
 from taskq.messages.flow import NewTask
-from taskq.outbox.connections import is_async, join, library_of, with_percents
+from taskq.outbox.awaiting import must_be_awaited
+from taskq.outbox.connections import DRIVERS, is_async, join, library_of, on_async_driver, unwrapped
 from taskq.outbox.delivery import Fate
 from taskq.outbox.entries import Entry, SignalEntry, encode, subject_of
 from taskq.outbox.handle import Arriving, AsyncOutboxHandle, OutboxHandle
 from taskq.outbox.rounds import run_round
-from taskq.outbox.table import POSTGRESQL, State, Table, insertion, schema
+from taskq.outbox.table import State, Table, insertion, schema
 from taskq.telemetry.points import sending
 from taskq.terms import SUBMITTER, write_tokens
 from taskq.workflows.apps import APPS, app_for
@@ -37,24 +38,26 @@ class _NewRow(NamedTuple):
 
 @overload
 def add(
-    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = True
+    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = False
 ) -> Handle[R]: ...
 @overload
 def add(
-    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = True
+    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = False
 ) -> None: ...
 
 
-def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = True) -> Any:
+def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = False) -> Any:
     """Writes `task.spec(...)` or `signal.spec(...)` to the outbox, in the connection's transaction.
     It reaches the cluster if that commits. Returns the task's handle, or None for a signal.
 
-    `connection` is a connection of Django, SQLAlchemy, psycopg, psycopg2 or sqlite3, or a session
-    of SQLAlchemy. If it is async, await the call. `app` is for a spec that no task has made. With
-    `wake=False`, PostgreSQL sends no NOTIFY.
+    `connection` is a connection of Django, SQLAlchemy, psycopg, psycopg2, asyncpg, sqlite3 or
+    aiosqlite, or a session of SQLAlchemy. If it is async, await the call. `app` is for a spec that
+    no task has made. With `wake=True`, PostgreSQL notifies the relay, but commits such transactions
+    one at a time.
 
     Raises TypeError or ValueError as a submit does, and the errors of the database.
     """
+    connection = unwrapped(connection)
     if is_async(connection):
         return add_async(connection, spec_or_signal, app=app, wake=wake)
     with _new_row(spec_or_signal, app, OutboxHandle) as row:
@@ -64,37 +67,41 @@ def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: b
 
 @overload
 async def add_async(
-    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = True
+    connection: Any, spec_or_signal: TaskSpec[R], *, app: App | None = None, wake: bool = False
 ) -> AsyncHandle[R]: ...
 @overload
 async def add_async(
-    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = True
+    connection: Any, spec_or_signal: SignalSpec, *, app: App | None = None, wake: bool = False
 ) -> None: ...
 
 
+@must_be_awaited
 async def add_async(
-    connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = True
+    connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = False
 ) -> Any:
-    """`add` for an async session or connection of SQLAlchemy, or an async connection of psycopg."""
+    """`add` for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
+
+    A call that is never awaited is logged as an error. With SQLAlchemy, discarding it also makes
+    the commit raise RuntimeError.
+    """
+    connection = unwrapped(connection)
     if not is_async(connection):
         raise TypeError(f"connection: {type(connection).__name__} is not async; use outbox.add")
     with _new_row(spec_or_signal, app, AsyncOutboxHandle) as row:
-        if library_of(connection) == "psycopg":
-            sql = with_percents(insertion(POSTGRESQL, wake=wake))
-            own = connection if hasattr(connection, "cursor") else connection.connection
-            await own.execute(sql, {"subject": row.subject, "body": row.body})
+        if dialect := DRIVERS.get(library_of(connection)):
+            values = {"subject": row.subject, "body": row.body}
+            await on_async_driver(connection, insertion(dialect, wake=wake), values)
         else:
-            from taskq.contrib.sqlalchemy import unscoped
-
-            await unscoped(connection).run_sync(_insert, row, wake)
+            await connection.run_sync(_insert, row, wake)
     return row.handle
 
 
 def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
     table, on_added = join(connection)
-    row_id = table.insert(row.subject, row.body, wake=wake)
-    if on_added is not None and row.client is not None:
-        on_added(row.client, row_id)
+    if on_added is None or row.client is None:  # no answer is needed, so a pipeline does not wait
+        table.run(insertion(table.dialect, wake=wake), subject=row.subject, body=row.body)
+    elif inserted := table.insert(row.subject, row.body, wake=wake):
+        on_added(row.client, inserted)
 
 
 @contextmanager
@@ -143,7 +150,7 @@ def _default_app() -> App:
 
 def create_table(connection: Any) -> None:
     """Creates the table and its indexes, unless they exist. Does not commit."""
-    table = join(connection).table
+    table = join(unwrapped(connection)).table
     for statement in schema(table.dialect):
         table.run(statement)
 
@@ -154,7 +161,7 @@ def flush(connection: Any, *, app: App | None = None) -> int:
 
     Raises the errors of the client if the cluster cannot be reached.
     """
-    return flush_table(join(connection).table, _app(app).client)
+    return flush_table(join(unwrapped(connection)).table, _app(app).client)
 
 
 def flush_table(table: Table, client: Client) -> int:

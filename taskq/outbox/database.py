@@ -6,15 +6,15 @@ import logging
 import re
 import selectors
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from taskq.outbox.connections import join, library_of
+from taskq.outbox.connections import DRIVERS, is_async, library_of, on_cursor, unwrapped
 from taskq.outbox.delivery import REQUEST_SECS
-from taskq.outbox.table import NAME, SQLITE
+from taskq.outbox.table import NAME, SQLITE, Table, has_rows
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -22,6 +22,10 @@ Connect = Callable[[], Any]
 
 # How often SQLite is asked whether another connection has committed. That reads no table.
 _VERSION_SECS = 0.005
+# How long a relay looks for a moment at which nobody uses SQLite, before it queues for the lock.
+_YIELD_SECS = 2.0
+# The planner's statistics say little about a table that fills and empties all the time.
+_PLANS = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off"
 # Added to the table's number for its advisory lock: "tqob" in the upper half.
 _LOCK_KEY = 0x74716F62 << 32
 # PostgreSQL ends the session of a relay that hangs in its turn for so long.
@@ -100,18 +104,18 @@ def problem_of(error: BaseException) -> str:
 class Database:
     """Takes over a new connection of psycopg, psycopg2 or sqlite3. For one thread."""
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, given: Any) -> None:
+        connection = unwrapped(given)
         library = library_of(connection)
-        if library in ("django", "sqlalchemy"):
+        if library not in DRIVERS or is_async(connection):
             raise TypeError("database: must return a connection of psycopg, psycopg2 or sqlite3")
-        self.table = join(connection).table
+        self.table = Table(DRIVERS[library], self._execute)
+        self._given = given
         self._connection = connection
         self._is_sqlite = self.table.dialect == SQLITE
         self._version: object = None
         self._notes: list[object] = []
         self._selector: selectors.BaseSelector | None = None
-        self._has_timed_out = False
-        self._is_told = False  # whether new rows are announced
         if self._is_sqlite:
             if hasattr(connection, "autocommit"):  # from Python 3.12 on
                 connection.autocommit = -1  # LEGACY_TRANSACTION_CONTROL: reads begin no transaction
@@ -129,7 +133,43 @@ class Database:
         """Closes the connection, which rolls back."""
         if self._selector is not None:
             self._selector.close()
-        self._connection.close()
+        self._connection.close()  # a pool must not hand it out with the relay's settings
+        if self._given is not self._connection:
+            with suppress(self._connection.Error):
+                getattr(self._given, "invalidate", self._given.close)()
+
+    def _execute(self, sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
+        if self._is_sqlite and not has_rows(sql) and not self._connection.in_transaction:
+            self._lock_when_unused()
+        return on_cursor(self._connection, sql, parameters)
+
+    def _lock_when_unused(self) -> None:
+        """While a writer waits for SQLite's readers, each of them that goes on to write fails with
+        "database is locked". So the relay takes the whole lock at once, or steps back."""
+        ((timeout_ms,),) = self.table.run("PRAGMA busy_timeout")
+        self.table.run("PRAGMA busy_timeout = 0")
+        deadline = time.monotonic() + _YIELD_SECS
+        while not self._connection.in_transaction and time.monotonic() < deadline:
+            try:
+                self._connection.execute("BEGIN EXCLUSIVE")
+            except self._connection.OperationalError:
+                time.sleep(_VERSION_SECS)
+        self.table.run(f"PRAGMA busy_timeout = {timeout_ms:d}")
+
+    @contextmanager
+    def reading(self) -> Iterator[Table]:
+        """For reads outside of a turn. On PostgreSQL they share a snapshot. They are not
+        serializable even if that is the default, because they could then fail other commits."""
+        if self._is_sqlite:
+            yield self.table
+            return
+        self._begin("REPEATABLE READ")
+        yield self.table
+        self.table.run("COMMIT")
+
+    def _begin(self, level: str) -> None:
+        limit = f"SET LOCAL idle_in_transaction_session_timeout = {_TURN_MS}"
+        self.table.run(f"BEGIN ISOLATION LEVEL {level}; {limit}; {_PLANS}")
 
     @contextmanager
     def turn(self, *, wait: bool = False) -> Iterator[bool]:
@@ -142,18 +182,16 @@ class Database:
             yield True
             self._connection.commit()
             return
-        run("BEGIN ISOLATION LEVEL READ COMMITTED")
-        ((is_ours, *_),) = run(
+        self._begin("READ COMMITTED")
+        ((is_ours,),) = run(
             f"SELECT pg_{'' if wait else 'try_'}advisory_xact_lock("
-            f"{_LOCK_KEY} + CAST(CAST('{NAME}' AS regclass) AS bigint)) AS ours,"
-            f" set_config('idle_in_transaction_session_timeout', '{_TURN_MS}', true) AS idle,"
-            " set_config('enable_seqscan', 'off', true) AS scans, set_config('jit', 'off', true)"
+            f"{_LOCK_KEY} + CAST(CAST('{NAME}' AS regclass) AS bigint))"
         )
         yield wait or is_ours
         run("COMMIT")
 
     def listen(self) -> None:
-        """Asks to be told of commits. Behind a pooler, its other clients would be told."""
+        """Asks to be told of rows with `wake`. Behind a pooler, its other clients would be told."""
         if self._is_sqlite:
             return
         if self.table.run("SELECT pg_backend_pid()")[0][0] != self._connection.info.backend_pid:
@@ -162,25 +200,18 @@ class Database:
         self.table.run(f"LISTEN {NAME}")
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._connection.fileno(), selectors.EVENT_READ)
-        self._is_told = True
 
-    def wait(self, secs: float, poll_secs: float, *, found_rows: bool) -> None:
-        """Returns when there may be new rows, at the latest after `secs`. If rows come
-        unannounced, it returns after `poll_secs`. `found_rows`: since the last wait."""
+    def wait(self, secs: float, poll_secs: float) -> None:
+        """Returns when there may be new rows, at the latest after `secs`. PostgreSQL does not tell
+        of every commit, so there it returns after `poll_secs`."""
         if self._is_sqlite:
             self._wait_for_version(time.monotonic() + secs)
-            return
-        if self._notes:
+        elif self._notes:
             self._notes.clear()
-            self._is_told, self._has_timed_out = True, False
-            return
-        if found_rows and self._has_timed_out:
-            self._is_told = False
-        secs = secs if self._is_told else min(secs, poll_secs)
-        if self._selector is None:
-            time.sleep(secs)
+        elif self._selector is None:
+            time.sleep(min(secs, poll_secs))
         else:  # the next statement takes the notification in
-            self._has_timed_out = not self._selector.select(secs)
+            self._selector.select(min(secs, poll_secs))
 
     def _wait_for_version(self, deadline: float) -> None:
         while (version := self.table.run("PRAGMA data_version")) == self._version:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections import Counter
@@ -16,6 +17,7 @@ from taskq.errors import TaskqError
 from taskq.outbox.after_commit import STUCK_SECS
 from taskq.outbox.database import Connect, Database, connector, problem_of
 from taskq.outbox.delivery import REQUEST_SECS, Fate
+from taskq.outbox.floor import Floor
 from taskq.outbox.rounds import Round, run_round
 from taskq.outbox.table import Census, State
 from taskq.telemetry.points import outbox_counted
@@ -24,6 +26,8 @@ _log = logging.getLogger("taskq.outbox")
 
 MAX_AGE_SECS = 86_400.0
 POLL_SECS = 0.1
+# Rows come in bursts, so the pause between two reads is this share of the time since the last row.
+_POLL_SHARE, _POLL_SECS_MIN = 0.25, 0.005
 # The table is read at least this often, in case the relay whose turn it was has died.
 _IDLE_SECS = 0.5
 # Between two attempts to send waiting rows.
@@ -41,7 +45,7 @@ class Relay:
     `database` is `postgresql://...`, `sqlite:///PATH`, `django:ALIAS`, or a function that returns a
     new connection of psycopg, psycopg2 or sqlite3. `cluster` is an app or a URL; default:
     `TASKQ_URL`. A submit older than `max_age` is not sent, because the cluster may have forgotten
-    that it had it. `poll` is the interval at which PostgreSQL is read if it announces no commits.
+    that it had it. `poll` is the interval at which PostgreSQL is read while no rows come.
 
     `with Relay(...):` runs it in a thread. Raises ValueError for an invalid URL.
     """
@@ -117,11 +121,11 @@ class Relay:
         attempt. Raises the errors of the database and the client."""
         before = self.sent_count
         with self._new_client() as client, closing(Database(self._connect())) as database:
-            after = 0
-            while (done := self._round(database, client, State.WAITING, after, wait=True)).last_id:
+            after, floor = 0, Floor(database)
+            while (done := self._round(floor, client, State.WAITING, after, wait=True)).last_id:
                 after = done.last_id if done.is_held_up else after
             told_at = time.monotonic()
-            while self._round(database, client, State.NEW, wait=True).last_id:
+            while self._round(floor, client, State.NEW, wait=True).last_id:
                 if time.monotonic() >= told_at + _CENSUS_SECS:
                     told_at = time.monotonic()
                     _log.info("Sent %d rows so far.", self.sent_count - before)
@@ -129,17 +133,18 @@ class Relay:
         return self.sent_count - before
 
     def _serve(self, database: Database, client: Client) -> None:
-        found_rows = False
+        floor, found_at = Floor(database), -math.inf
         while not self._stopping.is_set():
+            floor.move()
             if time.monotonic() >= self._census_at:
                 self._count(database)
             try:
                 if self._failure_count:  # outside of a turn: another relay may reach the cluster
                     client.ping()
-                is_busy = time.monotonic() >= self._retry_at and self._retry(database, client)
-                if database.table.first(State.NEW):
-                    found_rows = True
-                    is_busy |= bool(self._round(database, client, State.NEW).last_id)
+                is_busy = time.monotonic() >= self._retry_at and self._retry(floor, client)
+                if floor.has_rows(State.NEW):
+                    is_busy |= bool(self._round(floor, client, State.NEW).last_id)
+                    found_at = time.monotonic()
             except TaskqError as error:
                 self._pause("cannot send to the cluster", str(error))
                 continue
@@ -147,36 +152,40 @@ class Relay:
                 _log.info("The relay of %s works again.", self.name)
                 self._failure_count, self._complain_at = 0, 0.0
             if not is_busy:
-                database.wait(_IDLE_SECS, self._poll_secs, found_rows=found_rows)
-                found_rows = False
+                pause = max(_POLL_SECS_MIN, (time.monotonic() - found_at) * _POLL_SHARE)
+                database.wait(_IDLE_SECS, min(pause, self._poll_secs))
 
-    def _retry(self, database: Database, client: Client) -> bool:
+    def _retry(self, floor: Floor, client: Client) -> bool:
         """Tries the oldest waiting rows. If some stay, it also tries one of the later batches, each
         in turn. Returns whether to go on at once."""
         last_id = 0
-        if database.table.first(State.WAITING):
-            done = self._round(database, client, State.WAITING)
+        if floor.has_rows(State.WAITING):
+            done = self._round(floor, client, State.WAITING)
             if not done.is_held_up:
                 return True
             last_id = done.last_id
         while last_id and not self._stopping.is_set():
             after = max(last_id, self._swept_to)
-            done = self._round(database, client, State.WAITING, after)
+            done = self._round(floor, client, State.WAITING, after)
             if done.is_held_up:
                 self._swept_to = done.last_id
                 break
-            if database.table.first(State.NEW):
+            if floor.has_rows(State.NEW):
                 break
         self._retry_at = time.monotonic() + _RETRY_SECS
         return False
 
     def _round(
-        self, database: Database, client: Client, state: State, after: int = 0, wait: bool = False
+        self, floor: Floor, client: Client, state: State, after: int = 0, wait: bool = False
     ) -> Round:
-        done = Round(0, Counter(), None)
+        done, database = Round(0, Counter(), None), floor.database
+        floor.move()
         with database.turn(wait=wait) as is_ours:
             if is_ours:
+                floor.check()
                 done = run_round(database.table, client.core.channel, state, after, self._max_age)
+        if state is State.NEW and done.last_id:
+            floor.seen_id = done.last_id
         self.sent_count += done.fates[Fate.SENT]
         if done.fates[Fate.REFUSED]:
             self._census_at = min(self._census_at, time.monotonic() + _IDLE_SECS)
@@ -194,7 +203,8 @@ class Relay:
 
     def _count(self, database: Database) -> None:
         began = time.monotonic()
-        self.census = census = database.table.census()
+        with database.reading() as table:
+            self.census = census = table.census()
         now = time.monotonic()
         self._census_at = now + max(_CENSUS_SECS, (now - began) / _CENSUS_SHARE)
         outbox_counted(self.name, {state.name.lower(): one for state, one in census.items()})

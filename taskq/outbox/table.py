@@ -4,8 +4,8 @@
      +--------------+--refused--> refused --an operator retries it--> new
      +--------------+--the cluster has it--> deleted
 
-Transactions commit in another order than they get their ids. So new rows are always read from the
-lowest id, and a row that stays gets another state.
+Transactions commit in another order than they get their ids. So new rows are read from the lowest
+id that one can have (see `floor.py`), and a row that stays gets another state.
 """
 
 from __future__ import annotations
@@ -34,6 +34,10 @@ _NOW_MS = {
     POSTGRESQL: "CAST(extract(epoch FROM clock_timestamp()) * 1000 AS bigint)",
     SQLITE: "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)",
 }
+_RETURNING = (
+    " RETURNING id, 'serializable' IN"
+    " (current_setting('transaction_isolation'), current_setting('default_transaction_isolation'))"
+)
 DIALECTS = tuple(_TYPES)
 INDEXES = {f"{NAME}_state": ("state", "id"), f"{NAME}_subject": ("subject", "state", "id")}
 
@@ -60,6 +64,14 @@ class Row(NamedTuple):
     age: float
     is_held: bool
     body: bytes
+
+
+class Inserted(NamedTuple):
+    """A row that was just added. `is_serializable`: its transaction is, or the next one may be."""
+
+    id: int
+    subject: str
+    is_serializable: bool
 
 
 class Census(NamedTuple):
@@ -90,13 +102,15 @@ def schema(dialect: str) -> list[str]:
 
 def insertion(dialect: str, *, wake: bool) -> str:
     """The statement that adds a row with a `subject` and a `body`."""
-    sql = (
-        f"INSERT INTO {NAME} (state, subject, receiver, added_ms, error, body)"
-        f" VALUES ({State.NEW:d}, :subject, '', {_NOW_MS[dialect]}, '', :body)"
-    )
-    if dialect == SQLITE:
-        return sql
-    return f"{sql} RETURNING id" + (f", pg_notify('{NAME}', '')" if wake else "")
+    values = f"{State.NEW:d}, :subject, '', {_NOW_MS[dialect]}, '', :body"
+    notifies = wake and dialect == POSTGRESQL
+    source = f"SELECT {values} FROM pg_notify('{NAME}', '')" if notifies else f"VALUES ({values})"
+    return f"INSERT INTO {NAME} (state, subject, receiver, added_ms, error, body) {source}"
+
+
+def has_rows(sql: str) -> bool:
+    """Whether one of the outbox's statements returns rows."""
+    return sql.startswith(("SELECT", "PRAGMA")) or sql.endswith(_RETURNING)
 
 
 def _listed(ids: Iterable[int]) -> str:
@@ -128,6 +142,8 @@ class Table:
         if dialect not in DIALECTS:
             raise TypeError(f"connection: the outbox needs PostgreSQL or SQLite, not {dialect}")
         self.dialect = dialect
+        # For PostgreSQL: an SQL expression for an id up to which there is no row of a state.
+        self.floors: dict[State, str] = {}
         self._execute = execute
         self._now = _NOW_MS[dialect]
 
@@ -135,18 +151,28 @@ class Table:
         """Runs any statement."""
         return self._execute(sql, parameters)
 
-    def insert(self, subject: str, body: bytes, *, wake: bool) -> int:
-        """Adds a row, and returns its id."""
-        found = self.run(insertion(self.dialect, wake=wake), subject=subject, body=body)
-        return int((found or self.run("SELECT last_insert_rowid()"))[0][0])
+    def insert(self, subject: str, body: bytes, *, wake: bool) -> Inserted | None:
+        """Adds a row, and asks for its id. SQLAlchemy gets no answer in psycopg's pipeline mode."""
+        sql = insertion(self.dialect, wake=wake)
+        if self.dialect == SQLITE:
+            self.run(sql, subject=subject, body=body)
+            found = self.run("SELECT last_insert_rowid(), 0")
+        else:
+            found = self.run(sql + _RETURNING, subject=subject, body=body)
+        return Inserted(int(found[0][0]), subject, bool(found[0][1])) if found else None
 
     # --- reading ----------------------------------------------------------------------------------
 
+    def _behind(self, state: State, after: int = 0) -> str:
+        """With `=`, PostgreSQL may walk the primary key past all rows of other states. Only the
+        index of states can answer a comparison of pairs."""
+        if self.dialect == SQLITE:
+            return f"WHERE state = {state:d} AND id > {after:d}"
+        floor = f"GREATEST({after:d}, {self.floors.get(state, 0)})"
+        return f"WHERE (state, id) > ({state:d}, {floor}) AND state <= {state:d}"
+
     def _in_order(self, state: State, after: int = 0) -> str:
-        """With `=`, PostgreSQL may walk the primary key past all rows of other states. With a
-        range, only the index of states has the order that is asked for."""
-        which = f"= {state:d}" if self.dialect == SQLITE else f"BETWEEN {state:d} AND {state:d}"
-        return f"WHERE state {which} AND id > {after:d} ORDER BY state, id"
+        return f"{self._behind(state, after)} ORDER BY state, id"
 
     def batch(self, state: State, after: int = 0, count: int = BATCH_COUNT) -> list[Row]:
         """The first rows of a state behind the id `after`."""
@@ -181,17 +207,21 @@ class Table:
             rows.append(Row(row_id, *texts, age_ms / 1000, bool(is_held), body))
         return rows
 
-    def first(self, state: State) -> tuple[int, float] | None:
-        """The id and the age in seconds of the first row of a state."""
-        found = self.run(
-            f"SELECT id, {self._now} - added_ms AS age FROM {NAME} {self._in_order(state)} LIMIT 1"
-        )
+    def first(self, state: State, after: int = 0) -> tuple[int, float] | None:
+        """The id and the age in seconds of the first row of a state behind the id `after`."""
+        selection = f"{self._in_order(state, after)} LIMIT 1"
+        found = self.run(f"SELECT id, {self._now} - added_ms AS age FROM {NAME} {selection}")
         return (found[0][0], max(0, found[0][1]) / 1000) if found else None
+
+    def tally(self, state: State, last_id: int = 2**63 - 1) -> tuple[int, int]:
+        """The count and the sum of the ids of a state, up to `last_id`."""
+        selection = f"{self._behind(state)} AND id + 0 <= {last_id:d}"
+        ((count, total),) = self.run(f"SELECT count(*), sum(id) FROM {NAME} {selection}")
+        return count, int(total or 0)
 
     def census(self) -> dict[State, Census]:
         """Counts all rows."""
-        counts: dict[int, int] = dict(self.run(f"SELECT state, count(*) FROM {NAME} GROUP BY 1"))
-        return {one: Census(counts.get(one, 0), (self.first(one) or (0, 0.0))[1]) for one in State}
+        return {one: Census(self.tally(one)[0], (self.first(one) or (0, 0.0))[1]) for one in State}
 
     def about(self, subject: str) -> tuple[Row, State] | None:
         """A row of a subject, with its state."""

@@ -73,7 +73,7 @@ def _opened(url: str) -> Iterator[Database]:
 @click.option("--once", is_flag=True, help="Send the rows that are there, then exit.")
 @max_age_option("--max-age")
 @click.option("--poll", type=DURATION, default="100ms", show_default=True,
-              help="How often to read PostgreSQL if it announces no commits.")  # fmt: skip
+              help="How often to read PostgreSQL while no rows come.")  # fmt: skip
 @metrics_option("--metrics")
 @click.option("--json", "as_json", is_flag=True, help="Write the log and the count as JSON.")
 @url_option
@@ -116,7 +116,7 @@ def list_command(database: str, state: str | None, limit: int, as_json: bool) ->
     from taskq.cli.terminal.table import table
 
     rows: list[dict[str, Any]] = []
-    with _opened(database) as opened:
+    with _opened(database) as opened, opened.reading():
         census = opened.table.census()
         for word in [state] if state else _STATES:
             after = 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Any
 
@@ -13,12 +12,10 @@ from django.utils.connection import ConnectionProxy
 from taskq.client import Client
 from taskq.functions.django_setup import prepare_django
 from taskq.outbox.adding import flush_table
-from taskq.outbox.after_commit import Added
+from taskq.outbox.after_commit import Added, leave_to_relay
 from taskq.outbox.connections import Joined, on_cursor
 from taskq.outbox.database import Connect
-from taskq.outbox.table import DIALECTS, Table
-
-_log = logging.getLogger("taskq.outbox")
+from taskq.outbox.table import DIALECTS, Inserted, Table
 
 
 def join(connection: Any) -> Joined:
@@ -35,10 +32,10 @@ def join(connection: Any) -> Joined:
     return Joined(table, partial(_note, connection, table))
 
 
-def _note(connection: Any, table: Table, client: Client, row_id: int) -> None:
+def _note(connection: Any, table: Table, client: Client, row: Inserted) -> None:
     if connection.in_atomic_block or connection.get_autocommit():
         added = vars(connection).setdefault("taskq_outbox_added", Added())
-        added.note(client, row_id)
+        added.note(client, row)
         connection.on_commit(partial(_committed, connection, table, added))
 
 
@@ -48,9 +45,9 @@ def _committed(connection: Any, table: Table, added: Added) -> None:
             flush_table(table, client)
     elif added and connection.get_autocommit():
         try:
-            added.read(table)()
+            added.send_in_autocommit(table)
         except Error as error:
-            _log.warning("The new rows of the outbox are left to the relay: %s", error)
+            leave_to_relay(error)
 
 
 def check_database(alias: str, name: str) -> None:

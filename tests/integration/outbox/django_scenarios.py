@@ -7,6 +7,7 @@ import unittest
 from urllib.parse import urlsplit
 
 import django
+import psycopg
 import pytest
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -137,6 +138,22 @@ def test_enqueue_writes_to_the_database_whose_transaction_is_open(alias, monkeyp
     assert "0 refused, 0 waiting, 1 new." in capsys.readouterr().out
     call_command("taskq_outbox", "relay", "--once")
     assert arrived(result.id, dropped.id) == [True, False]
+
+
+def test_in_a_pipeline():
+    with transaction.atomic(), connection.connection.pipeline():
+        handle = outbox.add(connection, ship.spec(1))
+    assert arrived(handle.id) == [True]
+
+
+def test_where_serializable_is_the_default_a_commit_leaves_no_read_locks():
+    with contextlib.closing(connection), psycopg.connect(os.environ["SHOP_DB"]) as other:
+        other.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; SELECT 1")
+        connection.cursor().execute("SET default_transaction_isolation = serializable")
+        with transaction.atomic():
+            result = mail.enqueue("ann")
+        assert arrived(result.id) == [True]
+        assert not other.execute("SELECT 1 FROM pg_locks WHERE mode = 'SIReadLock'").fetchall()
 
 
 def test_in_a_test_case():

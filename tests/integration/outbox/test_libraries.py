@@ -147,10 +147,11 @@ def test_drivers_and_commits_out_of_order(shop, url, monkeypatch):
     import psycopg2.extras
 
     monkeypatch.setattr(relay, "_IDLE_SECS", 3_600)  # only a notification wakes it
+    monkeypatch.setattr(relay, "_POLL_SECS_MIN", 3_600)
 
     async def add_async():
         async with await psycopg.AsyncConnection.connect(url) as connection:
-            await outbox.add(connection, shop.ship.spec("async"))
+            await outbox.add(connection, shop.ship.spec("async"), wake=True)
 
     for driver in (psycopg, psycopg2):
         with (
@@ -159,8 +160,8 @@ def test_drivers_and_commits_out_of_order(shop, url, monkeypatch):
             psycopg.connect(url, autocommit=True, row_factory=psycopg.rows.dict_row) as quick,
         ):
             until(lambda: running.census, what="the start")
-            outbox.add(slow, shop.ship.spec("first id"))
-            outbox.add(quick, shop.ship.spec("second id"))
+            outbox.add(slow, shop.ship.spec("first id"), wake=True)
+            outbox.add(quick, shop.ship.spec("second id"), wake=True)
             until(lambda: running.sent_count == 1, what="the second")
             slow.commit()
             until(lambda: running.sent_count == 2, what="the first")
