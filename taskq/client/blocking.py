@@ -51,6 +51,7 @@ from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested, QueryStatus
 from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown, TaskqError
 from taskq.messages.flow import NewTask, Submit
+from taskq.primitives.tracebacks import hides_variables
 from taskq.results import FINAL_STATES, TaskView
 from taskq.telemetry.points import sending
 
@@ -98,6 +99,7 @@ class Client:
     in a call raises KeyboardInterrupt at once, and the client can be used again.
     """
 
+    @hides_variables
     def __init__(
         self,
         url: str | None = None,

@@ -84,12 +84,13 @@ class MemorySession:
             self._carry_out(request)
 
     def _withdraw(self, request_id: int) -> None:
-        for waiting, request in list(self._waiting.items()):
+        for waiting, request in self._waiting.items():
             if request.request_id == request_id:
                 del self._waiting[waiting]
                 self._engine.drop(waiting)
                 text = "the request was withdrawn"
                 self._answer(request, refuse(ErrorCode.DEADLINE_EXCEEDED, text))
+                return
 
     def _carry_out(self, request: Request) -> None:
         waiting: WaitingRequest | None = None

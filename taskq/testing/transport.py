@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
@@ -105,7 +105,11 @@ class MemoryChannel(Channel):
         link = super()._new_link()
         dialer = link._dialer
         dialer.connect = partial(_connect, self._broker, dialer)  # type: ignore[method-assign]
+        dialer._reach_node = self._reach  # for overflow connections
         return link
+
+    async def _reach(self, make: Callable[[], Any]) -> None:
+        MemoryTransport(asyncio.get_running_loop(), make(), self._broker)
 
 
 async def _connect(

@@ -62,6 +62,7 @@ class Call:
         "late",
         "parks",
         "refusal",
+        "request_id",
         "retry_full",
         "row",
         "setbacks",
@@ -88,6 +89,7 @@ class Call:
         self.parks: bool = self.row.may_wait and command.wait_ms > 0
         # The connection on which it is in flight, which sets and clears this.
         self.connection: Any = None
+        self.request_id = 0  # on that connection
         self.cluster_id = ""  # the cluster to which it was sent
         self.unknown = False
         self.first_sent: float | None = None

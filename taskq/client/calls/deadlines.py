@@ -25,6 +25,7 @@ class Deadlines:
         self._heap: list[tuple[float, int, Call, float]] = []
         self._numbers = count()  # calls with the same deadline are not compared
         self._live = 0
+        self._cancelled_count = 0  # since the heap was last cleaned
         # uvloop's timer for a time that has come is a plain handle, which does not know its time.
         self._timer: asyncio.Handle | None = None
         self._timer_at = 0.0
@@ -33,12 +34,23 @@ class Deadlines:
         """Watches `call.deadline`; a call may be added again with an earlier one."""
         heap = self._heap
         if len(heap) > 2 * self._live + ENDED_CALLS_MAX:
-            heap[:] = [entry for entry in heap if not entry[2].future.done()]
-            heapq.heapify(heap)
-            self._live = len(heap)
+            self._prune()
         heapq.heappush(heap, (call.deadline, next(self._numbers), call, timeout))
         if self._timer is None or call.deadline < self._timer_at:
             self._act_at(call.deadline)
+
+    def note_cancelled(self) -> None:
+        """Called when a call was cancelled, so that many of them do not stay until their
+        deadlines."""
+        self._cancelled_count += 1
+        if 2 * self._cancelled_count >= len(self._heap):
+            self._prune()
+
+    def _prune(self) -> None:
+        heap = self._heap
+        heap[:] = [entry for entry in heap if not entry[2].future.done()]
+        heapq.heapify(heap)
+        self._live, self._cancelled_count = len(heap), 0
 
     def clear(self) -> None:
         """Forgets all calls and the timer."""

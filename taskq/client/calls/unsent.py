@@ -10,35 +10,43 @@ from taskq.client.calls.call import Call
 
 
 class Unsent:
-    """Calls that wait to be sent. Calls that the node may hold back have a queue of their own."""
+    """Calls that wait to be sent. Claims and reads that the node may hold back have queues of
+    their own, because each kind has its own share of a connection."""
 
     def __init__(self) -> None:
         self.calls: deque[Call] = deque()
-        self.parking: deque[Call] = deque()
+        self.claims: deque[Call] = deque()
+        self.reads: deque[Call] = deque()
 
     def add(self, call: Call) -> None:
-        (self.parking if call.parks else self.calls).append(call)
+        self._queue_of(call).append(call)
+
+    def _queue_of(self, call: Call) -> deque[Call]:
+        if not call.parks:
+            return self.calls
+        return self.claims if call.changes_state else self.reads
 
     def give_back(self, calls: list[Call]) -> None:
         """Puts calls that were sent already before all others, in their order."""
-        self.calls.extendleft(call for call in reversed(calls) if not call.parks)
-        self.parking.extendleft(call for call in reversed(calls) if call.parks)
+        for call in reversed(calls):
+            self._queue_of(call).appendleft(call)
 
     def take_all(self) -> list[Call]:
         calls = list(self)
         self.calls.clear()
-        self.parking.clear()
+        self.claims.clear()
+        self.reads.clear()
         return calls
 
     def prune(self) -> None:
         """Drops calls that ended while they waited. Without a connection they would stay here."""
-        for calls in (self.calls, self.parking):
+        for calls in (self.calls, self.claims, self.reads):
             alive = [call for call in calls if not call.future.done()]
             calls.clear()
             calls.extend(alive)
 
     def __iter__(self) -> Iterator[Call]:
-        return chain(self.calls, self.parking)
+        return chain(self.calls, self.claims, self.reads)
 
     def __bool__(self) -> bool:
-        return bool(self.calls or self.parking)
+        return bool(self.calls or self.claims or self.reads)

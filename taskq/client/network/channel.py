@@ -25,6 +25,7 @@ from taskq.client.network.link import Link, Listener
 from taskq.client.network.tls import ClientTls, TlsFiles
 from taskq.client.runtime.loop_thread import is_shared, loop_thread
 from taskq.errors import ConnectionFailed
+from taskq.primitives.tracebacks import hides_variables
 
 # Links of a parent process. They are kept, because a finaliser would close the parent's sockets.
 _inherited: list[Link] = []
@@ -64,6 +65,7 @@ class Channel:
         # Weak: a link lives until it is closed and must not keep its users alive.
         self.listeners: WeakSet[Listener] = WeakSet()
 
+    @hides_variables
     def to_node(self, address: Address, timeout: float) -> Channel:
         """A channel to this node alone, with the same key and certificates."""
         url, name, tls = self._given

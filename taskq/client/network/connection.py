@@ -69,10 +69,12 @@ class Owner(Protocol):
     def leader_seen(self, connection: Connection, leader: str) -> None: ...
     def announced(self, connection: Connection, hello: HelloReply) -> None: ...
     def suspected(self, connection: Connection) -> None: ...
+    def overflowed(self, connection: Connection) -> None: ...
 
 
 class Connection(asyncio.Protocol):
-    """The client's shell around `ClientConnection`."""
+    """The client's shell around `ClientConnection`. With `is_overflow` it takes only reads that
+    may wait, and closes when it has none."""
 
     def __init__(
         self,
@@ -81,7 +83,10 @@ class Connection(asyncio.Protocol):
         owner: Owner,
         client: str,
         key: str | None,
+        *,
+        is_overflow: bool = False,
     ) -> None:
+        self.is_overflow = is_overflow
         self.opened: asyncio.Future[HelloReply] = loop.create_future()
         self.hello: HelloReply | None = None
         self.address: Address | None = None  # the address that was dialled; set by `Dialer`
@@ -96,7 +101,9 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._in_flight: dict[int, list[Call]] = {}  # the calls of each request; a ping has none
         self._in_flight_max = 1
-        self._parked = 0
+        self._parked = 0  # requests in flight that the node may hold back
+        self._withdrawals: list[bytes] = []  # frames that are not written yet
+        self._can_withdraw = True  # false once the node has said that it lacks the message
         self._paused = False
         self._draining = False
         self._ended = False
@@ -138,11 +145,19 @@ class Connection(asyncio.Protocol):
 
     def withdraw(self, call: Call) -> None:
         """Asks the node to end the wait of a call that is in flight here."""
-        waiting = [number for number, calls in self._in_flight.items() if call in calls]
-        if waiting and self._transport is not None:
-            request_id, frame = self._wire.request(Withdraw(waiting[0]))
-            self._enter(request_id, [])
-            self._transport.write(frame)
+        if not self._can_withdraw or call.request_id not in self._in_flight:
+            return
+        request_id, frame = self._wire.request(Withdraw(call.request_id))
+        self._enter(request_id, [])
+        self._withdrawals.append(frame)
+        if call.changes_state:
+            self._write_withdrawals()  # until then the claim may take a task
+        elif len(self._withdrawals) == 1:
+            self._loop.call_soon(self._write_withdrawals)
+
+    def send_reads(self) -> None:
+        """Sends the unsent reads that may wait, as far as it has places for them."""
+        self._send(self._unsent.reads, self._in_flight_max // 2)
 
     def abort(self, error: TaskqError) -> None:
         """Closes at once; unanswered calls go back to the owner."""
@@ -235,6 +250,8 @@ class Connection(asyncio.Protocol):
         del self._in_flight[request_id]
         if not calls and type(value) is PingReply:
             self._owner.leader_seen(self, value.leader)
+        elif not calls and type(value) is Refusal and value.code == ErrorCode.UNKNOWN_MESSAGE.value:
+            self._can_withdraw = False
         for position, call in enumerate(calls):
             self._settle(call, answers[position])
 
@@ -286,15 +303,32 @@ class Connection(asyncio.Protocol):
 
     def _pump(self) -> None:
         self._pump_handle = None
-        for calls in (self._unsent.calls, self._unsent.parking):
-            while calls and not self._paused and not self._ended:
-                chunks = self._encode(calls)
-                if not chunks:
-                    break
-                assert self._transport is not None
-                self._transport.write(b"".join(chunks) if len(chunks) > 1 else chunks[0])
+        unsent = self._unsent
+        # Reads that wait take at most half of the places, and with claims three quarters. So reads
+        # never hold up a claim, and neither holds up a submit or a heartbeat.
+        if not self.is_overflow:
+            self._send(unsent.calls, self._in_flight_max)
+            if unsent.claims:
+                self._send(unsent.claims, self._in_flight_max * 3 // 4)
+        if unsent.reads:
+            self.send_reads()
+            if unsent.reads and self._parked >= self._in_flight_max // 2:
+                self._owner.overflowed(self)
 
-    def _encode(self, calls: deque[Call]) -> list[bytes]:
+    def _send(self, calls: deque[Call], parked_max: int) -> None:
+        while calls and not self._paused and not self._ended:
+            chunks = self._encode(calls, parked_max)
+            if not chunks:
+                break
+            assert self._transport is not None
+            self._transport.write(b"".join(chunks) if len(chunks) > 1 else chunks[0])
+
+    def _write_withdrawals(self) -> None:
+        if self._withdrawals and not self._ended and self._transport is not None:
+            self._transport.write(b"".join(self._withdrawals))
+        self._withdrawals.clear()
+
+    def _encode(self, calls: deque[Call], parked_max: int) -> list[bytes]:
         """Frames of the next calls, up to the size of one write and the node's limit."""
         chunks: list[bytes] = []
         size = 0
@@ -303,7 +337,7 @@ class Connection(asyncio.Protocol):
         assert self.hello is not None
         cluster_id = self.hello.cluster_id
         while calls and size < WRITE_SIZE and len(in_flight) < self._in_flight_max:
-            if calls[0].parks and self._parked >= self._in_flight_max // 2:
+            if self._parked >= parked_max:
                 break
             frame = self._encode_joined(calls, now, cluster_id) or self._encode_one(
                 calls.popleft(), now, cluster_id
@@ -356,7 +390,7 @@ class Connection(asyncio.Protocol):
         self._parked += parks
         self._in_flight[request_id] = calls
         for call in calls:
-            call.connection = self
+            call.connection, call.request_id = self, request_id
 
     # --- life --------------------------------------------------------------------------------
 
@@ -380,6 +414,8 @@ class Connection(asyncio.Protocol):
             self._owner.suspected(self)
         lively = urgent or now - self._urgent_since < LIVELY_SECONDS
         self._tick_in(min(LOOK_SECONDS, self._tick_seconds) if lively else self._tick_seconds)
+        if self.is_overflow:
+            self._end_if_drained()
 
     def _tick_in(self, seconds: float) -> None:
         if self._tick_handle is not None:

@@ -10,6 +10,7 @@ import os
 from collections.abc import Mapping
 
 from taskq.errors import ConnectionFailed
+from taskq.primitives.tracebacks import hides_variables
 from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 
@@ -36,6 +37,7 @@ class Credential:
         else:
             self._key = _checked(given, KEY_VARIABLE)
 
+    @hides_variables
     def now(self) -> str | None:
         """The key to connect with, or None. Raises ConnectionFailed if the file has none."""
         if not self._file:

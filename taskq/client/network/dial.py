@@ -164,6 +164,16 @@ class Dialer:
         self.learn(connection.hello)
         return connection
 
+    async def connect_beside(self, other: Connection, connection: Connection) -> Connection:
+        """Opens `connection` to the IP address and port of `other`. Raises what `connect`
+        raises."""
+        assert other.address is not None
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS_MAX):
+                return await self._open(other.address, other.place or other.address, connection)
+        except TimeoutError:
+            raise ConnectionFailed(f"no answer within {CONNECT_SECONDS_MAX:g} s") from None
+
     async def _reach(self, address: Address, avoided: Collection[Address]) -> Connection:
         if is_number(address.host):
             return await self._open(address, address)
@@ -177,10 +187,12 @@ class Dialer:
         attempts = [partial(self._open, address, place) for place in places]
         return await self._winner(attempts, places, "the name has no address")
 
-    async def _open(self, address: Address, place: Address) -> Connection:
+    async def _open(
+        self, address: Address, place: Address, given: Connection | None = None
+    ) -> Connection:
         """`place`: the IP address and port of `address`."""
         loop = asyncio.get_running_loop()
-        connection = self._make()
+        connection = given or self._make()
         connection.address, connection.place = address, place
         try:
             if self._reach_node is not None:

@@ -23,7 +23,6 @@ from taskq.client.network.credential import Credential
 from taskq.client.network.direct_socket import DirectSocket, Miss
 from taskq.client.network.tls import ClientTls
 from taskq.client.runtime.green import has_green_sockets, start_thread
-from taskq.commands import SPARE_PREFIX
 from taskq.errors import TaskqError
 
 # The connection is opened after so many calls within so many seconds.
@@ -53,7 +52,7 @@ class Direct:
     ) -> None:
         self._loop = loop
         self._current = current
-        self._client = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
+        self._client = client
         self._key = key
         self._tls = tls
         # Held while the socket is used or replaced. Callers and the loop never wait for it.

@@ -5,7 +5,8 @@
                             +-- back-off       +-- leader elsewhere: a second connection takes over
 
 It owns unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future.
-The only task is the one that connects; it ends when the connection is open.
+Its only tasks are those that connect. Waiting reads that do not fit on the connection go to
+`Overflow`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 from copy import copy
+from functools import partial
 from typing import Any, Protocol
 
 from taskq.client.calls.belief import Earlier
@@ -28,8 +30,10 @@ from taskq.client.network.dial import Dialer, Reach
 from taskq.client.network.direct import Direct
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.leader_search import LeaderSearch
+from taskq.client.network.overflow import Overflow
 from taskq.client.network.tls import ClientTls, TlsRefused
 from taskq.client.runtime.jitter import jitter
+from taskq.commands import SPARE_PREFIX
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -45,6 +49,8 @@ from taskq.results import HelloReply
 # restarted node do not all come back at the same moment.
 BACKOFF_SECONDS = 0.05
 BACKOFF_SECONDS_MAX = 1.0
+
+_CANNOT_SERVE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 
 _log = logging.getLogger("taskq.client")
 
@@ -89,7 +95,16 @@ class Link:
         self._dialing: asyncio.Task[None] | None = None
         self._deadlines = Deadlines(loop, self._expired)
         self._search = LeaderSearch(loop, self._dialer, lambda: self._connection, self._adopt)
-        self.direct = Direct(loop, lambda: self._connection, client, key, tls)
+        # A node that is full closes connections with such a name to make room for other clients.
+        spare = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
+        self._overflow = Overflow(
+            loop,
+            self._unsent,
+            lambda main: self._dialer.connect_beside(
+                main, Connection(loop, self._unsent, self, spare, key.now(), is_overflow=True)
+            ),
+        )
+        self.direct = Direct(loop, lambda: self._connection, spare, key, tls)
         if reach is not None:
             self.direct.stop()  # the node has no port
         self._avoided: set[Address] = set()  # where we come from
@@ -111,7 +126,8 @@ class Link:
         """The future of the reply to a command, to come within `timeout` seconds.
 
         It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
-        Cancelling it leaves everything else as it is. `late` gets a reply that comes after that.
+        Cancelling it withdraws a read that waits, and leaves any other request as it is. `late`
+        gets a reply that comes after that.
         After an `earlier` attempt, `timeout` counts from that. When `withdrawal` is done, the
         command is withdrawn; see `send_withdrawable`.
         """
@@ -148,6 +164,8 @@ class Link:
             call.next_attempt(earlier.sent_at, earlier.cluster_id)
             if earlier.unknown:
                 call.lose()
+        if call.parks and not call.changes_state:
+            future.add_done_callback(partial(self._read_ended, call))
         self._deadlines.add(call, timeout)
         self._unsent.add(call)
         connection = self._connection
@@ -156,6 +174,13 @@ class Link:
         else:
             self._dial()
         return call
+
+    def _read_ended(self, call: Call, future: asyncio.Future[Any]) -> None:
+        """Frees the place of a cancelled read. If its deadline has passed, the node does that."""
+        if future.cancelled():
+            self._deadlines.note_cancelled()
+            if call.connection is not None:
+                call.connection.withdraw(call)
 
     @property
     def connected(self) -> bool:
@@ -170,8 +195,8 @@ class Link:
 
     async def close(self) -> None:
         """Ends all calls and connections; nothing can be sent any more."""
+        dialing = [task for task in (self._dialing, self._overflow.opening) if task is not None]
         self.end()
-        dialing = [] if self._dialing is None else [self._dialing]
         await asyncio.gather(*dialing, *self._search.tasks, return_exceptions=True)
         await asyncio.sleep(0)  # transports close their sockets in the next round
 
@@ -197,6 +222,7 @@ class Link:
     def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None:
         """Called when a connection ended. Its unanswered calls are repeated on the next one."""
         self._draining.discard(connection)
+        self._overflow.forget(connection)
         if connection is self._connection:
             self._forget(connection)
         if calls:
@@ -212,7 +238,7 @@ class Link:
 
     def _forget(self, connection: Connection) -> None:
         """The connection in use has ended."""
-        self._connection = None
+        self._use(None)
         self._avoided = self._dialer.addresses_of(connection)
         self._failures = 0 if connection.productive else self._failures + 1
         if not connection.productive:
@@ -225,6 +251,8 @@ class Link:
                 connection.ping()  # its answer names the leader
             elif refusal.code == ErrorCode.UNAVAILABLE.value and not refusal.unknown:
                 self._leave(connection)
+        elif refusal.code in _CANNOT_SERVE and self._has_strayed(connection):
+            connection.drain()
         if not call.wants_another_attempt(refusal):
             call.refuse(refusal)
             return
@@ -238,12 +266,17 @@ class Link:
         else:
             self._send_again(call)
 
+    def _has_strayed(self, connection: Connection) -> bool:
+        """Whether a load balancer has led an overflow connection to another node."""
+        ours, theirs = self.hello, connection.hello
+        return connection.is_overflow and bool(ours and theirs and ours.node_id != theirs.node_id)
+
     def _leave(self, connection: Connection) -> None:
         """Called when a node cannot serve, because it is stopping or its disk fails. If another
         node is known, calls go there from now on."""
         if not self._dialer.others(connection):
             return
-        self._connection = None
+        self._use(None)
         self._avoided = self._dialer.addresses_of(connection)
         self._draining.add(connection)
         connection.drain()
@@ -265,6 +298,11 @@ class Link:
     def suspected(self, connection: Connection) -> None:
         """Called when a node that owes answers is silent."""
         self._search.suspected(connection)
+
+    def overflowed(self, connection: Connection) -> None:
+        """Called when a connection has no place for further reads that may wait."""
+        if connection is self._connection:
+            self._overflow.take_reads(connection)
 
     def _expired(self, call: Call, timeout: float) -> None:
         held = call.connection
@@ -337,8 +375,13 @@ class Link:
     def _wanted(self) -> bool:
         return any(not call.future.done() for call in self._unsent)
 
+    def _use(self, connection: Connection | None) -> None:
+        self._connection = connection
+        self._overflow.abort(ConnectionFailed("the client has left the node"))
+
     def _adopt(self, connection: Connection) -> None:
-        old, self._connection = self._connection, connection
+        old = self._connection
+        self._use(connection)
         if old is not None and old is not connection and old.usable:
             self._draining.add(old)
             old.drain()

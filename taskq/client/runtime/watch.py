@@ -19,9 +19,10 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown
 
 Reply = TypeVar("Reply")
 
-# Pauses between two checks. They are shortest when the deadline has passed.
+# Pauses between two checks. Each is a part of the time that is left until the deadline: nothing is
+# raised before then, and thousands of calls may be waiting.
 CHECK_SECONDS_MIN = 0.25
-CHECK_SECONDS_MAX = 2.0
+CHECK_SECONDS_MAX = 60.0
 # A loop is stalled after so many checks without a response. They are counted, not timed: if the
 # whole process was stopped, the loop gets its turn before the caller gives up.
 MISSED_COUNT_MAX = 3
@@ -100,9 +101,11 @@ class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
         If the loop has stalled and the deadline has passed, raises ConnectionFailed, OutcomeUnknown
         or TimeoutError."""
         self._loop.call_soon_threadsafe(self._begin)
+        # From 0.5 to 0.9 by the microsecond, so that calls that begin together check apart.
+        part = 0.5 + 0.4 * (self._checked_at * 1000 % 1)
         while True:
             rest = self._deadline - time.monotonic()
-            yield min(max(rest, CHECK_SECONDS_MIN), CHECK_SECONDS_MAX)
+            yield max(part * min(rest, CHECK_SECONDS_MAX), CHECK_SECONDS_MIN)
             if self.is_done:
                 return
             self._check()

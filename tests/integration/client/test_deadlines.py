@@ -154,9 +154,9 @@ async def test_parked_questions_leave_room_for_others():
         handle = await client.submit("q")
         node.script = lambda command: Silent() if isinstance(command, c.QueryStatus) else None
         waiting = [asyncio.create_task(handle.result()) for _ in range(50)]
-        await asyncio.sleep(0.05)
+        await settled(lambda: node.count(c.QueryStatus) == 50)
         await asyncio.gather(*(client.submit("q", timeout=1) for _ in range(50)))
-        assert node.count(c.QueryStatus) == 4
+        assert node.connection_count == 13  # four questions on each
         for task in waiting:
             task.cancel()
 

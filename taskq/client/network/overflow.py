@@ -1,0 +1,105 @@
+"""Further connections of a link, for waiting reads that do not fit on its main connection.
+
+A node limits the requests of each connection, and a read keeps its place for as long as it waits
+for a result, for output or for a key. Nobody knows beforehand whether a read will have to wait, so
+one that queued for a place could be kept from an answer that is already stored.
+
+All connections take reads from the same queue, the oldest connection first. So the newest ones
+become empty when the demand falls, and close themselves. They do not look for the leader: they go
+where the main connection is, and end with it. Their reads are then repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from taskq.client.calls.unsent import Unsent
+from taskq.client.network.connection import Connection
+from taskq.errors import ConnectionFailed, TaskqError
+
+# Room for 33,000 reads with a node's default settings, and a small part of 1,024 open files.
+COUNT_MAX = 64
+# The pause after a connection could not be opened.
+RETRY_SECONDS = 1.0
+
+_log = logging.getLogger("taskq.client")
+
+
+class Overflow:
+    """Opens connections while reads lack a place. `connect(main)` opens one to the same node."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        unsent: Unsent,
+        connect: Callable[[Connection], Awaitable[Connection]],
+    ) -> None:
+        self._loop = loop
+        self._unsent = unsent
+        self._connect = connect
+        self._connections: list[Connection] = []
+        self.opening: asyncio.Task[None] | None = None
+        self._has_warned = False
+
+    def take_reads(self, main: Connection) -> None:
+        """Sends the reads for which the main connection has no place."""
+        if not self._send() and (self.opening is None or self.opening.done()):
+            self.opening = self._loop.create_task(self._open(main))
+
+    def abort(self, error: TaskqError) -> None:
+        """Closes all connections. Their reads go back to the link."""
+        if self.opening is not None:
+            self.opening.cancel()
+            self.opening = None
+        connections, self._connections = self._connections, []
+        for connection in connections:
+            connection.abort(error)
+
+    def forget(self, connection: Connection) -> None:
+        """Called when any connection of the link has ended."""
+        if connection in self._connections:
+            self._connections.remove(connection)
+
+    def _send(self) -> bool:
+        """Fills the open connections. Returns whether all reads are sent."""
+        reads = self._unsent.reads
+        for connection in tuple(self._connections):
+            if reads and connection.usable:
+                connection.send_reads()
+        while reads and reads[0].future.done():
+            reads.popleft()
+        return not reads
+
+    async def _open(self, main: Connection) -> None:
+        has_failed = False
+        while not self._send():
+            try:
+                self._connections.append(await self._one_more(main))
+                has_failed = False
+            except TaskqError as error:
+                if has_failed:  # a single failure may be that of a node that is stopping
+                    self._warn(error)
+                has_failed = True
+                await asyncio.sleep(RETRY_SECONDS)
+                self._unsent.prune()
+
+    async def _one_more(self, main: Connection) -> Connection:
+        if len(self._connections) >= COUNT_MAX:
+            raise ConnectionFailed(
+                f"it already has {COUNT_MAX} for them; raise broker.max_requests_in_flight"
+            )
+        connection = await self._connect(main)
+        if not connection.usable:
+            raise ConnectionFailed("closed by the node")
+        return connection
+
+    def _warn(self, error: TaskqError) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "reads of results, streams or keys are delayed until others end, because the"
+                " client cannot open another connection: %s",
+                error,
+            )
