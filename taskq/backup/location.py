@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,9 +24,11 @@ class Location(NamedTuple):
     name: str
 
 
-def locate(text: str, *, folder: bool = False) -> Location:
+def locate(
+    text: str, *, folder: bool = False, warn: Callable[[str], None] = lambda text: None
+) -> Location:
     """A path, or s3://BUCKET/KEY with the key taken literally. It means a folder or prefix if it
-    ends in a slash, is an existing folder, or `folder` is true.
+    ends in a slash, is an existing folder, or `folder` is true. `warn` is told of a failing server.
 
     Raises ValueError, StoreError, and ModuleNotFoundError without the extra [s3].
     """
@@ -52,4 +55,4 @@ def locate(text: str, *, folder: bool = False) -> Location:
     if folder and key and not key.endswith("/"):
         key += "/"
     prefix, slash, name = key.rpartition("/")
-    return Location(Bucket(Service(bucket), prefix + slash), name)
+    return Location(Bucket(Service(bucket, warn), prefix + slash), name)

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from taskq.backup.file_format import END_SIZE, Head, is_end
 from taskq.backup.reading import BackupReader
-from taskq.backup.store import Store, StoreError
+from taskq.backup.store import ARCHIVED, Store, StoreError
 
 SUFFIX = ".backup"
 CLUSTER_LENGTH = 12
@@ -35,7 +35,8 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 class Backup(NamedTuple):
-    """A file of a store. `cluster`: the beginning of its cluster's id."""
+    """A file of a store. `cluster`: the beginning of its cluster's id. It is empty, and `taken`
+    means nothing, if only the head tells them and the file is archived."""
 
     taken: datetime
     name: str
@@ -60,13 +61,18 @@ def backups(store: Store, wanted: Callable[[str], bool] = lambda name: True) -> 
     return sorted(filter(None, (_backup(store, *one) for one in names)), reverse=True)
 
 
-def is_complete(store: Store, backup: Backup) -> bool:
-    """Whether a backup has its end. A copy that another program made may have been cut."""
+def is_complete(store: Store, backup: Backup) -> bool | None:
+    """Whether a backup has its end. A copy that another program made may have been cut.
+    None if it is archived: it then counts as complete, because it was when taskq wrote it."""
     try:
         start = backup.size - END_SIZE
         return start > 0 and is_end(store.read(backup.name, start, END_SIZE))
     except FileNotFoundError:
         return False
+    except StoreError as error:
+        if error.code != ARCHIVED:
+            raise
+        return None
 
 
 def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) -> Backup:
@@ -74,9 +80,10 @@ def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) 
     StoreError if there is none, or if there are several such clusters."""
     found: dict[str, Backup] = {}
     for one in backups(store):
-        if one.cluster in found or not one.cluster.startswith(cluster_id[:CLUSTER_LENGTH]):
+        is_other = one.cluster and not one.cluster.startswith(cluster_id[:CLUSTER_LENGTH])
+        if one.cluster in found or is_other:
             continue
-        if is_complete(store, one):
+        if one.cluster and is_complete(store, one) is not False:
             found[one.cluster] = one
         else:
             on_skipped(one)
@@ -105,7 +112,7 @@ def surplus(store: Store, new: Head, keep: int) -> Iterator[Backup]:
             continue
         if kept >= keep:
             yield one
-        elif is_complete(store, one):
+        elif is_complete(store, one) is not False:
             kept += 1
 
 
@@ -118,6 +125,10 @@ def _backup(store: Store, name: str, size: int) -> Backup | None:
         head = BackupReader(io.BytesIO(start)).head
     except (ValueError, FileNotFoundError):
         return None
+    except StoreError as error:
+        if error.code != ARCHIVED:
+            raise
+        return Backup(_EPOCH, name, "", size)
     return Backup(_taken(head), name, head.cluster_id[:CLUSTER_LENGTH], size)
 
 

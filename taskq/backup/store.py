@@ -17,6 +17,8 @@ from taskq.errors import TaskqError
 ABANDONED_SECS = 2 * 3600
 # The code of a StoreError for a connection that failed.
 BROKEN = "Broken"
+# The code for an object that is listed, but has to be restored from an archive to be read.
+ARCHIVED = "InvalidObjectState"
 
 
 class StoreError(TaskqError):

@@ -5,29 +5,36 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
-from taskq.backup.store import BROKEN, StoreError, name_taken
+from taskq.backup.store import ARCHIVED, BROKEN, StoreError, name_taken
 
 CONNECT_SECS = 10
-# The default of AWS_MAX_ATTEMPTS. The pauses between so many outlast the restart of a server.
-ATTEMPTS = 6
+# The default of AWS_MAX_ATTEMPTS. The pauses between so many add up to 95 s, which outlasts the
+# restart of a server. They double from 1 s to the maximum.
+ATTEMPTS = 15
+PAUSE_SECS_MAX = 8
 # The time-out of a request that cleans up: the user may be waiting after Ctrl-C. Seconds.
 HASTY_SECS = 5
 DENIED = ("AccessDenied", "403")
 NOT_S3 = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
 
+# Answers that may be different a moment later. 520 to 524 are those of Cloudflare's proxies.
+_PASSING_STATUSES = (408, 429, 500, 502, 503, 504, *range(520, 525))
+_PASSING_CODES = ("BadDigest", "RequestTimeout", "SlowDown", "Throttling", "ThrottlingException")
+
 _CREDENTIALS = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 _REGION = "Set AWS_REGION to the region of the bucket"
 _EXPIRED = "Renew the credentials, including AWS_SESSION_TOKEN"
 _ADVICE = {
+    ARCHIVED: "Restore the object from its archive storage class first",
     "AuthorizationHeaderMalformed": _REGION,
     "ExpiredToken": _EXPIRED,
     "IllegalLocationConstraintException": _REGION,
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID, and AWS_ENDPOINT_URL unless it is Amazon's",
-    "InvalidObjectState": "Restore the object from its archive storage class first",
     "InvalidToken": _EXPIRED,
     "NoSuchBucket": "Create the bucket, or check its name and AWS_ENDPOINT_URL",
     "PermanentRedirect": _REGION,
@@ -52,11 +59,12 @@ _REQUESTS = {
 class Service:
     """See the module. Methods raise the errors of a `Store`."""
 
-    def __init__(self, bucket: str) -> None:
-        """Raises ModuleNotFoundError without the extra."""
+    def __init__(self, bucket: str, warn: Callable[[str], None] = lambda text: None) -> None:
+        """`warn` is told why a request takes long. Raises ModuleNotFoundError without the extra."""
         import botocore.session
 
         self._bucket = bucket
+        self._warn = warn
         self._session = botocore.session.get_session()
         self._clients: dict[bool, Any] = {}
 
@@ -122,15 +130,38 @@ class Service:
             attempts = 1 if hasty else session.get_config_variable("max_attempts") or ATTEMPTS
             config = Config(
                 connect_timeout=HASTY_SECS if hasty else CONNECT_SECS,
-                retries={"mode": "standard", "total_max_attempts": attempts},
+                retries={"mode": "standard", "total_max_attempts": 1},  # see `_pause`
                 # Many servers refuse the checksums that botocore sends by default, or store their
                 # framing as content. Each part has Content-MD5, and a backup has its own checksums.
                 request_checksum_calculation="when_required",
                 response_checksum_validation="when_required",
                 **({"read_timeout": HASTY_SECS} if hasty else {}),
             )
-            self._clients[hasty] = session.create_client("s3", config=config)
+            client = self._clients[hasty] = session.create_client("s3", config=config)
+            client.meta.events.register_last("needs-retry.s3", partial(self._pause, attempts))
         return self._clients[hasty]
+
+    def _pause(
+        self, attempts_max: int, *, attempts: int, response: Any, caught_exception: Any, **_: Any
+    ) -> float | None:
+        """Tells botocore how many seconds to wait for the next attempt; None for no further one.
+        Its own pauses are random, may be only milliseconds, and differ between its versions."""
+        if attempts >= attempts_max or not (why := _passing_failure(response, caught_exception)):
+            return None
+        if attempts == 2:  # a single failure is common
+            self._warn(f"{self.url('')}: {why}. Trying up to {attempts_max} times.")
+        return min(1 << attempts - 1, PAUSE_SECS_MAX)
+
+
+def _passing_failure(response: Any, error: Exception | None) -> str:
+    """What went wrong with an attempt, if another one may succeed; otherwise ""."""
+    if error is not None:
+        text, code = _without_answer(error)
+        # A server that stops during the handshake causes an error of TLS.
+        return text if code == BROKEN or "EOF" in str(error) else ""
+    status, code = response[0].status_code, response[1].get("Error", {}).get("Code")
+    is_passing = status in _PASSING_STATUSES or code in _PASSING_CODES
+    return f"the server answers with {code or status}" if is_passing else ""
 
 
 def _without_answer(error: Exception) -> tuple[str, str]:

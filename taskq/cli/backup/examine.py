@@ -34,7 +34,7 @@ def list_backups(folder: str, as_json: bool) -> None:
     """
     store = located(folder, folder=True).store
     found = series.backups(store)
-    complete: list[bool] = []
+    complete: list[bool | None] = []
     with status_line() as tell:
         for one in found:
             complete.append(series.is_complete(store, one))
@@ -51,10 +51,10 @@ def list_backups(folder: str, as_json: bool) -> None:
         rows = [
             (
                 one.name,
-                time_text(one.taken),
+                time_text(one.taken) if one.cluster else "",
                 one.cluster,
                 size_text(one.size),
-                "yes" if ok else "NO",
+                {True: "yes", False: "NO", None: "archived"}[ok],
             )
             for one, ok in listed
         ]
@@ -63,8 +63,9 @@ def list_backups(folder: str, as_json: bool) -> None:
         show(table(title, columns, rows, numbers=("size",), keep=columns, spare=spare))
 
 
-def _document(path: str, backup: series.Backup, complete: bool) -> dict[str, Any]:
-    about = {"taken": backup.taken, "cluster": backup.cluster, "size": backup.size}
+def _document(path: str, backup: series.Backup, complete: bool | None) -> dict[str, Any]:
+    taken = backup.taken if backup.cluster else None
+    about = {"taken": taken, "cluster": backup.cluster, "size": backup.size}
     return {"file": path, **about, "complete": complete}
 
 

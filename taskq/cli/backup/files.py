@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, BinaryIO, NamedTuple
 
 import click
@@ -15,6 +16,7 @@ from taskq.backup.file_format import Head
 from taskq.backup.location import Location, locate
 from taskq.backup.reading import BackupReader
 from taskq.backup.s3.bucket import Bucket
+from taskq.backup.store import Store
 from taskq.cli.command import Failure, warn
 from taskq.cli.install import install_command
 from taskq.cli.terminal.output import note
@@ -46,7 +48,7 @@ class Opened(NamedTuple):
 def located(file: str, *, folder: bool = False) -> Location:
     """As `locate`, with the errors of a command."""
     try:
-        return locate(file, folder=folder)
+        return locate(file, folder=folder, warn=warn)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
     except ModuleNotFoundError:
@@ -65,9 +67,7 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
     if found is None:
         if name:
             store = located(file, folder=True).store
-        name = series.newest(
-            store, cluster_id, lambda one: warn(f"{store.path(one.name)} is incomplete: skipped.")
-        ).name
+        name = series.newest(store, cluster_id, partial(_warn_skipped, store)).name
         file = store.path(name)
         note(f"The newest backup is {file}")
         found = store.open(name)
@@ -76,6 +76,10 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
         if not size and isinstance(store, Bucket):  # as some servers answer for a prefix
             raise Failure(f"{file} is empty, and there are no backups under {file}/.")
         yield _checked(Opened(file, BackupReader(stream), size), cluster_id)
+
+
+def _warn_skipped(store: Store, backup: series.Backup) -> None:
+    warn(f"{store.path(backup.name)} is {'incomplete' if backup.cluster else 'archived'}: skipped.")
 
 
 def _open_unless_prefix(file: str) -> tuple[BinaryIO, int] | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import pytest
@@ -11,6 +12,7 @@ from botocore.awsrequest import AWSResponse
 from botocore.exceptions import EndpointConnectionError, SSLError
 from urllib3.exceptions import ProtocolError
 
+from taskq.backup import series
 from taskq.backup.file_format import END_SIZE
 from taskq.backup.s3 import upload
 from taskq.backup.s3.bucket import Bucket
@@ -242,3 +244,51 @@ def test_errors_in_the_settings(monkeypatch, name, value, advice):
     monkeypatch.setenv(name, value)
     with pytest.raises(StoreError, match=advice):
         Bucket(Service("bucket"), "").delete("a")
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_passing"),
+    [
+        (lambda: refusal("ServiceUnavailable", 503), True),
+        (lambda: refusal("TooManyRequests", 429), True),
+        (lambda: refusal("RequestTimeout"), True),
+        (lambda: answer("<html><body>Sorry</body></html>", 502), True),
+        (lambda: answer("no healthy upstream", 503), True),
+        (lambda: EndpointConnectionError(endpoint_url=ENDPOINT), True),
+        (lambda: SSLError(endpoint_url=ENDPOINT, error="UNEXPECTED_EOF_WHILE_READING"), True),
+        (lambda: SSLError(endpoint_url=ENDPOINT, error="unknown CA"), False),
+        (lambda: refusal("AccessDenied", 403), False),
+    ],
+)
+def test_a_request_outlasts_a_minute_without_the_server(
+    store, server, monkeypatch, failure, is_passing
+):
+    pauses, warnings = [], []
+    monkeypatch.delenv("AWS_MAX_ATTEMPTS")
+    monkeypatch.setattr(store._service, "_clients", {})
+    monkeypatch.setattr(store._service, "_warn", warnings.append)
+    monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=pauses.append))
+    server.answers = [failure() for _ in range(15 if is_passing else 1)]
+    with pytest.raises(StoreError):
+        store.delete("a")
+    assert (sum(pauses), len(warnings)) == ((95, 1) if is_passing else (0, 0))
+
+
+def test_archived_backups_count_but_those_of_an_unknown_cluster_stay(store, server):
+    def script(reads):
+        rows = "".join(f"<Contents><Key>p/{one}</Key><Size>99</Size></Contents>" for one in names)
+        refusals = [refusal("InvalidObjectState", 403) for _ in range(reads)]
+        server.answers = [answer(f"<R>{rows}</R>"), *refusals]
+
+    names = [f"taskq-2001010{day}T000000.000Z-{'a' * 12}.backup" for day in (2, 1)]
+    names.append("taskq-20000101T000000Z.backup")
+    script(4)
+    listed = {one.name: series.is_complete(store, one) for one in series.backups(store)}
+    assert listed == dict.fromkeys(names)
+    script(2)
+    new = SimpleNamespace(cluster_id="a" * 32, wall_ms=2**41)
+    assert [one.name for one in series.surplus(store, new, 2)] == [names[1]]
+    script(2)
+    skipped = []
+    assert series.newest(store, "a", skipped.append).name == names[0]
+    assert [one.name for one in skipped] == [names[2]]
