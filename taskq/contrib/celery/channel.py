@@ -31,7 +31,7 @@ from taskq.contrib.celery.envelope import (
     publishing,
     unpack,
 )
-from taskq.contrib.celery.internals import may_hold_ack, reserved_count
+from taskq.contrib.celery.internals import configured_apps, may_hold_ack, reserved_count
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
@@ -216,7 +216,7 @@ class Channel(virtual.Channel):
         self, message: dict[str, Any], exchange: str, routing_key: str, **how: Any
     ) -> None:
         """When it returns, the message is on the disks of a majority. Events are the exception.
-        Raises Unroutable for a task that no queue gets."""
+        Raises Unroutable for a task that no queue gets, unless it is a broadcast."""
         session, exchange, routing_key = self._session, exchange or "", routing_key or ""
         if how.get("immediate"):
             properties.warn_ignored("publish", "immediate=True", "a message waits for a consumer")
@@ -257,13 +257,30 @@ class Channel(virtual.Channel):
         why = (
             f"no queue is bound to exchange {sent.exchange!r} with routing key {sent.routing_key!r}"
         )
+        wanted = self._session.options.unroutable
         if not sent.is_task:
             properties.warn_once(f"messages are dropped: {why}")
-        elif self._session.options.unroutable == "warn":
+        elif wanted == "warn" or (wanted is None and self._is_broadcast(sent)):
             _log.warning("task %s was dropped: %s", sent.task.name, why)
         else:
             remedy = "Start a worker for it, or add its queue to task_queues."
             raise Unroutable(f"task {sent.task.name} was not sent: {why}. {remedy}")
+
+    def _is_broadcast(self, sent: Outgoing) -> bool:
+        """Whether a task is for whoever listens. Celery's senders do not declare the exchange of a
+        `Broadcast`, so its type may be unknown until the first worker has started."""
+        if not sent.exchange:
+            return False
+        bindings = Bindings(self._location, self._session.seconds())
+        stored = self._wait(bindings.exchange(sent.exchange))
+        if kind := stored.kind if stored else self._declarations.kind_of(sent.exchange):
+            return kind == "fanout"
+        apps = configured_apps()
+        exchanges = [queue.exchange for app in apps for queue in list(app.amqp.queues.values())]
+        if kinds := {one.type for one in exchanges if one and one.name == sent.exchange}:
+            return "fanout" in kinds
+        # A task without a routing key of its own has asked for no particular queue.
+        return sent.routing_key in ("", *(app.conf.task_default_routing_key for app in apps))
 
     def _return(self, sent: Outgoing) -> None:
         """As with py-amqp, `on_return` is called in `drain_events`, or at once with confirms."""

@@ -20,6 +20,7 @@ from taskq.contrib.celery.location import SCHEMES, masked
 
 # Module -> names in it. `.ci/celery` runs the tests with the oldest and the newest Celery.
 _USED = {
+    "celery._state": ("_get_active_apps",),
     "celery.backends.base": (
         "KeyValueStoreBackend._ensure_not_eager",
         "KeyValueStoreBackend._get_result_meta",
@@ -177,3 +178,9 @@ check()
 mask_urls_in_reports()
 skip_repeated_declarations()
 worker_ready.connect(_note_pool)
+
+
+def configured_apps() -> list[Any]:
+    """The Celery apps of this process that have read their settings. A transport is not told which
+    of them sends a task, and `current_app` differs from thread to thread."""
+    return [app for app in list(celery._state._get_active_apps()) if app.configured]

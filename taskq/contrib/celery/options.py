@@ -19,12 +19,12 @@ class Options(NamedTuple):
     "amqp" if greater numbers come first, "redis" if 0 does. `queue_order`: "round_robin",
     "priority" (as listed) or "sorted". `unroutable`: "error" or "warn", for a task that no queue
     gets. `connect_seconds`, `answer_seconds`: how long a caller waits for a connection, and for an
-    answer on one; None if the options do not say."""
+    answer on one. The last three are None if the options do not say."""
 
     lease: float
     priorities: str
     queue_order: str
-    unroutable: str
+    unroutable: str | None
     connect_seconds: float | None
     answer_seconds: float | None
 
@@ -51,8 +51,8 @@ def read_options(given: Mapping[str, Any]) -> Options:
         raise ValueError(
             f"priorities: must be amqp (9 before 0) or redis (0 first), not {priorities!r}"
         )
-    unroutable = given.get("unroutable", "error")
-    if unroutable not in ("error", "warn"):
+    unroutable = given.get("unroutable")
+    if unroutable not in (None, "error", "warn"):
         raise ValueError(f"unroutable: must be error or warn, not {unroutable!r}")
     return Options(
         lease=seconds,

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from kombu import Exchange, Queue
+from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from chaos.live.node import LiveNode
@@ -46,6 +47,33 @@ def test_it_may_be_dropped_with_a_warning(url: str, caplog: Any) -> None:
         with_jobs(app)
         app.send_task("a", queue="jobs", routing_key="typo")
     assert "task a was dropped" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["settings", "queue", "exchange", "declared elsewhere"])
+def test_a_broadcast_needs_no_listener(app: Any, connection: Any, way: str, caplog: Any) -> None:
+    name = f"caches.{way[0]}"
+    route: dict[str, Any] = {"exchange": name, "routing_key": "all"}
+    if way == "settings":
+        app.amqp.queues.add(Broadcast(name))
+        route["queue"] = name
+    elif way == "queue":
+        route = {"queue": Broadcast(name)}
+    elif way == "exchange":
+        route = {"exchange": Exchange(name, "fanout"), "exchange_type": "fanout"}
+    else:
+        Exchange(name, "fanout")(connection).declare()
+    app.send_task("a", **route)
+    assert "task a was dropped" in caplog.text
+
+
+def test_a_broadcast_raises_if_the_url_says_so(url: str) -> None:
+    with make_app(f"{url}?unroutable=error") as app, pytest.raises(OperationalError):
+        app.send_task("a", queue=Broadcast("caches"))
+
+
+def test_a_misspelled_exchange_raises(app: Any) -> None:
+    with pytest.raises(OperationalError, match="exchange 'jbos'"):
+        app.send_task("a", exchange="jbos", routing_key="job.mail")
 
 
 def test_a_sender_declares_a_deleted_queue_again(app: Any, connection: Any) -> None:
