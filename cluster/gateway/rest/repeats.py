@@ -2,6 +2,10 @@
 
 From feature level 3 on the cluster compares fingerprints (`taskq/keyed_ids.py`). Before that, the
 gateway compares a submit with what it can read of the earlier task.
+
+A fingerprint leaves out what a client may compute anew for each attempt: headers, dates and
+durations. That of version 0.3.0 included them. Clusters still have such fingerprints, so a submit
+that is refused with one form is sent again with the other.
 """
 
 from __future__ import annotations
@@ -14,18 +18,20 @@ from typing import Any
 
 from starlette.requests import Request
 
-from cluster.gateway.broker import GATEWAY, Broker
+from cluster.gateway.broker import GATEWAY, Broker, Caller
 from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.ids import id_field_of, is_repeatable, with_ids
 from cluster.gateway.rest.json_text import is_short
 from taskq.client.forms import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
-from taskq.errors import ErrorCode, NotFound
+from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
+from taskq.functions.codec import CONTENT_TYPE_HEADER
 from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
 from taskq.limits import KIB
-from taskq.messages.flow import NewTask
+from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.steps import Signal
+from taskq.results import BatchReply, MemberView
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 
 KEY_SIZE_MAX = 255
@@ -66,41 +72,90 @@ def repeatable(request: Request, place: str, command: Any) -> Any:
 
 
 def with_key(task: NewTask, key: str) -> Steps[NewTask]:
-    """The task with the id of the key, and with its fingerprint. That leaves out what may differ
-    in a retry: the trace context, and the order of names."""
+    """The task with the id of the key, for `Repeats`. Its term has both forms of the fingerprint,
+    with a space between them. The order of names counts in neither."""
     headers = {n: v for n, v in task.headers.items() if n not in (TRACEPARENT, TRACESTATE)}
-    fields = task._replace(payload=b"", headers=headers)._asdict()
-    # A field that a later version adds must not change the fingerprint of a task without it.
-    said = {name: one for name, one in fields.items() if one != NewTask._field_defaults.get(name)}
-    digest = sha256(json.dumps(said, sort_keys=True).encode())
+    whole = task._replace(payload=b"", headers=headers)._asdict()
+    lasting = _without_times(whole) | {
+        "headers": {n: v for n, v in headers.items() if n == CONTENT_TYPE_HEADER},
+        "terms": _without_times(task.terms),
+    }
+    digests = [sha256(text) for text in dict.fromkeys(map(_text_of, (lasting, whole)))]
     payload = task.payload
     if is_short(payload):
         with suppress(ValueError):
             payload = json.dumps(json.loads(payload), sort_keys=True).encode()
     for at in range(0, len(payload), _STEP_SIZE):
-        digest.update(payload[at : at + _STEP_SIZE])
-        yield
-    terms = {**task.terms, FINGERPRINT: digest.digest()[:FINGERPRINT_SIZE].hex()}
-    return task._replace(id=id_of_key(task.queue, key), terms=terms)
+        for digest in digests:
+            digest.update(payload[at : at + _STEP_SIZE])
+            yield
+    forms = " ".join(digest.digest()[:FINGERPRINT_SIZE].hex() for digest in digests)
+    return task._replace(id=id_of_key(task.queue, key), terms={**task.terms, FINGERPRINT: forms})
+
+
+def _without_times(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: one for name, one in fields.items() if not name.endswith("_ms")}
+
+
+def _text_of(fields: dict[str, Any]) -> bytes:
+    """A field that a later version adds must not change the fingerprint of a task without it."""
+    said = {name: one for name, one in fields.items() if one != NewTask._field_defaults.get(name)}
+    return json.dumps(said, sort_keys=True).encode()
+
+
+def _with_form(task: NewTask, *, of_0_3: bool) -> NewTask:
+    if not (forms := task.terms.get(FINGERPRINT, "").split()):
+        return task
+    return task._replace(terms={**task.terms, FINGERPRINT: forms[-1 if of_0_3 else 0]})
 
 
 class Repeats:
-    """See the module."""
+    """Submits tasks, which may be those of `with_key`: first `checked`, then `enqueue`."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._level = 0  # nothing lowers it
+        # During an upgrade from 0.3.0 a repeat may reach a gateway that knows only its own form.
+        self._is_beside_0_3 = False
 
     async def checked(self, tasks: list[NewTask]) -> list[NewTask]:
-        """The tasks as the cluster takes them. Raises Problem."""
-        if self._level < SINCE_LEVEL:
-            self._level = max(self._level, (await self._broker.call(GATEWAY, GetCluster())).level)
+        """The tasks, without fingerprints if the cluster takes none. Raises Problem."""
+        if self._level < SINCE_LEVEL or self._is_beside_0_3:
+            status = await self._broker.call(GATEWAY, GetCluster())
+            versions = {MemberView(*member).version for member in status.members} - {""}
+            self._level = max(self._level, status.level)
+            self._is_beside_0_3 = versions > {"0.3.0"}
         if self._level >= SINCE_LEVEL:
             return tasks
         keyed = [task for task in tasks if task.terms.pop(FINGERPRINT, None)]
         for at in range(0, len(keyed), _READ_COUNT):
             await asyncio.gather(*map(self._compare, keyed[at : at + _READ_COUNT]))
         return tasks
+
+    async def enqueue(self, caller: Caller, batch: Enqueue) -> BatchReply:
+        """Raises as `Broker.call`."""
+
+        async def send(tasks: list[NewTask], of_0_3: bool) -> list[Any]:
+            tasks = [_with_form(task, of_0_3=of_0_3) for task in tasks]
+            return list((await self._broker.call(caller, batch._replace(tasks=tasks))).answers)
+
+        first = self._is_beside_0_3
+        try:
+            answers = await send(batch.tasks, first)
+        except RequestRefused as error:  # an atomic batch is refused as a whole
+            if not error.message.endswith(ANOTHER_BODY):
+                raise
+            return BatchReply(await send(batch.tasks, not first))
+        refused = [
+            at
+            for at, (accepted, fields) in enumerate(answers)
+            if not accepted and Refusal(*fields).message == ANOTHER_BODY
+        ]
+        if refused:
+            again = await send([batch.tasks[at] for at in refused], not first)
+            for at, answer in zip(refused, again, strict=True):
+                answers[at] = answer
+        return BatchReply(answers)
 
     async def _compare(self, task: NewTask) -> None:
         assert task.id is not None, "the key gave it one"

@@ -62,7 +62,7 @@ class Submits:
         known = new_id is not None and await self._is_known(caller, new_id)
         task = carrying(with_ids(task), context_of(request.headers.items()))
         if task.terms:
-            reply = Enqueued(*only_answer(await self._broker.call(caller, Enqueue([task]))))
+            reply = Enqueued(*only_answer(await self._repeats.enqueue(caller, Enqueue([task]))))
             known = known or reply.task_id != (new_id or task.id)
         else:
             reply = await self._broker.call(caller, _without_terms(task))
@@ -79,11 +79,12 @@ class Submits:
         member = Enqueued if atomic or any(map(_has_terms, tasks)) else Submitted
         if key is not None:
             tasks = await self._repeats.checked(tasks)
-        batch: Enqueue | SubmitTasks = Enqueue(tasks, atomic)
-        if not atomic and not any(task.terms for task in tasks):
-            batch = SubmitTasks([_without_terms(task) for task in tasks])
         traced = context_of(request.headers.items())
-        reply = await self._broker.call(caller, carrying(batch, traced))
+        if atomic or any(task.terms for task in tasks):
+            reply = await self._repeats.enqueue(caller, carrying(Enqueue(tasks, atomic), traced))
+        else:
+            batch = SubmitTasks([_without_terms(task) for task in tasks])
+            reply = await self._broker.call(caller, carrying(batch, traced))
         return Response(await body.paced(answers_text(reply, member)), media_type=JSON_TYPE)
 
     async def _is_known(self, caller: Caller, task_id: bytes) -> bool:

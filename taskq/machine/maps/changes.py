@@ -2,7 +2,8 @@
 
 A change with an id leaves a receipt for the repeat window. So a client whose answer was lost can
 send it again: nothing is added twice, and a later change by another client is not undone.
-From feature level 3 on, another change with the same idempotency key is refused.
+From feature level 3 on, another change with the same idempotency key is refused. A change with a
+TTL is not compared, because a client may compute that anew for each attempt.
 
 Versions are drawn from the tokens of leases, which go on growing after a restore, too.
 """
@@ -56,7 +57,8 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
             assert row.reply is not None
             fields = unpack(receipt.value)
             count = len(row.reply._fields)  # type: ignore[attr-defined]
-            if list(fields[count:]) not in ([], _fingerprint(state, command)):
+            is_compared = getattr(command, "ttl_ms", None) is None
+            if is_compared and list(fields[count:]) not in ([], _fingerprint(state, command)):
                 return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
             return row.reply(*fields[:count])
         before = state.token, maps.size

@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -13,6 +14,8 @@ import httpx
 import pytest
 
 import taskq
+from cluster.gateway.rest.repeats import id_of_key
+from taskq.messages.flow import Enqueue, NewTask
 from tests.integration.config.node_process import NodeProcess, until
 from tests.integration.gateway.rest_node import rest_node
 
@@ -188,7 +191,45 @@ def test_the_same_key_with_another_request_is_refused(client: httpx.Client) -> N
     trace = f"00-{'1' * 32}-{'2' * 16}-01"
     assert submit('{"name":"n","ttl":null,"kwargs":{"b":2,"a":1}}', traceparent=trace) == 200
     assert submit('{"kwargs": {"a": 1, "b": 3}, "name": "n"}') == 409
-    assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n", "delay": 1}') == 409
+    assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n", "priority": 1}') == 409
+
+
+@pytest.mark.parametrize("shape", ["one", "batch", "atomic"])
+def test_a_repeat_may_have_other_headers_and_times(client: httpx.Client, shape: str) -> None:
+    def submit(number: int, argument: int = 1) -> httpx.Response:
+        task = {"args": [argument], "headers": {"request-id": f"r{number}"}, "ttl": 600 + number}
+        dated = {**task, "run_at": f"2099-01-0{number}T00:00:00Z"}
+        delayed = {**task, "delay": 60 + number, "unique": shape, "unique_for": number}
+        body = dated if shape == "one" else {"tasks": [dated, delayed], "atomic": shape == "atomic"}
+        return client.post("/v1/queues/anew/tasks", json=body, headers={"Idempotency-Key": shape})
+
+    first, second = submit(1), submit(2)
+    assert (second.status_code, second.json()) == (200, first.json())
+    assert "error" not in first.text
+    assert "ALREADY_EXISTS" in submit(2, argument=2).text
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_submit_through_0_3_is_recognized(
+    client: httpx.Client, broker: taskq.Client, atomic: bool
+) -> None:
+    said = b'{"delay_ms": 60000, "headers": {"a": "b"}, "queue": "old"}'
+    terms = {"fingerprint": sha256(said).hexdigest()[:32]}
+    earlier = broker.call(Enqueue([NewTask(id_of_key("old", f"{atomic}/1"), "old", terms=terms)]))
+    body = {"tasks": [{}, {"delay": 60, "headers": {"a": "b"}}], "atomic": atomic}
+    sent = client.post("/v1/queues/old/tasks", json=body, headers={"Idempotency-Key": str(atomic)})
+    assert [one["ok"] for one in sent.json()["answers"]] == [True, True]
+    assert earlier.answers[0][1][0].hex() in sent.text.replace("-", "")
+
+
+def test_a_repeated_change_of_a_map_may_have_another_ttl(client: httpx.Client) -> None:
+    first, second = (
+        client.put(
+            "/v1/maps/m/keys/k", json={"value": 1, "ttl": ttl}, headers={"Idempotency-Key": "k"}
+        )
+        for ttl in (600, 599)
+    )
+    assert (second.status_code, second.json()) == (200, first.json())
 
 
 def test_null_for_every_field_that_is_not_set(client: httpx.Client) -> None:
