@@ -69,11 +69,12 @@ _OTHER_WORDS = {
 
 class Line(NamedTuple):
     """Either `cron` or `every`, a duration as it was written. `timezone` is empty unless the line
-    names one."""
+    names one. `quartz_weekday`: a number in it that was read as Quartz does, with 1 for Sunday."""
 
     cron: str
     every: str
     timezone: str
+    quartz_weekday: int | None = None
 
     @property
     def every_ms(self) -> int | None:
@@ -94,7 +95,7 @@ def translate(written: str) -> Line:
     if found := _INTERVAL.fullmatch(text):
         return Line("", found[1] or found[2], zone)
     try:
-        return Line(_expression(text), "", zone)
+        return Line(_expression(text), "", zone, _quartz_weekday(text) or None)
     except ValueError as error:
         raise ValueError(f"cron: {written!r} {error}") from None
 
@@ -114,6 +115,11 @@ def _expression(text: str) -> str:
         fields[-1] = _from_sunday_as_1(fields[-1])
     elif len(fields) == 7:
         fields = _without_year(fields)
+        if _quartz_weekday(text) != 0:  # Quartz has no weekday 0, so such a line counts as cron
+            fields[5] = _from_sunday_as_1(fields[5])
+            # FRIL is stored as 5L, which among six fields would get a warning about Quartz.
+            if len(fields) == 6 and fields[0] == "0" and fields[5].upper().endswith("L"):
+                del fields[0]
     if len(fields) > 6:
         raise ValueError("has too many fields. Write only the times, without a user or a command")
     if len(fields) < 5:
@@ -166,9 +172,22 @@ def _without_year(fields: list[str]) -> list[str]:
 
 
 def _from_sunday_as_1(weekdays: str) -> str:
-    """AWS counts weekdays from 1 for Sunday."""
-    named = re.sub(r"(?<![#/0-9])[1-7](?![0-9])", lambda one: _short(int(one[0]) - 1), weekdays)
+    """AWS and Quartz count weekdays from 1 for Sunday."""
+    # Their steps end on Saturday, and those of cron on the Sunday after it.
+    weekdays = re.sub(
+        r"(?<![^,])([1-7])/([1-9][0-9]*)",
+        lambda one: ",".join(map(str, range(int(one[1]), 8, int(one[2])))),
+        weekdays,
+    )
+    named = re.sub(r"(?<![#/0-9])0?[1-7](?![0-9])", lambda one: _short(int(one[0]) - 1), weekdays)
     return "SAT" if named.upper() == "L" else named
+
+
+def _quartz_weekday(text: str) -> int | None:
+    """The lowest number among the weekdays of a line of seven fields."""
+    fields = (aws[1] if (aws := _AWS.fullmatch(text)) else text).split()
+    numbers = re.findall("(?<![#/0-9])[0-9]+", fields[5]) if len(fields) == 7 else []
+    return min(map(int, numbers), default=None)
 
 
 def _short(weekday: int) -> str:

@@ -62,6 +62,15 @@ def _six_fields_warning(texts: list[str], number: int) -> str:
     return f"{means}. Write weekdays as names, such as MON. If {texts[5]} is a second: {moved!r}."
 
 
+def quartz_warning(number: int) -> str:
+    """For a line of seven fields with this weekday. It may move a schedule that is stored."""
+    quartz, cron = WEEKDAYS[(number - 1) % 7].title(), WEEKDAYS[number % 7].title()
+    return (
+        f"With seven fields, weekdays count as in Quartz: {number} is {quartz}, not {cron} as in"
+        " cron and taskq 0.3.0. Write weekdays as names, such as MON or FRIL."
+    )
+
+
 def interval_warnings(every_ms: int, timezone: str, *, has_dates: bool) -> Iterator[str]:
     """`has_dates`: the schedule has a start or an end, which are shown in its time zone. With an
     interval that divides an hour, that is a reason to give one."""

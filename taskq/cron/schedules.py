@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import Timing
-from taskq.cron.misreadings import cron_warnings, interval_warnings
+from taskq.cron.misreadings import cron_warnings, interval_warnings, quartz_warning
 from taskq.messages.schedules import EVERY_MS_MIN, PutSchedule
 from taskq.registry import MESSAGE_OF
 from taskq.text.duration import duration_warning
@@ -53,5 +53,8 @@ def timing_warnings(timing: Timing) -> list[str]:
 
 def put_warnings(written: PutSchedule) -> list[str]:
     """The same for a valid schedule as it was written."""
-    found = [duration_warning(translate(written.cron).every)]
+    line = translate(written.cron)
+    found = [duration_warning(line.every)]
+    if line.quartz_weekday:
+        found.append(quartz_warning(line.quartz_weekday))
     return [*filter(None, found), *timing_warnings(timing_of(canonical(written), 0))]

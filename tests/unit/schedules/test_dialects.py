@@ -95,6 +95,29 @@ def test_refusals_say_what_to_write(written, advice):
         canonical(written)
 
 
+@pytest.mark.parametrize(
+    ("weekdays", "stored"),
+    [
+        ("2", "MON"),
+        ("02", "MON"),
+        ("2-6", "MON-FRI"),
+        ("1,7", "SUN,SAT"),
+        ("6-2", "FRI,SAT,SUN,MON"),
+        ("2/2", "MON,WED,FRI"),
+        ("2-6/2", "MON-FRI/2"),
+        ("6#3", "FRI#3"),
+        ("6L", "5L"),
+        ("L", "SAT"),
+        ("0-4", "0-4"),
+    ],
+)
+def test_seven_fields_have_the_weekdays_of_quartz(weekdays, stored):
+    translated = canonical(put(f"30 0 12 ? * {weekdays} *"))
+    assert translated.cron == f"30 0 12 * * {stored}"
+    assert canonical(translated) == translated  # the leader reads it once more
+    check_cron(translated.cron, "UTC")
+
+
 def test_the_log_has_only_translated_lines():
     rig = Rig()
     rig.peer().ask(put("CRON_TZ=Asia/Tokyo 0 9 ? * SAT-SUN"))
@@ -115,7 +138,8 @@ def test_the_log_has_only_translated_lines():
         (put("*/120 * * * * *"), "every='120s'"),
         (put("0 0 9 ? * 2-6"), "2 is Tuesday, not Monday as in Quartz"),
         (put("0 15 10 * * 6L"), "6 is Saturday, not Friday"),
-        (put("0 0 9 ? * 1 *"), "1 is Monday, not Sunday"),
+        (put("0 0 9 ? * 1 *"), "1 is Sunday, not Monday"),
+        (put("0 0 9 ? * 6L *"), "6 is Friday, not Saturday"),
         (put("30 2 * * * 0"), "If 0 is a second: '0 30 2 * * *'"),
         (put("* * * * * */5"), "If */5 is a second"),
         (put("@every 1M"), "minutes, not months"),
