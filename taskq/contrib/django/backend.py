@@ -31,7 +31,8 @@ from taskq.contrib.django.framework import (
     Task,
     TaskResult,
     TaskResultDoesNotExist,
-    signals,
+    errors_of_both,
+    signals_named,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
 from taskq.contrib.django.outbox import join
@@ -44,6 +45,7 @@ from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode
 from taskq.outbox.table import State
+from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
@@ -63,6 +65,7 @@ class Backend(BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
+    @hides_variables
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         self.configured = read_options(alias, params)
@@ -86,6 +89,7 @@ class Backend(BaseTaskBackend):
         except (TypeError, ValueError) as error:
             yield checks.Error(f"TASKS[{self.alias!r}]: {error}", id="taskq.E001")
 
+    @errors_of_both()
     def validate_task(self, task: Task[..., Any]) -> None:
         """Raises InvalidTask if Django or the cluster would refuse the task's options."""
         super().validate_task(task)
@@ -107,7 +111,8 @@ class Backend(BaseTaskBackend):
 
         def tell() -> None:
             results.update(result, enqueued_at=timezone.now())
-            signals.task_enqueued.send(type(self), task_result=result)
+            for signal in signals_named("task_enqueued"):
+                signal.send(type(self), task_result=result)
 
         def submit() -> None:
             self.client.submit_spec(spec)
@@ -170,6 +175,7 @@ class Backend(BaseTaskBackend):
             seal_spec(spec, self.configured.codec.first)
         return spec
 
+    @errors_of_both()
     def get_result(self, result_id: str) -> TaskResult[Any]:
         """What the cluster knows of a task. Raises TaskResultDoesNotExist, also for a task that is
         not one of this project's, and DecryptionError."""
@@ -236,6 +242,7 @@ class Backend(BaseTaskBackend):
 
 
 @functools.cache
+@hides_variables
 def _shared_app(url: str | None, timeout: Duration, codec: Encrypted | None) -> App:
     """Django makes a backend for each thread and each async request. They share a connection."""
     return App(url, timeout=timeout, codec=codec or "json")

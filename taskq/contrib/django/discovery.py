@@ -14,7 +14,7 @@ from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import autodiscover_modules
 
-from taskq.contrib.django.framework import Task
+from taskq.contrib.django.framework import Task, is_task
 
 _defined: dict[str, Task[..., Any]] = {}
 
@@ -46,7 +46,7 @@ def find_task(name: str, include: Sequence[str]) -> Task[..., Any] | None:
             raise
         found = None
     # A task of another backend was not noted. `using(backend=...)` sends it here.
-    return found if isinstance(found, Task) else _defined.get(name)
+    return found if is_task(found) else _defined.get(name)
 
 
 def _may_import(module: str, include: Sequence[str]) -> bool:

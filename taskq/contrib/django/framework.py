@@ -2,13 +2,22 @@
 
 The backport is used before Django 6, and if `INSTALLED_APPS` names it. The backend relies on
 some of their private attributes. If a new version lacks one, the import fails and says so.
+
+On Django 6 a process may use both, for example because a library imports the backport. They read
+the same `TASKS`, and a backend is not told which of them has made it. So the classes are those of
+one framework, and signals and exceptions are also those of the other, once that is imported.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import importlib
-from typing import TYPE_CHECKING, Any
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from copy import copy
+from functools import cache
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 import django
 from asgiref.sync import SyncToAsync
@@ -42,6 +51,11 @@ def _find(module: str, *names: str) -> Any:
     raise _unfit(f"{module}.{names[0]}")
 
 
+_BACKPORT = _uses_backport()
+_PACKAGE, _OTHER = PACKAGES = (
+    ("django_tasks", "django.tasks") if _BACKPORT else ("django.tasks", "django_tasks")
+)
+
 if TYPE_CHECKING:
     from django_tasks import signals, task_backends
     from django_tasks.backends.base import BaseTaskBackend
@@ -50,8 +64,6 @@ if TYPE_CHECKING:
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.utils import normalize_json
 else:
-    _BACKPORT = _uses_backport()
-    _PACKAGE = "django_tasks" if _BACKPORT else "django.tasks"
     task_backends = _find(_PACKAGE, "task_backends")
     signals = importlib.import_module(f"{_PACKAGE}.signals")
     BaseTaskBackend = _find(f"{_PACKAGE}.backends.base", "BaseTaskBackend")
@@ -78,7 +90,7 @@ def _check() -> None:
         ("TaskError", TaskError, "exception_class_path traceback"),
         ("TaskResultStatus", TaskResultStatus, "READY RUNNING SUCCESSFUL FAILED"),
         ("BaseTaskBackend", BaseTaskBackend, "task_class validate_task"),
-        (signals.__name__, signals, "task_enqueued task_started task_finished logger"),
+        (signals.__name__, signals, "task_enqueued task_started task_finished"),
         ("Signal", getattr(signals, "task_finished", None), "receivers"),
         ("django.db.transaction.Atomic", transaction.atomic(), "_from_testcase"),
         (
@@ -96,7 +108,65 @@ def _check() -> None:
 
 _check()
 
+
+def is_task(value: object) -> TypeGuard[Task[..., Any]]:
+    """Whether `@task` of either framework has made it."""
+    return isinstance(value, (Task, _of_other("base", "Task") or Task))
+
+
+def signals_named(name: str) -> list[Any]:
+    """The signals to send, so that each of the project's receivers is called once."""
+    own = _receivers(_PACKAGE, name)
+    others = _receivers(_OTHER, name)
+    if others.keys() <= own.keys():
+        return [getattr(signals, name)]
+    other = _of_other("signals", name)
+    if others.keys() & own.keys():
+        other = copy(other)
+        other.receivers = [entry for key, entry in others.items() if key not in own]
+    return [getattr(signals, name), other]
+
+
+def has_receivers(name: str) -> bool:
+    """Whether the project listens to a signal."""
+    return any(_receivers(package, name) for package in PACKAGES)
+
+
+def _receivers(package: str, name: str) -> dict[Any, Any]:
+    """The entries of a signal by their keys, except for the framework's own, which logs."""
+    module = sys.modules.get(f"{package}.signals")
+    logs = id(getattr(module, f"log_{name}", None))
+    entries = getattr(getattr(module, name, None), "receivers", ())
+    return {entry[0]: entry for entry in entries if entry[0][0] != logs}
+
+
+@contextmanager
+def errors_of_both() -> Iterator[None]:
+    """Makes an exception of the framework an instance of the other's class, too."""
+    try:
+        yield
+    except Exception as error:
+        kind: type = type(error)
+        name = kind.__name__.removesuffix("Error")
+        other = _of_other("exceptions", name) or _of_other("exceptions", f"{name}Error")
+        if other and kind.__module__ == f"{_PACKAGE}.exceptions" and not isinstance(error, other):
+            error.__class__ = _joined(kind, other)
+        raise
+
+
+@cache
+def _joined(own: type, other: type) -> Any:
+    """It is named and pickled as the first class, which can be imported."""
+    members = {"__module__": own.__module__, "__reduce__": lambda self: (own, self.args)}
+    return type(own.__name__, (own, other), members)
+
+
+def _of_other(module: str, name: str) -> Any:
+    return getattr(sys.modules.get(f"{_OTHER}.{module}"), name, None)
+
+
 __all__ = [
+    "PACKAGES",
     "BaseTaskBackend",
     "InvalidTask",
     "Task",
@@ -105,7 +175,11 @@ __all__ = [
     "TaskResult",
     "TaskResultDoesNotExist",
     "TaskResultStatus",
+    "errors_of_both",
+    "has_receivers",
+    "is_task",
     "normalize_json",
     "signals",
+    "signals_named",
     "task_backends",
 ]

@@ -13,12 +13,13 @@ from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
-from taskq.contrib.django.framework import Task
+from taskq.contrib.django.framework import Task, TaskResult, errors_of_both
 from taskq.contrib.django.outbox import check_database
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
 from taskq.functions.encryption import Encrypted
 from taskq.functions.kept_log import kept_level
+from taskq.primitives.tracebacks import hides_variables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,12 +36,20 @@ class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's cl
     keep_logs: bool | str | int | None = None
     tags: Tags | None = field(default=None, hash=False)
 
+    def get_result(self, result_id: str) -> TaskResult[Any]:
+        with errors_of_both():
+            return Task.get_result(self, result_id)
+
+    async def aget_result(self, result_id: str) -> TaskResult[Any]:
+        with errors_of_both():
+            return await Task.aget_result(self, result_id)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackendOptions:
     """The `OPTIONS` of a backend."""
 
-    url: str | None = None
+    url: str | None = field(default=None, repr=False)  # it may have an API key
     # The deadline of each request to the cluster, repeats included.
     request_timeout: Duration = TIMEOUT_SECONDS
     # Modules and packages with tasks that belong to no installed app.
@@ -86,6 +95,7 @@ class BackendOptions:
         )
 
 
+@hides_variables
 def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
     """The options in an entry of `TASKS`, in either case. Raises ImproperlyConfigured."""
     place = f"TASKS[{alias!r}]['OPTIONS']"

@@ -20,8 +20,9 @@ from taskq.contrib.django.framework import (
     TaskContext,
     TaskResult,
     TaskResultStatus,
+    has_receivers,
     normalize_json,
-    signals,
+    signals_named,
 )
 from taskq.errors import TaskqError
 from taskq.functions.context import TaskContext as Current
@@ -73,24 +74,24 @@ def tell_crash(backend: Backend, run: Current, error: BaseException) -> None:
         if status is not None:
             _send_finished(backend, backend.get_result(str(run.id)), error)
 
-    if isinstance(error, ChildProcessError) and error.__traceback__ is None and _has_receivers():
+    has_crashed = isinstance(error, ChildProcessError) and error.__traceback__ is None
+    if has_crashed and has_receivers("task_finished"):
         finish.when_stored(backend.client, run, send)
 
 
-def _has_receivers() -> bool:
-    """Whether the project listens to `task_finished`. Django has one receiver of its own."""
-    own = id(getattr(signals, "log_task_finished", None))
-    return any(receiver != own for (receiver, _), *_ in signals.task_finished.receivers)
+def _send(name: str, backend: Backend, result: TaskResult[Any]) -> None:
+    for signal in signals_named(name):
+        signal.send_robust(type(backend), task_result=result)
 
 
 def _send_finished(backend: Backend, result: TaskResult[Any], error: BaseException | None) -> None:
     if error is None:
-        signals.task_finished.send_robust(type(backend), task_result=result)
+        _send("task_finished", backend, result)
         return
     try:
         raise error
     except BaseException:  # noqa: BLE001
-        signals.task_finished.send_robust(type(backend), task_result=result)
+        _send("task_finished", backend, result)
 
 
 class DjangoRun:
@@ -123,7 +124,7 @@ class DjangoRun:
         )
         if (self._task.takes_context or self._run.attempt > 1) and (status := self._status()):
             results.take_status(self._result, status)
-        signals.task_started.send_robust(type(self._backend), task_result=self._result)
+        _send("task_started", self._backend, self._result)
         return [TaskContext(task_result=self._result)] if self._task.takes_context else []
 
     def succeed(self, value: Any) -> dict[str, Any]:
@@ -152,7 +153,7 @@ class DjangoRun:
         """Sees to it that `task_finished` is sent, unless the task runs again."""
         close_old_connections()
         send = functools.partial(self._send, error, value)
-        if _has_receivers():
+        if has_receivers("task_finished"):
             finish.when_stored(self._backend.client, self._run, send)
         else:
             send(None)  # only for Django's log, which is not worth a request

@@ -15,7 +15,7 @@ from django.db import connections
 from taskq.app.application import App
 from taskq.contrib.django import discovery, finish
 from taskq.contrib.django.backend import Backend
-from taskq.contrib.django.framework import Task, signals, task_backends
+from taskq.contrib.django.framework import PACKAGES, Task, task_backends
 from taskq.contrib.django.run import runner, tell_crash
 from taskq.functions.failure import describe
 from taskq.functions.target import WorkerError
@@ -37,12 +37,12 @@ class ProjectApp(App):
         connections.close_all()
         for task in found:
             if task.backend == backend.alias:
-                self._add(task.module_path, task)
+                self._add_django_task(task.module_path, task)
         self.on_failure(functools.partial(tell_crash, backend))
         self.on_process_stop(finish.wait_for_all)
         _log_once()
 
-    def _add(self, name: str, task: Task[..., Any]) -> None:
+    def _add_django_task(self, name: str, task: Task[..., Any]) -> None:
         keep_logs = self._backend.configured.of(task, "keep_logs")
         self.task(name=name, queue=task.queue_name, keep_logs=keep_logs)(
             runner(self._backend, task)
@@ -61,14 +61,15 @@ class ProjectApp(App):
             _log.exception("The module of the task %s cannot be imported.", name)
             return False
         if task is not None and name not in self.tasks:
-            self._add(name, task)
+            self._add_django_task(name, task)
         return task is not None
 
 
 def _log_once() -> None:
     """Keeps Django's default logging from repeating what the worker's log has."""
-    if signals.logger.level == logging.NOTSET:
-        signals.logger.setLevel(logging.WARNING)  # the worker has a line for each success
+    for logger in map(logging.getLogger, PACKAGES):
+        if logger.level == logging.NOTSET:
+            logger.setLevel(logging.WARNING)  # the worker has a line for each success
     if settings.DEBUG and not settings.LOGGING:
         logging.getLogger("django").propagate = False  # Django prints these itself
 

@@ -51,6 +51,15 @@ def test_the_scenarios(tmp_path: Path) -> None:
             other.end()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("apps", [[], ["django_tasks"]])
+def test_both_frameworks_get_signals_and_exceptions(apps: list[str], tmp_path: Path) -> None:
+    with serving_node(tmp_path) as node:
+        command = [PYTHON, str(Path(__file__).parent / "project/both.py"), node.url, *apps]
+        done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
 CHANGED_FRAMEWORK = """
 import importlib, django
 from django.conf import settings
