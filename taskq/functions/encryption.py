@@ -29,6 +29,7 @@ import msgpack
 from taskq import sealed
 from taskq.errors import TaskqError
 from taskq.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, codec_named
+from taskq.primitives.tracebacks import hides_variables
 
 if TYPE_CHECKING:
     from taskq.client.submission import TaskSpec
@@ -109,18 +110,14 @@ class Encrypted:
 
     __module__ = "taskq"
 
+    @hides_variables
     def __init__(
         self, keys: Iterable[str | bytes], *, codec: str = "json", accept_clear: bool = False
     ) -> None:
-        self._keys: dict[str, Key] = {}
-        # Error trackers show the variables of each frame. So no frame with a key raises anything.
         made = _made(keys)
-        del keys
-        if isinstance(made, Exception):
-            raise made
         if not isinstance(accept_clear, bool):
             raise TypeError(f"accept_clear: must be a bool, not {type(accept_clear).__name__}")
-        self._keys.update((key.id, key) for key in made)
+        self._keys = {key.id: key for key in made}
         self.first = made[0]
         self.codec = codec_named(codec)
         self.accept_clear = accept_clear
@@ -143,23 +140,24 @@ class Encrypted:
         return KEY_PREFIX + base64.urlsafe_b64encode(os.urandom(_KEY_SIZE)).decode().rstrip("=")
 
 
-def _made(keys: Any) -> list[Key] | Exception:
-    """The keys, or the error to raise."""
+def _made(keys: Any) -> list[Key]:
     if isinstance(keys, str | bytes | set | frozenset | Mapping) or not isinstance(keys, Iterable):
-        return TypeError(f"keys: must be a list of keys, such as [key], not {type(keys).__name__}")
+        raise TypeError(f"keys: must be a list of keys, such as [key], not {type(keys).__name__}")
     made = []
-    for index, given in enumerate(list(keys)):
+    for index, given in enumerate(keys):
         if not isinstance(given, str | bytes):
-            return TypeError(f"keys[{index}]: must be a string, not {type(given).__name__}")
+            raise TypeError(f"keys[{index}]: must be a string, not {type(given).__name__}")
         text = given if isinstance(given, str) else given.decode("latin-1")
         if not (found := _KEY.fullmatch(text)):
-            return ValueError(f"keys[{index}]: {_problem_of(text)}")
+            raise ValueError(f"keys[{index}]: {_problem_of(text)}")
         try:
             made.append(_derived(base64.urlsafe_b64decode(f"{found[1] or found[2]}=")))
         except ImportError:
             install = 'pip install "taskq-cluster[encryption]"'
-            return ImportError(f"Encrypted needs the package cryptography: {install}")
-    return made or ValueError(f"keys: must have at least one key; {_ADVICE}")
+            raise ImportError(f"Encrypted needs the package cryptography: {install}") from None
+    if not made:
+        raise ValueError(f"keys: must have at least one key; {_ADVICE}")
+    return made
 
 
 def _problem_of(text: str) -> str:

@@ -36,6 +36,7 @@ from taskq.contrib.celery.watch import Watch
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import FoundKeys, GetKeys, KeyChanged, Pair, SetKey
+from taskq.primitives.tracebacks import hides_variables
 
 # A chord's count is kept at least this long, however soon results expire. It is deleted when the
 # chord ends.
@@ -61,6 +62,7 @@ class Backend(KeyValueStoreBackend):
     supports_failure_expires = True
     counts_members_once = True  # `members.py` may report a member that has reported itself
 
+    @hides_variables
     def __init__(self, app: Any = None, url: str | None = None, **kwargs: Any) -> None:
         super().__init__(app=app, url=url or "taskq://", **kwargs)
         try:

@@ -27,6 +27,7 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from taskq.limits import NAME_PATTERN, QUEUE_NAME_PATTERN
+from taskq.primitives.tracebacks import hides_variables
 
 Reply = TypeVar("Reply")
 
@@ -72,6 +73,7 @@ class Location:
         return self.client.maps[self.name(f"celery.{text}")]
 
 
+@hides_variables
 def locate(url: str, global_keyprefix: str = "") -> Location:
     """Reads a URL, or several with `;` between them. Raises ValueError."""
     bare, key = split_key(joined(url.split(";")))
@@ -146,5 +148,6 @@ def _parts(bare: str) -> tuple[str, str, str, str]:
 
 
 @cache
+@hides_variables
 def _client(url: str) -> AsyncClient:
     return AsyncClient(url, name="celery")

@@ -33,6 +33,7 @@ from taskq.contrib.celery.location import (
 from taskq.contrib.celery.options import read_options
 from taskq.contrib.celery.session import Session
 from taskq.errors import ErrorCode, RequestRefused, Unavailable
+from taskq.primitives.tracebacks import hides_variables
 
 # How often a node that knows no leader is asked again.
 _LEADER_PAUSE_SECONDS = 0.1
@@ -53,6 +54,7 @@ class Transport(virtual.Transport):
         asynchronous=True, exchange_type=frozenset({"direct", "topic", "fanout"})
     )
 
+    @hides_variables
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         _normalise(client)
