@@ -16,7 +16,7 @@ from cluster.server.access.scope import LIMITED_CODES, Scope
 from cluster.server.access.tenants import Tenants
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.registry import MESSAGES
-from taskq.roles import ROLES, may_send
+from taskq.roles import ROLES, VIEWER, may_send
 
 EVERY_QUEUE = "*"
 
@@ -99,4 +99,5 @@ class Access:
 
 
 def _patterns_of(keys: Sequence[ApiKey]) -> set[str]:
-    return {key.queues for key in keys} - {EVERY_QUEUE}
+    """A viewer uses no limit, so its pattern owns none."""
+    return {key.queues for key in keys if key.role != VIEWER} - {EVERY_QUEUE}

@@ -9,6 +9,7 @@ from cluster.server.access.tenants import members_in
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, refuse
 from taskq.limits import HEADER_COUNT_MAX
+from taskq.machine.machine import Machine
 from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
 from taskq.messages.schedules import PutSchedule
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER
@@ -24,6 +25,12 @@ def with_pattern(command: Any, pattern: str) -> Any:
         return _marked(command, pattern)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, str(error))
+
+
+def patterns_of(machine: Machine, task_id: bytes) -> list[str]:
+    """The patterns that a graph is limited to; none for another task."""
+    task = machine.state.tasks.load(task_id)
+    return [] if task is None else task.headers.get(SCOPE_HEADER, "").splitlines()
 
 
 def _marked(command: Any, pattern: str) -> Any:

@@ -26,6 +26,7 @@ from taskq.fields import kinds_of, record_in
 from taskq.machine.machine import Machine
 from taskq.machine.store.task import shown
 from taskq.messages.actions import StopWorker
+from taskq.messages.flow import PauseRun
 from taskq.registry import MESSAGE_OF, By, Message
 
 # The first bytes of a worker's id, of 16, that tell its scope.
@@ -104,7 +105,7 @@ def limit(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, An
         request = tag.request
         command, tenants = request.command, scope.tenants
         if type(command) in MAKE_TASKS:
-            refusal = tenants.refusal_of(command) if tenants else None
+            refusal = tenants.refusal_of(command, scope.pattern) if tenants else None
             command = refusal or with_pattern(command, scope.pattern)
             if type(command) is Refusal:
                 session.deliver(tag, command)
@@ -124,14 +125,22 @@ def lacking(message: Message) -> Refusal:
     return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
-def refusal_of(scope: Scope, machine: Machine, command: Any) -> Refusal | None:
+def refusal_of(
+    scope: Scope, machine: Machine, command: Any, tenants: Tenants | None = None
+) -> Refusal | None:
     """Why a request of a limited key is refused as a whole, or None."""
     shape = type(command)
     rule = _RULES.get(shape)
     if rule is None:
         return lacking(MESSAGE_OF[shape])
     if rule is By.FEATURE:
-        return machine.out_of_scope(command, scope)
+        refusal = machine.out_of_scope(command, scope)
+        if refusal is None and shape is PauseRun and tenants is not None:
+            # A key for all queues may have given the task a limit of another tenant.
+            queue = machine.queue_of(command.task_id) or ""
+            if text := tenants.why_not_limit(queue, command.limit, [scope.pattern]):
+                return refuse(ErrorCode.PERMISSION_DENIED, text)
+        return refusal
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
         return None
     return _JUDGES[rule](scope, machine, getattr(command, rule.value))

@@ -2,11 +2,15 @@
 
 Ids and limits are shared by the whole cluster. The node that the client is connected to checks
 them, because it has the patterns of all keys.
+
+A limit belongs to each pattern that matches its name. A key with such a pattern may use it. Any
+other key may use it only for a queue that all of these patterns match, so a further key never opens
+a limit to anybody else. A limit that belongs to no pattern is shared.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Any
@@ -41,8 +45,8 @@ class Tenants:
         self._patterns = frozenset(patterns)
         self._owners = lru_cache(_KNOWN_COUNT_MAX)(self._find_owners)
 
-    def refusal_of(self, command: Any) -> Refusal | None:
-        """Why a command of `MAKE_TASKS` is refused as a whole, or None."""
+    def refusal_of(self, command: Any, pattern: str) -> Refusal | None:
+        """Why a command of `MAKE_TASKS` from a key with this pattern is refused, or None."""
         if type(command) is SubmitTask and not is_keyed(command.id):
             return None  # the usual case
         if any(map(is_keyed, _ids_in(command))):
@@ -56,24 +60,26 @@ class Tenants:
         if len(named) > _NAMED_COUNT_MAX:
             return refuse(ErrorCode.INVALID_REQUEST, "limits: too many for one request")
         for queue, name in sorted(named):
-            if text := self._why_not_limit(queue, name):
+            if text := self.why_not_limit(queue, name, [pattern]):
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return None
 
-    def why_denied(self, fields: list[Any]) -> str:
+    def why_denied(self, fields: list[Any], patterns: Sequence[str] = ()) -> str:
         """Why a limited key could not submit this new task to a queue of its own, or ""."""
         # A task with more limits is refused anyway.
         names = sorted(set(limit_names(terms_in(fields).get("limits", ""))))[:LIMITS_PER_TASK_MAX]
-        return next(filter(None, (self._why_not_limit(fields[_QUEUE], one) for one in names)), "")
+        reasons = (self.why_not_limit(fields[_QUEUE], one, patterns) for one in names)
+        return next(filter(None, reasons), "")
 
-    def _why_not_limit(self, queue: str, name: str) -> str:
-        owners = self._owners(name)
-        if not owners or any(fnmatchcase(queue, pattern) for pattern in owners):
+    def why_not_limit(self, queue: str, name: str, patterns: Sequence[str]) -> str:
+        """Why a task of `queue` may not use a limit, or "". `patterns`: those of the keys that ask
+        for it, if they are known. A graph inside a graph has several."""
+        is_own = patterns and all(fnmatchcase(name, one) for one in patterns)
+        if is_own or all(fnmatchcase(queue, one) for one in self._owners(name)):
             return ""
         return f"limits: {name[:200]} belongs to the keys of other queues"
 
     def _find_owners(self, name: str) -> list[str]:
-        """A limit belongs to the patterns that match its name. If none does, all may use it."""
         return [pattern for pattern in self._patterns if fnmatchcase(name, pattern)]
 
 

@@ -17,6 +17,7 @@ from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import retry_after
 from taskq.machine.store.task import no_task
 from taskq.messages import flow
+from taskq.terms import limit_names
 
 
 def _next_due(state: State) -> tuple[int, int]:
@@ -64,10 +65,13 @@ def _own_limit(name: str, scope: Limit) -> Refusal | None:
 
 
 def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | None:
-    """The key must cover the task and the limit. Any key can name a limit in a task."""
+    """A limit outside of the key's pattern must be one of the task's own. The node also checks
+    that it is not another tenant's."""
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
         return no_task(command.task_id)
+    if task.terms is not None and command.limit in limit_names(task.terms.limits):
+        return None
     return _own_limit(command.limit, scope)
 
 

@@ -123,7 +123,7 @@ def test_a_limited_key_reaches_only_its_own(twins):
         (flow.PutLimit("shared"), "PERMISSION_DENIED"),
         (flow.CloseLimit("shared", 1), "PERMISSION_DENIED"),
         (flow.DeleteLimit("shared"), "PERMISSION_DENIED"),
-        (flow.PauseRun(ours, 1, "shared", 1), "PERMISSION_DENIED"),
+        (flow.PauseRun(ours, 1, "shared", 1), None),
         (flow.PauseRun(ours, 1, "theirs", 1), "PERMISSION_DENIED"),
         (flow.PauseRun(theirs, 1, "mail.api", 1), "NOT_FOUND"),
         (flow.RetryAfter(theirs, 1, "", 1), "NOT_FOUND"),

@@ -11,8 +11,9 @@ from cluster.server.access.cursors import Cursors
 from cluster.server.access.tenants import Tenants
 from taskq import commands
 from taskq.keyed_ids import keyed_id
-from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.flow import Enqueue, ListLimits, NewTask, PauseRun, PutLimit
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
+from taskq.messages.steps import GRAPH_NAME, PutSteps
 from tests.unit.server.access.test_scope import Alone, Behind, key_of
 from tests.unit.server.rig import claim, submit, task_id
 
@@ -47,9 +48,67 @@ def test_the_limits_that_a_task_may_name(limit: str, is_allowed: bool) -> None:
         batch(Enqueue, NewTask(None, "mail.out", terms=terms)),
         PutSchedule("s", "mail.out", every_ms=1000, terms=terms),
     ):
-        assert (tenants.refusal_of(command) is None) == is_allowed
+        assert (tenants.refusal_of(command, "mail.out") is None) == is_allowed
     tenants.renew(["mail.*"])
-    assert tenants.refusal_of(command) is None
+    assert tenants.refusal_of(command, "mail.out") is None
+
+
+def limited(queue: str, limit: str) -> NewTask:
+    return NewTask(task_id(7), queue, terms={"limits": limit})
+
+
+@pytest.mark.parametrize("role", ["viewer", "producer", "worker", "admin"])
+def test_a_wider_key_opens_no_limit_to_others(role: str) -> None:
+    keys = [key_of("admin", one, f"t.{one}.*") for one in "ab"]
+    place = Alone(Access(enabled=True, keys=[*keys, key_of(role, "wide", "t.*")]))
+    place.ask(place.peer("b"), PutLimit("t.b.api"))
+    command = batch(Enqueue, limited("t.a.jobs", "t.b.api"))
+    assert place.ask(place.peer("a"), command).code == "PERMISSION_DENIED"
+    if role == "producer":
+        assert place.ask(place.peer("wide"), command).answers[0][0]
+
+
+def test_a_viewer_takes_no_shared_limit() -> None:
+    place = Alone(Access(enabled=True, keys=[*KEYS, key_of("viewer", "support", "open*")]))
+    place.ask(place.peer("root"), PutLimit("openai"))
+    assert place.ask(place.peer("mail"), batch(Enqueue, limited("mail.x", "openai"))).answers[0][0]
+
+
+@pytest.mark.parametrize("node", [Alone, Behind])
+@pytest.mark.parametrize(("submitter", "is_allowed"), [("mail", True), ("a", False)])
+def test_a_graph_has_the_limits_of_its_submitter(
+    node: Any, submitter: str, is_allowed: bool
+) -> None:
+    keys = [key_of("admin", one, f"mail.{one}*") for one in "ab"]
+    place = node(Access(enabled=True, keys=[*KEYS, *keys]))
+    root = place.peer("root")
+    place.ask(root, PutLimit("mail.b"))
+    place.ask(place.peer(submitter), commands.SubmitTask(task_id(1), "mail.a", GRAPH_NAME))
+    (run,) = place.ask(root, claim(1, "mail.a", wait_ms=0)).tasks
+    children: Any = [["part", list(limited("mail.a", "mail.b"))]]
+    place.ask(root, PutSteps(run.task_id, run.token, children=children))
+    assert place.ask(root, ListLimits()).limits[0].waiting == is_allowed
+
+
+@pytest.mark.parametrize("node", [Alone, Behind])
+@pytest.mark.parametrize(
+    ("named", "paused", "closes"),
+    [
+        ("shared", "shared", True),
+        ("mail.api", "mail.api", True),
+        ("mail.api", "shared", False),
+        ("sms.api", "sms.api", False),
+    ],
+)
+def test_the_limits_that_a_run_may_close(node: Any, named: str, paused: str, closes: bool) -> None:
+    keys = [key_of("worker", "out", "mail.out"), key_of("producer", "sms", "sms.*")]
+    place = node(Access(enabled=True, keys=[*KEYS, *keys]))
+    root, worker = place.peer("root"), place.peer("out")
+    for command in (PutLimit(named), PutLimit(paused), batch(Enqueue, limited("mail.out", named))):
+        place.ask(root, command)
+    (run,) = place.ask(worker, claim(1, "mail.out", wait_ms=0)).tasks
+    place.ask(worker, PauseRun(run.task_id, run.token, paused, 600_000))
+    assert any(one.holding for one in place.ask(root, ListLimits()).limits) == closes
 
 
 def test_failures_of_others_are_not_counted() -> None:
