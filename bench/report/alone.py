@@ -170,6 +170,16 @@ def output(row: Row) -> Iterator[Line]:
     )
 
 
+def readers(row: Row) -> Iterator[Line]:
+    alone, beside = row["alone"]["p50_ms"], row["beside"]["p50_ms"]
+    yield Line(
+        f"reading a stored answer while the program follows {row['readers']:,} tasks, median",
+        f"{beside:.1f} ms, {beside / alone:.2f} x the time alone; {row['leader_mib']} MiB more in"
+        " the leader",
+        [],
+    )
+
+
 def backlog(row: Row) -> Iterator[Line]:
     memory = max(row[f"memory_{name}"] for name in ("filling", "at_rest", "claiming"))
     ratio, secs = row["claims_ratio"], row["restart_secs"]

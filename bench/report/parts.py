@@ -84,6 +84,7 @@ PARTS = (
     _table("workflows", "waits", 1, alone.waits),
     _table("workflows", "sleepers", 6, alone.sleepers),
     _whole("output", 1.5, alone.output),
+    _whole("readers", 1.5, alone.readers),
     _backlog("backlog", 10, 10_000_000, 100, 1),
     _backlog("backlog-1k", 3, 1_000_000, 1024, 1),
     _backlog("backlog-queues", 3, 1_000_000, 100, 1_000),
