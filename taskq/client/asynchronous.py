@@ -35,7 +35,6 @@ from taskq.client.operations.search import count, search
 from taskq.client.operations.steps import awaited, next_page, streamed_async
 from taskq.client.operations.task_names import task_names
 from taskq.client.read_ahead import ReadAhead
-from taskq.client.runtime.jitter import staggered
 from taskq.client.submission import (
     SubmitArguments,
     TaskSpec,
@@ -95,12 +94,10 @@ from taskq.results import FINAL_STATES, FailureGroup, Stats, TaskState
 from taskq.telemetry.points import sending
 
 TIMEOUT_SECONDS = 30.0
-# How long one question for a result may wait at the node. After that the client asks again.
+# How long one question for a result waits at the node, unless there are many. Then it is renewed.
 RESULT_WAIT_SECONDS = 20.0
-# How often a wait inside a task's run looks whether it can ever end. If there are many such waits,
-# they share so many looks a second, but each looks whenever it asks again.
+# How often a wait inside a task's run looks whether it can ever end.
 STUCK_LOOK_SECONDS = 1.0
-STUCK_LOOK_RATE = 200
 # Bytes of a payload that a task's status shows.
 PAYLOAD_SIZE_MAX = 4 * KIB
 # Failures that are looked at unless the caller says otherwise: some seconds.
@@ -129,7 +126,6 @@ class AsyncClient:
         self.channel = Channel(url, seconds_of(timeout, "timeout"), name, tls)
         self._submitter = Submitter()
         self._read_ahead = ReadAhead()  # for the blocking face
-        self._run_wait_count = 0  # waits for results inside the runs of tasks
 
     def __repr__(self) -> str:
         return f"<AsyncClient {self.channel}>"
@@ -373,12 +369,8 @@ class AsyncClient:
         run = current_run.get(None)
         if run is None or timeout == 0:
             return await self._wait_for_end(task, timeout, spent, None)
-        self._run_wait_count += 1
-        try:
-            with RunWait(self, run, task) as wait:
-                return await self._wait_for_end(task, timeout, spent, wait)
-        finally:
-            self._run_wait_count -= 1
+        with RunWait(self, run, task) as wait:
+            return await self._wait_for_end(task, timeout, spent, wait)
 
     async def _wait_for_end(
         self, task: bytes, timeout: Duration | None, spent: float, run: RunWait | None
@@ -389,9 +381,8 @@ class AsyncClient:
         deadline = math.inf if timeout is None else loop.time() + timeout - spent
         while True:
             rest = max(0.0, deadline - loop.time())
-            wait = min(rest, staggered(RESULT_WAIT_SECONDS, task))
-            if run is not None:
-                wait = min(wait, max(STUCK_LOOK_SECONDS, self._run_wait_count / STUCK_LOOK_RATE))
+            least = RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS
+            wait = min(rest, self.channel.wait_seconds(least, task))
             seconds = wait + self.channel.timeout
             if timeout != 0:
                 seconds = min(rest, seconds)

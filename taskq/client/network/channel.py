@@ -10,6 +10,7 @@ import asyncio
 import os
 import ssl
 import warnings
+import zlib
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -25,7 +26,11 @@ from taskq.client.network.link import Link, Listener
 from taskq.client.network.tls import ClientTls, TlsFiles
 from taskq.client.runtime.loop_thread import is_shared, loop_thread
 from taskq.errors import ConnectionFailed
+from taskq.limits import WAIT_MS_MAX
 from taskq.primitives.tracebacks import hides_variables
+
+# However many reads are idle, a client renews between so many and twice as many in a second.
+RENEWAL_RATE = 50
 
 # Links of a parent process. They are kept, because a finaliser would close the parent's sockets.
 _inherited: list[Link] = []
@@ -107,6 +112,17 @@ class Channel:
             earlier=earlier,
             withdrawal=withdrawal,
         )
+
+    def wait_seconds(self, least: float, subject: bytes) -> float:
+        """How long a read that is renewed again and again should wait at the node.
+
+        A node answers as soon as it has news, so a longer wait delays nothing. It grows with the
+        number of reads, or their renewals would keep both sides busy. It varies with `subject`,
+        such as a task's id, so that reads which began together are not renewed together.
+        """
+        link = self._link
+        longest = 0.0 if link is None else min(link.read_count / RENEWAL_RATE, WAIT_MS_MAX / 1000)
+        return max(least, longest * (1 - zlib.crc32(subject) / 2**33))
 
     def ask_directly(self, command: Any, seconds: float) -> Any:
         """For a blocking caller; see `Direct.ask`."""

@@ -80,6 +80,7 @@ class Link:
         """`stays`, `reach`: see `Dialer`."""
         self.loop = loop
         self.closed = False
+        self.read_count = 0  # open reads that may wait
         self._listeners = listeners
         self._unsent = Unsent()
         self._connection: Connection | None = None
@@ -165,6 +166,7 @@ class Link:
             if earlier.unknown:
                 call.lose()
         if call.parks and not call.changes_state:
+            self.read_count += 1
             future.add_done_callback(partial(self._read_ended, call))
         self._deadlines.add(call, timeout)
         self._unsent.add(call)
@@ -177,6 +179,7 @@ class Link:
 
     def _read_ended(self, call: Call, future: asyncio.Future[Any]) -> None:
         """Frees the place of a cancelled read. If its deadline has passed, the node does that."""
+        self.read_count -= 1
         if future.cancelled():
             self._deadlines.note_cancelled()
             if call.connection is not None:

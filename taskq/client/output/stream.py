@@ -12,7 +12,6 @@ from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.operations.steps import explained
 from taskq.client.output.follower import Follower
 from taskq.client.output.items import Item, Progress
-from taskq.client.runtime.jitter import staggered
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import InvalidRequest
@@ -22,7 +21,7 @@ from taskq.results import TaskState
 if TYPE_CHECKING:
     from taskq.client.asynchronous import AsyncClient
 
-# How long one request may wait at the node. After that the stream asks again.
+# How long one request waits at the node, unless there are many. After that the stream asks again.
 WAIT_SECONDS = 20.0
 
 
@@ -67,7 +66,7 @@ class AsyncOutputStream:
         if rest <= 0 and follower.is_current:
             task_id = UUID(bytes=follower.task_id)
             raise TimeoutError(f"task {task_id} has not ended within {self._seconds:g} s")
-        wait = min(max(rest, 0.0), staggered(WAIT_SECONDS, follower.task_id))
+        wait = min(max(rest, 0.0), self._core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
         return follower.request(math.ceil(wait * 1000)), wait + self._core.channel.timeout
 
     def _next_item(self) -> Item:

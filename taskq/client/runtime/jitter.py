@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import zlib
 from typing import cast
 
 _system = random.SystemRandom()
@@ -18,9 +17,3 @@ def jitter() -> random.Random:
     """The module `random`, which a simulation can seed. After a fork that ran no hooks it has the
     same state in all children: then the system's generator."""
     return cast("random.Random", random) if os.getpid() == _seeded["pid"] else _system
-
-
-def staggered(seconds: float, task_id: bytes) -> float:
-    """Between half and all of `seconds`, depending on the task. Waits that began together are then
-    not renewed together. It draws nothing from `random`, which the program may have seeded."""
-    return seconds * (1 - zlib.crc32(task_id) / 2**33)

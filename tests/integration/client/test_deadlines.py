@@ -273,3 +273,14 @@ def test_the_loop_of_the_caller_may_be_uvloop():
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(rounds())
+
+
+async def test_many_idle_reads_are_renewed_seldom_and_apart():
+    async with ScriptedNode() as node, AsyncClient(node.url) as client:
+        node.script = lambda command: Silent() if isinstance(command, c.QueryStatus) else None
+        waiting = [asyncio.create_task(client.result(n.to_bytes(16))) for n in range(2_500)]
+        await settled(lambda: node.count(c.QueryStatus) == len(waiting))
+        waits = [one.wait_ms for one in node.received if isinstance(one, c.QueryStatus)]
+        assert waits[0] == 20_000 < min(waits[-100:]) < max(waits[-100:]) - 10_000
+        for task in waiting:
+            task.cancel()
