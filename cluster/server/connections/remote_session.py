@@ -150,9 +150,8 @@ class RemoteSession:
             self.account.set_unread(self.account.unread - consumed)
             if self.deferred:
                 self.mark_dirty()
-        for number in message.dropped:
-            if number in self._open:
-                self._drop(number)
+        if message.dropped:
+            self._drop([number for number in message.dropped if number in self._open])
         requests = _decode(message.frames)
         if requests:
             self._open.update([request.request_id for request in requests])
@@ -177,12 +176,13 @@ class RemoteSession:
                 self.account.begin(request)
                 self.deliver(Tag(arrival, request), refusal)
 
-    def _drop(self, number: int) -> None:
-        self._dropped.add(number)
-        waiter = self.parked.get(number)
-        if waiter is not None:
-            self.sessions.drop_parked(waiter)
-        for one in [one for one in self.forwarded if one.tag.request.request_id == number]:
+    def _drop(self, numbers: list[int]) -> None:
+        self._dropped.update(numbers)
+        for number in numbers:
+            waiter = self.parked.get(number)
+            if waiter is not None:
+                self.sessions.drop_parked(waiter)
+        for one in [one for one in self.forwarded if not self.wants(one.tag)]:
             self.sessions.forwarding.drop_one(one)
 
     def wants(self, tag: Tag) -> bool:

@@ -22,6 +22,7 @@ class HeldRequests:
     def __init__(self, loop: asyncio.AbstractEventLoop, count_max: int) -> None:
         self.clock = WaitClock(loop, count_max)
         self.queue: deque[Forwarded] = deque()
+        self._ended_count = 0  # since the queue was last cleaned
 
     def __len__(self) -> int:
         return len(self.queue)
@@ -38,6 +39,7 @@ class HeldRequests:
 
     def end(self, one: Forwarded) -> None:
         """The request waits no more. The caller answers it or carries it out."""
+        self._ended_count += 1
         self.clock.remove(one)
         one.session.forwarded.discard(one)
 
@@ -72,7 +74,8 @@ class HeldRequests:
         queue = self.queue
         while queue and queue[0].answered:
             queue.popleft()
-        if len(queue) > 2 * self.clock.count + PRUNE_COUNT:
+        if 2 * self._ended_count > len(queue) + PRUNE_COUNT:
+            self._ended_count = 0
             left = [one for one in queue if not one.answered]
             queue.clear()
             queue.extend(left)

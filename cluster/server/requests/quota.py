@@ -36,7 +36,7 @@ _UNAUTHENTICATED_SHARES = 3
 CONNECTION_COUNT_MIN = 16
 # A wrong key is refused after this time, and each connection has one try.
 REFUSAL_SECS = 0.25
-# All parked claims and queries of the node: about 1 KiB each.
+# Parked claims of the node, and as many queries: about 1 KiB each.
 WAITING_COUNT_MAX = 50_000
 
 

@@ -33,17 +33,26 @@ class Turns:
 
     def come(self, session: Requester, tag: Tag, cost: int = 1) -> None:
         """Takes a read. `cost`: 1 for a read of one task, `ROUND_COST` for a listing."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._loop.call_soon(self._next_round)
+        self._schedule()
         if self._lines or self._room <= 0:
             self._lines.setdefault(session, deque()).append((tag, cost, self._answer))
         else:
             self._take(session, tag, cost, self._answer)
 
+    def admits(self) -> bool:
+        """Whether this round has room for one look at the state out of turn. Counts that look."""
+        if self._lines or self._room <= 0:
+            return False
+        self._schedule()
+        self._room -= 1
+        return True
+
     def go_on(self, session: Requester, tag: Tag, answer: Handler) -> None:
         """A listing that is being answered needs one more round: the next turn of its session."""
         self._lines.setdefault(session, deque()).appendleft((tag, ROUND_COST, answer))
+        self._schedule()
+
+    def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._next_round)

@@ -74,7 +74,8 @@ class ParkedQueries:
         was_idle = not self._due
         # Sorted: the order of a set differs between processes, and a simulation must repeat.
         for one in (*applied.ended, *sorted(applied.written)):
-            self._due.extend(self._waiters.get(one, ()))
+            # Taken out, or each further entry would add them again while they wait for their turn.
+            self._due.extend(self._waiters.pop(one, ()))
         if was_idle and self._due:
             self._clock.loop.call_soon(self._answer_due)
 
@@ -112,8 +113,8 @@ class ParkedQueries:
         waiter.parked = False
         self.count -= 1
         for one in self._awaited.pop(waiter):
-            waiters = self._waiters[one]
-            del waiters[waiter]
+            waiters = self._waiters.get(one, {})
+            waiters.pop(waiter, None)
             if not waiters:
-                del self._waiters[one]
+                self._waiters.pop(one, None)
         waiter.session.parked.discard(waiter)

@@ -1,4 +1,4 @@
-"""The deadlines of all waiting requests, in one heap with one timer.
+"""The deadlines of waiting requests, in one heap with one timer.
 
 An answered request stays in the heap until its deadline, or until most of the heap is answered.
 """
@@ -64,7 +64,7 @@ class Waiter:
 
 
 class WaitClock:
-    """Deadlines of all waiters of a node; at most `count_max` of them."""
+    """Deadlines of a node's waiters of one kind; at most `count_max` of them."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, count_max: int) -> None:
         self.loop = loop

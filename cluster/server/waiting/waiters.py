@@ -33,11 +33,13 @@ class Waiting:
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, count_max: int
     ) -> None:
         self.loop = loop
-        self._clock = WaitClock(loop, count_max)
+        # Each kind has its own places, so that readers cannot keep workers from their tasks.
+        self._claim_clock = WaitClock(loop, count_max)
+        self._query_clock = WaitClock(loop, count_max)
         registrations = Registrations(replica)
         self.renew = registrations.renew
-        self.claims = ParkedClaims(replica, self._clock, registrations)
-        self.queries = ParkedQueries(replica, self._clock)
+        self.claims = ParkedClaims(replica, self._claim_clock, registrations)
+        self.queries = ParkedQueries(replica, self._query_clock)
         self.outcomes = Outcomes(replica, self.queries)
         self.claim = self.claims.claim
         self.deregister = Deregistrations(replica, self.claims).deregister
@@ -78,4 +80,5 @@ class Waiting:
 
     def stop(self) -> None:
         """Cancels all timers."""
-        self._clock.stop()
+        self._claim_clock.stop()
+        self._query_clock.stop()

@@ -198,7 +198,7 @@ def check_nothing_is_held(life: Life) -> None:
         assert server.forwarding.held_count == server.forwarding.under_way_count == 0
         assert not server.forwarding._held.queue
         assert server.waiting.claims.count == server.waiting.queries.count == 0
-        assert server.waiting._clock.count == 0
+        assert server.waiting._claim_clock.count == server.waiting._query_clock.count == 0
         assert server.waiting.claims._expected == {}
         for session in (*server.sessions.all(), *server.remotes.all()):
             assert session.account.in_flight == session.account.reserved == 0

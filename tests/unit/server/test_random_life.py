@@ -153,7 +153,12 @@ def run(seed: int) -> None:
     claims = server.waiting.claims
     assert (claims.count, claims._queues, claims._numbers, claims._expected) == (0, {}, {}, {})
     assert (claims._workers, claims._leaving) == ({}, {})
-    assert server.waiting.queries.count == server.waiting._clock.count == 0
+    assert (
+        server.waiting.queries.count
+        == server.waiting._claim_clock.count
+        == server.waiting._query_clock.count
+        == 0
+    )
     for peer in life.peers:
         peer.hang_up()
     assert len(server.links) == len(server.sessions) == 0

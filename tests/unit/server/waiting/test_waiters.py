@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from types import SimpleNamespace
+
 import pytest
 
+from cluster.server.requests.turns import ROUND_COST
 from taskq import commands
+from taskq.messages.maps import GetKeys
 from taskq.results import Claimed, Deregistered, TaskState
 from tests.unit.server.rig import Peer, Rig, claim, submit, task_id
 
@@ -408,7 +413,7 @@ def test_answered_waits_do_not_pile_up_in_the_clock() -> None:
     for number in range(1, 500):
         worker.send(claim(number, worker=W1, wait_ms=300_000))
         producer.send(submit(number))
-    clock = rig.server.waiting._clock
+    clock = rig.server.waiting._claim_clock
     assert clock.count == 0
     assert len(clock._heap) <= 66
 
@@ -469,4 +474,39 @@ def test_a_query_on_a_closed_connection_is_dropped() -> None:
     peer.send(commands.QueryStatus(task_id(1), wait_ms=30_000))
     peer.hang_up()
     assert rig.server.waiting.queries.count == 0
-    assert rig.server.waiting._clock.count == 0
+    assert rig.server.waiting._query_clock.count == 0
+
+
+def test_queries_leave_claims_their_places() -> None:
+    rig = Rig(waiting_count_max=3)
+    reader = rig.peer()
+    *_, last = reader.send(*[GetKeys("m", ["k"], wait_ms=9_000)] * 4)
+    assert reader.answer(last).code == "TOO_MANY_REQUESTS"
+    worker, request_id = waiting(rig, W1)
+    rig.peer().send(submit(1))
+    assert ids_of(worker.answer(request_id)) == [task_id(1)]
+
+
+def test_a_round_parks_only_so_many_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = Rig()
+    queries, by_round = rig.server.waiting.queries, Counter[int]()
+    park = queries.query
+    monkeypatch.setattr(rig.replica, "is_settled", lambda: True)
+    monkeypatch.setattr(
+        queries, "query", lambda *given: by_round.update([rig.loop.rounds]) or park(*given)
+    )
+    rig.peer().send(*[GetKeys("m", ["k"], wait_ms=9_000)] * 1_000)
+    assert queries.count == 1_000
+    assert max(by_round.values()) <= 2 * ROUND_COST
+
+
+def test_a_query_is_due_once_however_many_entries_concern_it() -> None:
+    rig = Rig()
+    peer, queries = rig.peer(), rig.server.waiting.queries
+    peer.ask(submit(1))
+    peer.send(*[commands.QueryStatus(task_id(1), wait_ms=9_000)] * 10)
+    for _ in range(5):
+        queries.applied(SimpleNamespace(ended=[task_id(1)], written=()))
+    assert len(queries._due) == 10
+    peer.ask(commands.CancelTask(task_id(1)))
+    assert queries.count == 0
