@@ -14,6 +14,7 @@ import structlog
 
 from cluster.history.series import Series
 from cluster.server.access.access import Access
+from cluster.server.access.graphs import patterns_of
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
 from cluster.server.dispatch.actions import Acting
 from cluster.server.dispatch.backups import Backups
@@ -229,7 +230,9 @@ class Dispatcher:
         refusal = self.replica.unavailable()
         if refusal is None:
             try:
-                refusal = refusal_of(request.scope, self.replica.machine, request.command)
+                refusal = refusal_of(
+                    request.scope, self.replica.machine, request.command, self._tenants
+                )
             except Exception as error:  # noqa: BLE001  # handed on
                 refusal = self._cannot_read(request.command, error)
         if refusal is not None:
@@ -276,7 +279,15 @@ class Dispatcher:
                 fields[_ID] = new_task_id()
             if terms := terms_in(fields):
                 refusal = self._may_not_notify(terms)
-                child[2:] = refusal.message if refusal else "", self._tenants.why_denied(fields)
+                denied = self._tenants.why_denied(fields)
+                if denied and self.replica.unavailable() is None:  # its submitter may own the limit
+                    try:
+                        patterns = patterns_of(self.replica.machine, tag.request.command.task_id)
+                    except Exception as error:  # noqa: BLE001  # handed on
+                        session.deliver(tag, self._cannot_read(tag.request.command, error))
+                        return
+                    denied = self._tenants.why_denied(fields, patterns)
+                child[2:] = refusal.message if refusal else "", denied
         self._command(session, tag)
 
     def _write_output(self, session: Requester, tag: Tag) -> None:
@@ -397,7 +408,7 @@ class Dispatcher:
             return False
         if request.scope is not None or not self.replica.is_settled() or not session.wants(tag):
             return False
-        return self._park(session, tag)
+        return self._turns.admits() and self._park(session, tag)
 
     def answer(self, session: Requester, tag: Tag) -> None:
         """Answers a read from the applied state, when it is its turn."""
