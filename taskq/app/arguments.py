@@ -119,30 +119,37 @@ class Arguments:
             return list(args), dict(kwargs)
 
     def _check_places(self, args: Sequence[Any]) -> None:
-        """Refuses a value that would lose its type if a decorator moves it to a later parameter."""
+        """Warns of a value that loses its type if a decorator moves it to a later parameter."""
         places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
         call = self._types.shape(self.codec.key_types)
         for index, value in enumerate(args if len(args) < len(places) else ()):
             is_bare = places[index].annotation is Parameter.empty
             if is_bare and call.converts_later(index) and not is_plain(value):
-                raise TypeError(
-                    f"{self._title}: argument {places[index].name} is {kind_of(value)}, but has no "
-                    f"annotation{self._hint()}"
+                name, kind = places[index].name, kind_of(value)
+                self.warn_once(
+                    name, f"argument {name} is {kind}, but has no annotation{self._hint()}"
                 )
 
-    def check_certain(
+    def is_certain(
         self, option: str, names: Sequence[str], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> None:
-        """Raises TypeError if one of `names` seems to have its default, but gets the last of `args`
-        if a decorator passes a first argument of its own. Different calls would share a key."""
+    ) -> bool:
+        """False, with a warning, if one of `names` seems to have its default, but gets the last of
+        `args` if a decorator passes a first argument of its own."""
         places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
         if not (self._types.doubt and 0 < len(args) < len(places)) or places[0].name in names:
-            return
-        if (name := places[len(args)].name) in names and name not in kwargs:
-            raise TypeError(
-                f"{self._title}: {option}: pass {name!r} by keyword; it is not known which "
-                f"arguments the decorator {self._types.doubt} adds"
-            )
+            return True
+        if (name := places[len(args)].name) not in names or name in kwargs:
+            return True
+        self.warn_once(
+            (option, name),
+            f"{option}: pass {name!r} by keyword; it is not known which arguments the decorator "
+            f"{self._types.doubt} adds",
+        )
+        return False
+
+    def warn_once(self, subject: object, text: str) -> None:
+        """Logs the first warning about `subject` of this task."""
+        self._types.shape(self.codec.key_types).warn_once(subject, text)
 
     def _hint(self) -> str:
         if not self._types.doubt:

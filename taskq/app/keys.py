@@ -116,12 +116,13 @@ class Keys:
         """The lane."""
         if not isinstance(lane, LaneArgument):
             return _lane_text(self.call(lane) if callable(lane) else lane)
-        argument = self._find("lane", lane.argument, [lane.argument])
+        self._check_names("lane", [lane.argument])
+        argument = self._find(lane.argument)
         return None if argument is None else _lane_text(_pick(self._plain(), argument))
 
     def argument(self, option: str, name: str) -> Any:
         """The plain data of an argument; None if the call leaves it out."""
-        self._arguments.check_certain(option, [name], self._args, self._kwargs)
+        self._arguments.is_certain(option, [name], self._args, self._kwargs)  # warns
         data = self._plain()
         return data[name] if name in data else data.get(self._keywords, {}).get(name)
 
@@ -162,39 +163,42 @@ class Keys:
         return pairs
 
     def _chosen(self, names: Sequence[str]) -> list[_Pair]:
-        found = [(name, self._find("unique", name, names)) for name in names]
-        if names and not any(one or name in self._arguments.parameters for name, one in found):
-            raise self._missing("unique", found[0][0])
+        if not self._check_names("unique", names):
+            return self._all()  # different calls must not share a key
+        found = [(name, self._find(name)) for name in names]
         pairs = [(name, _label(name), self._value(one)) for name, one in found if one is not None]
         empty = {self._rest, self._keywords} - {name for name, _, _ in pairs}
         return pairs + [(name, name, None) for name in names if name in empty]
 
-    def _find(self, option: str, name: str, named: Sequence[str]) -> _Argument | None:
-        """The argument of this name; None if the call leaves it out. `named`: all names that the
-        option has."""
-        self._arguments.check_certain(option, named, self._args, self._kwargs)
-        data, parameters = self._plain(), self._arguments.parameters
-        keywords = data.get(self._keywords, {}) if self._keywords else {}
+    def _find(self, name: str) -> _Argument | None:
+        """The argument of this name; None if the call leaves it out."""
+        data = self._plain()
         if name in data:
             return _Argument(name)
-        if name in parameters:
-            return None
-        if name in keywords:
-            return _Argument(self._keywords, name)
-        # `**kwargs` takes any name, so only a call can show that this one is a mistake.
-        others = [other for other in (*parameters, *keywords) if other not in named]
-        if data.get(self._rest) or get_close_matches(name, others, 1, _MISSPELT_SIMILARITY):
-            raise self._missing(option, name)
-        return None
+        is_keyword = name in data.get(self._keywords, {}) and name not in self._arguments.parameters
+        return _Argument(self._keywords, name) if self._keywords and is_keyword else None
 
-    def _missing(self, option: str, name: str) -> TypeError:
-        data = self._plain()
-        known = [*(one for one in data if one != self._keywords), *data.get(self._keywords, {})]
-        return TypeError(
-            f"{self.name}: {option}: this call has no argument {name!r} (it has "
-            f"{', '.join(known) or 'none'}). Correct the name, pass the argument by keyword, or "
-            "add it to the function's parameters. A decorator needs functools.wraps"
-        )
+    def _check_names(self, option: str, names: Sequence[str]) -> bool:
+        """Whether the call has the arguments that an option names, or just leaves them out. If
+        that is in doubt, it warns: `**kwargs` takes any name, so only a call can show a mistake."""
+        data, parameters = self._plain(), self._arguments.parameters
+        known = [*parameters, *(data.get(self._keywords, {}) if self._keywords else ())]
+        missing = [name for name in names if name not in known]
+        others = [name for name in known if name not in names]
+        is_empty = option == "unique" and len(missing) == len(names)
+        for name in missing:
+            is_misspelt = get_close_matches(name, others, 1, _MISSPELT_SIMILARITY)
+            if is_empty or is_misspelt or data.get(self._rest):
+                effect = (
+                    "all its arguments make the key" if option == "unique" else "it has no lane"
+                )
+                self._arguments.warn_once(
+                    (option, name),
+                    f"{option}: this call has no argument {name!r}, so {effect}. Correct the name, "
+                    "pass the argument by keyword, or add it to the function's parameters",
+                )
+                return False
+        return self._arguments.is_certain(option, names, self._args, self._kwargs)
 
 
 def _pick(arguments: Mapping[str, Any], argument: _Argument) -> Any:

@@ -92,6 +92,7 @@ class TaskContext:
         "kwargs",
         "name",
         "queue",
+        "retries_left",
         "stop_reason",
         "token",
     )
@@ -108,6 +109,7 @@ class TaskContext:
         extend: Extend | None = None,
         waits: Waits | None = None,
         host: Host | None = None,
+        retries_left: int | None = None,
     ) -> None:
         self._id = task_id
         self._deadline_wall = deadline_wall
@@ -129,6 +131,8 @@ class TaskContext:
         self.queue = queue
         self.name = name
         self.attempt = attempt
+        # None if the leader is of a version that does not tell it.
+        self.retries_left = retries_left
         self.headers = headers
         self.args: Sequence[Any] = ()
         self.kwargs: Mapping[str, Any] = {}
@@ -141,6 +145,15 @@ class TaskContext:
     def id(self) -> uuid.UUID:
         """The task's id; the same in every attempt."""
         return uuid.UUID(bytes=self._id)
+
+    @property
+    def is_last_try(self) -> bool:
+        """Whether no retry follows if this run fails; in a workflow, if the running step fails. In
+        `on_failure`, it is also true after an error that is not retried, such as `NoRetry`.
+
+        Nodes before version 0.4.0 do not tell the retries, so with them only such errors count.
+        """
+        return self.retries_left == 0
 
     @property
     def step_key(self) -> str:

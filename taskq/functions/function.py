@@ -207,7 +207,8 @@ class Call:
             packed = bytes(value)
         else:
             text = f"A raw function must return bytes or None, not {type(value).__name__}."
-            return self.raised(PayloadError(text))._replace(retry=True)
+            self.failures.append((self.run, PayloadError(text)))
+            return Ended(ok=False, error=text)
         if key is not None:
             packed = key.seal(packed, sealed.RESULT, self.run._id)
         if len(packed) > RESULT_SIZE_MAX:
@@ -220,19 +221,18 @@ class Call:
         shape = self.rules.types.shape(codec.key_types)
         if shape.result.converts or codec.flaw(value, ""):
             try:
-                value = shape.write_result(value)
-                flaw = codec.flaw(value, "the result")
-            except Mismatch as mismatch:
-                flaw = str(mismatch)
-            except Exception as error:  # noqa: BLE001 - of the result's class; the work is done
-                flaw = describe(error)
-            if flaw:
-                raise PayloadError(f"The result cannot be written as {codec.name.upper()}: {flaw}.")
+                value = shape.write_result(value, codec.flaw)
+            except Exception as error:  # noqa: BLE001 - also of the result's class
+                flaw = str(error) if isinstance(error, Mismatch) else describe(error)
+                text = f"The result cannot be written as {codec.name.upper()}: {flaw}."
+                raise PayloadError(text) from None
         return codec.encode(value)
 
     def raised(self, error: BaseException) -> Ended:
         """The outcome of a run that ended with an exception."""
         ended = failed(error, self.rules)
+        if not ended.retry:
+            self.run.retries_left = 0
         is_unwanted = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
         if ended.again_ms is None and not is_unwanted:
             self.failures.append((self.run, error))

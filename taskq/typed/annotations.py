@@ -17,7 +17,7 @@ from taskq.typed.models import is_model, model
 from taskq.typed.records import Attrs, Dataclass, KeyedDict, NamedRow, RecordShape
 from taskq.typed.scalars import Base64, Choice, Derived, Plain, Scalar, enumeration, textual
 from taskq.typed.shape import Shape
-from taskq.typed.untyped import UNTYPED, Opaque, Unresolved
+from taskq.typed.untyped import UNTYPED, Unresolved
 
 # What is annotated -> what the function gets.
 _COLLECTIONS: dict[type, type] = {
@@ -48,21 +48,16 @@ def evaluate(annotation: Any, names: dict[str, Any], inner: dict[str, Any] | Non
 
 class Shapes:
     """Makes shapes for a codec whose dicts have keys of `key_types`. If `bytes` is among them, the
-    codec carries bytes as they are.
+    codec carries bytes as they are."""
 
-    With `any_sequence`, a tuple or a set is accepted for `Sequence` and the like, and arrives as a
-    list.
-    """
-
-    def __init__(self, key_types: tuple[type, ...], *, any_sequence: bool = False) -> None:
-        self._any_sequence = any_sequence
+    def __init__(self, key_types: tuple[type, ...]) -> None:
         self._key_types = key_types
         # Classes and aliases by their type arguments, also unfinished ones: they may hold
         # themselves.
         self._named: dict[tuple[Any, ...], Shape] = {}
 
     def of(self, annotation: Any, variables: _Variables | None = None) -> Shape:
-        """The shape of an evaluated annotation."""
+        """The shape of an evaluated annotation. One that is not known counts as none."""
         variables = variables or {}
         if isinstance(annotation, Shape):
             return annotation
@@ -84,10 +79,8 @@ class Shapes:
         members = [self.of(one, variables) for one in arguments if one is not ...]
         if type(kind).__name__ == "TypeAliasType":
             return self._alias(kind, members)
-        if kind is Any or kind is object:
-            return UNTYPED
         if not isinstance(kind, type):
-            return Opaque(str(getattr(kind, "__name__", kind)))
+            return UNTYPED
         if is_model(kind):
             return model(kind, annotation)
         return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
@@ -117,9 +110,7 @@ class Shapes:
         if kind is tuple and len(members) > 1:
             return Row(members)
         if kind in _COLLECTIONS:
-            made = _COLLECTIONS[kind]
-            is_abstract = made is list and kind is not list and not self._any_sequence
-            return Many(made, first, kind if is_abstract else None)
+            return Many(_COLLECTIONS[kind], first)
         return Table(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
 
     def _alias(self, alias: Any, members: list[Shape]) -> Shape:
@@ -140,7 +131,7 @@ class Shapes:
             return self._named[key]
         record = _empty_record(kind)
         if record is None:
-            return Opaque(kind.__name__)
+            return UNTYPED
         self._named[key] = record
         variables = dict(zip(getattr(kind, "__parameters__", ()), members, strict=False))
         for owner in kind.__mro__:

@@ -8,21 +8,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesVi
 from typing import Any
 
 from taskq.primitives.exact import exact
-from taskq.typed.difference import difference
+from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
 from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
-from taskq.typed.untyped import Opaque, Untyped
+from taskq.typed.untyped import Untyped
 
-_COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
+COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
 
 
 class Many(Shape):
-    """Any number of members of one shape, in a `kind` of collection. It travels as a list.
+    """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
 
-    `abstract` is an annotated class such as `Sequence`, whose other kinds are refused.
-    """
-
-    def __init__(self, kind: type, member: Shape, abstract: type | None = None) -> None:
-        self._abstract = abstract
+    def __init__(self, kind: type, member: Shape) -> None:
         self.title = kind.__name__
         self.converts = kind is not list or member.converts
         self._kind = kind
@@ -33,11 +29,6 @@ class Many(Shape):
 
     def write(self, value: Any) -> Any:
         data = self._each(self._member.write, value)
-        if self._abstract and isinstance(value, self._abstract) and not self.owns(value):
-            raise Changed(
-                f"is {kind_of(value)}, but {self._abstract.__name__} arrives as a list",
-                "pass a list, or annotate its own class",
-            )
         # Sorted, so that equal sets are equal data in every process.
         return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
 
@@ -54,7 +45,7 @@ class Many(Shape):
         return self._member
 
     def _each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
-        if not isinstance(members, _COLLECTIONS):
+        if not isinstance(members, COLLECTIONS):
             raise self.other(members)
         return [at(f"[{index}]", convert, one) for index, one in enumerate(members)]
 
@@ -133,7 +124,7 @@ class Table(Shape):
         if isinstance(data, self._key_types) and not isinstance(data, bool):
             return data
         text = json.dumps(data, default=repr)
-        if difference(self._key.read(data), self._read_key(text)):
+        if any(differences(self._key.read(data), self._read_key(text))):
             raise Changed(
                 f"is {kind_of(key)}, and would arrive as a string", "use keys of one type"
             )
@@ -175,13 +166,7 @@ class Nullable(Shape):
         return self._shape.member()
 
     def write(self, value: Any) -> Any:
-        if value is None:
-            return None
-        data = self._shape.write(value)
-        if data is None:
-            problem = f"is {kind_of(value)}, but would arrive as None"
-            raise Changed(problem, "remove None from the annotation and from the default")
-        return data
+        return None if value is None else self._shape.write(value)
 
     def read(self, data: Any) -> Any:
         return None if data is None else self._shape.read(data)
@@ -190,14 +175,15 @@ class Nullable(Shape):
 class Either(Shape):
     """A union. The data does not say which member it is of, so the first that fits reads it.
 
-    A value that would come back as another one is refused.
+    A value that another member would convert is refused. It may arrive as its plain data: with
+    `UUID | str`, a function says that it takes an id as text, too.
     """
 
     def __init__(self, members: Sequence[Shape]) -> None:
         self.title = " or ".join(member.title for member in members)
         self.converts = any(member.converts for member in members)
         # Data that fits as it is stays so. A datetime would also read the text of a date.
-        self._members = sorted(members, key=_rank)
+        self._members = sorted(members, key=lambda one: (one.converts, one.title != "date"))
 
     def owns(self, value: Any) -> bool:
         return any(member.owns(value) for member in self._members)
@@ -208,32 +194,34 @@ class Either(Shape):
 
     def write(self, value: Any) -> Any:
         owners = [member for member in self._members if member.owns(value)]
-        # Data of members that convert the value: it is given in its plain form, or a part of it has
-        # no annotation. That is sent only if the value is not exactly one of another member.
-        converted: list[Any] = []
-        changes: list[Mismatch] = []
+        # The outcome with each member that writes the value, but does not bring it back equal.
+        inexact: list[tuple[Any, Difference | None]] = []
         mismatches: list[Mismatch] = []
         for member in (*owners, *(one for one in self._members if one not in owners)):
             try:
                 data = member.write(value)
+                if data is value and isinstance(value, (*COLLECTIONS, Mapping)):
+                    continue  # `Any` has left it for the codec, which would refuse it
+                if not self.converts:
+                    return data
                 back = self.read(data)
             except Mismatch as mismatch:
-                counts = isinstance(mismatch, Changed) and not converted
-                (changes if counts and not isinstance(member, Opaque) else mismatches).append(
-                    mismatch
-                )
+                mismatches.append(mismatch)
                 continue
-            if difference(value, back) is None:
+            if not any(differences(value, back)):
                 return data
             meant = member.read(data)
-            confusion = difference(meant, back)
-            if confusion is None:
-                converted.append(data)
-            elif not converted or difference(value, meant) is None:
-                changes.append(_confused(meant, back, confusion))
-        if converted and not changes:
-            return converted[0]
-        raise next(iter(changes or (mismatches if owners else ())), self.other(value))
+            confusion = next(filter(_is_confusion, differences(meant, back)), None)
+            # The value's own member counts before one that would take it as its plain form.
+            place = len(inexact) if any(differences(value, meant)) else 0
+            inexact.insert(place, (data, confusion))
+        if not inexact:
+            reasons = [one for one in mismatches if isinstance(one, Changed)]
+            raise next(iter(reasons or (mismatches if owners else ())), self.other(value))
+        data, confusion = inexact[0]
+        if confusion:
+            raise confusion._replace(change=Change.CLASS).error()
+        return data
 
     def read(self, data: Any) -> Any:
         is_dict = isinstance(data, dict)
@@ -247,17 +235,9 @@ class Either(Shape):
         raise mismatches[0] if likely else self.other(data)
 
 
-def _rank(member: Shape) -> tuple[bool, bool]:
-    return member.converts and not isinstance(member, Opaque), member.title != "date"
-
-
-def _confused(meant: Any, back: Any, confusion: Changed) -> Changed:
-    """The error for a value that another member of its union would read."""
-    if type(meant) is type(back):
-        return confusion
-    remedy = (
-        "remove str from the union, or pass a string"
-        if isinstance(back, str)
-        else "their data looks the same (classes can differ by a field with a Literal)"
-    )
-    return Changed(f"is {kind_of(meant)}, but would arrive as {kind_of(back)}", remedy)
+def _is_confusion(one: Difference) -> bool:
+    """Whether the function would take a value for another member of its union."""
+    if one.change is Change.LEFT_OUT or type(one.sent) is type(one.came):
+        return False
+    needs_class = isinstance(one.sent, bytes | bytearray) or field_names(one.sent) is not None
+    return needs_class or type(one.came) not in PLAIN

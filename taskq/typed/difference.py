@@ -1,4 +1,4 @@
-"""Compares the value that is sent with the one that would arrive, and finds where they differ.
+"""Compares the value that is sent with the one that would arrive, and judges each difference.
 
 `==` alone would not do. It names no place, it is false for NaN and for classes that do not define
 it, and it is true for two named tuples of different classes.
@@ -7,51 +7,137 @@ it, and it is true for two named tuples of different classes.
 from __future__ import annotations
 
 import dataclasses
+import functools
+import math
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Set
 from datetime import datetime
 from decimal import Decimal
-from typing import Any
+from enum import Enum, auto
+from typing import Any, NamedTuple
 
-from taskq.typed.shape import Changed, kind_of
+from taskq.primitives.exact import exact
+from taskq.typed.shape import Changed, kind_of, log
 
-_SIMPLE = frozenset({type(None), bool, int, str, bytes})
+PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
+_COLLECTIONS = (list, tuple, deque, Set)
 _ABSENT = object()
-
-_OTHER_TYPE = "annotate it with its own class, which in a union must differ from the others in data"
-_OTHER_VALUE = (
-    "a validator or __post_init__ must leave a finished value as it is, and a field must not be "
-    "excluded or private"
-)
+# What pydantic writes in place of a secret.
+_MASK = "**********"
 
 
-def difference(sent: Any, came: Any) -> Changed | None:
-    """The first place at which two values differ; None if they are equal."""
-    if type(sent) in _SIMPLE and type(came) is type(sent):
-        return None if sent == came else _changed(sent, came)
-    if (names := field_names(sent)) is not None:
-        if _title(type(sent)) != _title(type(came)):
-            return _changed(sent, came)
-        return _of_fields(sent, came, names) or _of_hidden(sent, came)
+class Change(Enum):
+    """What happens to a part of a value."""
+
+    FORM = auto()  # the same data as another type: a date as text, a tuple as a list
+    LEFT_OUT = auto()  # its class does not write it
+    VALUE = auto()
+    CLASS = auto()  # a record, or a member of an Enum, becomes one of another class
+
+
+class Difference(NamedTuple):
+    """A part of a value that would not arrive equal."""
+
+    change: Change
+    sent: Any
+    came: Any
+    place: str
+    # The innermost class around it, and the field. Unlike `place`, it has no index or key.
+    field: tuple[type, str] | None = None
+
+    def error(self) -> Changed:
+        """The error that refuses it."""
+        problem = "would arrive with another value"
+        remedy = "a validator or __post_init__ must leave a finished value as it is"
+        if self.change is not Change.VALUE:
+            problem = f"is {kind_of(self.sent)}, but would arrive as {kind_of(self.came)}"
+            remedy = "annotate its own class; in a union, classes can differ by a Literal field"
+        return Changed(problem, remedy, self.place)
+
+
+def judge(found: list[Difference], *, is_stable: bool = True) -> None:
+    """Raises Changed if a value with these differences must not be sent; else warns of any loss.
+
+    `is_stable`: whether the value that arrives has the data that was sent. If so, a changed value
+    is the work of the class's serializer, and not of a validator that runs a second time.
+    """
+    for one in found:
+        if one.change is Change.LEFT_OUT:
+            continue
+        if _MASK in repr(one.came):
+            remedy = "pass a key by which the task can look it up"
+            raise Changed("holds a secret, which pydantic masks", remedy, one.place)
+        if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:
+            problem = f"is {one.sent}, which its class cannot write"
+            raise Changed(problem, "use None or a finite number", one.place)
+        if one.change is Change.CLASS:
+            raise one.error()
+    changed = next((one for one in found if one.change is Change.VALUE), None)
+    if changed and not is_stable:
+        raise changed.error()
+    for one in found:
+        if one.change is not Change.FORM:
+            _warn_once(one.field or (type(one.sent), ""), one.change)
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_once(field: tuple[type, str], change: Change) -> None:
+    what = "is left out" if change is Change.LEFT_OUT else "changes"
+    text = "%s%s %s when it is serialized. If the receiver needs its value, pass that separately."
+    log.warning(text, field[0].__name__, field[1], what)
+
+
+def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
+    """The parts in which two values differ."""
+    if sent is came:
+        return
+    names = field_names(sent)
+    if _is_record(sent) and _is_record(came) and _title(type(sent)) != _title(type(came)):
+        yield Difference(Change.CLASS, sent, came, place)
+    elif names is not None and _is_record(came):
+        yield from _of_records(sent, came, names, place)
+    elif isinstance(sent, Mapping) and isinstance(came, Mapping) and len(sent) == len(came):
+        is_same = sent.keys() == came.keys()
+        for key, other in zip(sent, sent if is_same else came, strict=True):
+            if not is_same:
+                yield from differences(key, other, f"{place} has a key that")
+            yield from differences(sent[key], came[other], f"{place}[{key!r:.60}]")
+    elif isinstance(sent, _COLLECTIONS) and isinstance(came, _COLLECTIONS):
+        yield from _of_collections(sent, came, place)
+    elif not is_equal(sent, came):
+        yield Difference(_change_of(sent, came), sent, came, place)
+        for name in _excluded(sent):
+            yield Difference(Change.LEFT_OUT, sent, came, place, (type(sent), f".{name}"))
+
+
+def _change_of(sent: Any, came: Any) -> Change:
+    if isinstance(sent, Enum) and isinstance(came, Enum):
+        return Change.CLASS if type(sent) is not type(came) else Change.VALUE
     if isinstance(sent, Mapping) and isinstance(came, Mapping):
-        return _of_mappings(sent, came)
-    for kind in (list, tuple, deque):
-        if isinstance(sent, kind) and isinstance(came, kind):
-            return _of_sequences(sent, came)
-    return None if _equal(sent, came) else _changed(sent, came)
+        return Change.VALUE
+    is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
+    is_text = type(sent) is not str and came == str(sent).lower()  # a number as a key
+    is_form = is_text or (is_converted and sent is not None and came is not None)
+    return Change.FORM if is_form else Change.VALUE
 
 
 def field_names(value: Any) -> Iterable[str] | None:
     """The fields that count for the equality of a value; None if its class has no fields."""
     kind = type(value)
+    if kind in PLAIN:
+        return None
     if dataclasses.is_dataclass(kind):
         return [field.name for field in dataclasses.fields(kind) if field.compare]
     if hasattr(kind, "__attrs_attrs__"):
         return [field.name for field in kind.__attrs_attrs__ if field.eq]
     if hasattr(kind, "__pydantic_fields_set__"):
-        return list(kind.model_fields)
+        return [*kind.model_fields, *(getattr(value, "__pydantic_extra__", None) or ())]
     names: Iterable[str] | None = getattr(kind, "__struct_fields__", None)
     return names
+
+
+def _is_record(value: Any) -> bool:
+    return field_names(value) is not None or hasattr(type(value), "_fields")
 
 
 def _title(kind: type) -> tuple[str, str]:
@@ -60,62 +146,49 @@ def _title(kind: type) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def _of_fields(sent: Any, came: Any, names: Iterable[str]) -> Changed | None:
-    return _first(
-        (f".{name}", getattr(sent, name, _ABSENT), getattr(came, name, _ABSENT)) for name in names
-    )
+def _excluded(value: Any) -> list[str]:
+    kind = type(value)
+    fields = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
+    return [name for name, one in fields.items() if one.exclude]
 
 
-def _of_hidden(sent: Any, came: Any) -> Changed | None:
-    """What a model of pydantic or SQLModel holds beside its fields."""
-    for name in getattr(sent, "__sqlmodel_relationships__", ()):
-        if vars(sent).get(name):
-            remedy = "pass the primary key of the row, and load it in the task"
-            return Changed("is a relationship, which cannot be serialized", remedy, f".{name}")
-    for part in ("__pydantic_extra__", "__pydantic_private__"):
-        ours, theirs = getattr(sent, part, None) or {}, getattr(came, part, None) or {}
-        names = [name for name in ours if not _are_locks(ours[name], theirs.get(name))]
-        found = _first((f".{name}", ours[name], theirs.get(name, _ABSENT)) for name in names)
-        # A class may define `__eq__` so that its private attributes do not count.
-        if found and not _equal(sent, came):
-            return found
-    return None
+def _of_records(sent: Any, came: Any, names: Iterable[str], place: str) -> Iterator[Difference]:
+    received = getattr(came, "__pydantic_fields_set__", names)
+    private = getattr(sent, "__pydantic_private__", None) or ()
+    related = [
+        one for one in getattr(sent, "__sqlmodel_relationships__", ()) if vars(sent).get(one)
+    ]
+    for name in (*names, *private, *related):
+        ours, theirs = _part(sent, name), _part(came, name)
+        for one in differences(ours, theirs, f"{place}.{name}"):
+            if name not in received or name in related or name in _excluded(sent):
+                yield one._replace(change=Change.LEFT_OUT, field=(type(sent), f".{name}"))
+                break
+            yield one._replace(field=one.field or (type(sent), f".{name}"))
 
 
-def _are_locks(sent: Any, came: Any) -> bool:
-    """Each object has a lock of its own, which holds no data."""
-    return type(sent) is type(came) and hasattr(sent, "acquire") and hasattr(sent, "release")
+def _part(record: Any, name: str) -> Any:
+    extra = getattr(record, "__pydantic_extra__", None) or {}  # may have the name of a method
+    return extra[name] if name in extra else getattr(record, name, _ABSENT)
 
 
-def _of_mappings(sent: Mapping[Any, Any], came: Mapping[Any, Any]) -> Changed | None:
-    if sent.keys() == came.keys():
-        return _first((f"[{key!r:.60}]", one, came[key]) for key, one in sent.items())
-    if difference(list(sent), list(came)):
-        return Changed("would arrive with other keys", "annotate the type of its keys")
-    return _first(
-        (f"[{key!r:.60}]", sent[key], one) for key, one in zip(sent, came.values(), strict=True)
-    )
+def _of_collections(sent: Any, came: Any, place: str) -> Iterator[Difference]:
+    is_same_kind = any(isinstance(sent, one) and isinstance(came, one) for one in _COLLECTIONS)
+    if len(sent) != len(came):
+        yield Difference(Change.VALUE, sent, came, place)
+        return
+    if not is_same_kind:
+        yield Difference(Change.FORM, sent, came, place)
+    elif isinstance(sent, Set):
+        sent, came = sent - came, came - sent
+    if isinstance(sent, Set) or isinstance(came, Set):
+        sent, came = sorted(sent, key=str), sorted(came, key=str)
+    for index, (ours, theirs) in enumerate(zip(sent, came, strict=False)):
+        yield from differences(ours, theirs, f"{place}[{index}]")
 
 
-def _of_sequences(sent: Any, came: Any) -> Changed | None:
-    are_named = hasattr(sent, "_fields") and hasattr(came, "_fields")
-    if len(sent) != len(came) or (are_named and _title(type(sent)) != _title(type(came))):
-        return _changed(sent, came)
-    pairs = enumerate(zip(sent, came, strict=True))
-    return _first((f"[{index}]", *pair) for index, pair in pairs)
-
-
-def _first(parts: Iterable[tuple[str, Any, Any]]) -> Changed | None:
-    for place, sent, came in parts:
-        if found := difference(sent, came):
-            found.place = place + found.place
-            return found
-    return None
-
-
-def _equal(sent: Any, came: Any) -> bool:
-    if type(sent) is type(came) and isinstance(sent, float | Decimal) and str(sent) == str(came):
-        return True  # also NaN
+def is_equal(sent: Any, came: Any) -> bool:
+    """`==`, also for NaN, arrays, locks, and objects whose class does not define it."""
     try:
         same = sent == came
         if same.all() if hasattr(same, "all") else same:  # arrays compare member by member
@@ -123,20 +196,14 @@ def _equal(sent: Any, came: Any) -> bool:
         if isinstance(sent, datetime) and isinstance(came, datetime):
             return not sent - came  # in the hour that occurs twice, `==` is false between zones
     except (TypeError, ValueError, ArithmeticError):
+        pass  # they cannot be compared in that way
+    if type(sent) is not type(came) or isinstance(sent, Enum):
         return False
-    if type(sent) is not type(came):
+    if isinstance(sent, float | Decimal):
+        return str(sent) == str(came)
+    if any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1]):
         return False
-    if isinstance(sent, set | frozenset):
-        return len(sent) == len(came) and all(
-            any(difference(one, other) is None for other in came) for one in sent - came
-        )
-    by_identity = not any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1])
-    return by_identity and hasattr(sent, "__dict__") and difference(vars(sent), vars(came)) is None
-
-
-def _changed(sent: Any, came: Any) -> Changed:
-    if isinstance(sent, float) and not isinstance(came, float) and sent - sent != 0:
-        return Changed(f"is {sent}, which its class cannot write", "use None or a finite number")
-    if type(sent) is type(came) or sent is _ABSENT or came is _ABSENT or came is None:
-        return Changed("would arrive with another value", _OTHER_VALUE)
-    return Changed(f"is {kind_of(sent)}, but would arrive as {kind_of(came)}", _OTHER_TYPE)
+    # Only its plain attributes: a connection or a client leads to the whole program.
+    state = getattr(sent, "__dict__", {}).items()
+    simple = [(name, one) for name, one in state if isinstance(one, str | int | float | Decimal)]
+    return all(is_equal(one, getattr(came, name, None)) for name, one in simple)

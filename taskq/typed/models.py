@@ -13,12 +13,9 @@ import json
 import sys
 from typing import Any
 
-from taskq.typed.difference import difference
+from taskq.typed.difference import Difference, differences, is_equal, judge
 from taskq.typed.scalars import textual
 from taskq.typed.shape import Changed, Mismatch, Shape, as_base, unreadable
-
-# What pydantic writes in place of a secret.
-_MASK = "**********"
 
 
 def is_model(kind: type) -> bool:
@@ -79,6 +76,12 @@ class _Model(Shape):
         """The data of a value, checked by reading it and comparing the two."""
         raise NotImplementedError
 
+    def _judge(self, found: list[Difference], data: Any, came: Any, **form: Any) -> None:
+        again = self.unchecked(came, **form) if found else data
+        if again != data:  # a second trip shows a validator that changes what became plain data
+            found = [*found, *differences(came, self.read(again))]
+        judge(found, is_stable=again == data)
+
     def _load(self, text: str) -> Any:
         raise NotImplementedError
 
@@ -97,11 +100,14 @@ class _Struct(_Model):
         except (TypeError, NameError) as error:
             raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
 
+    def unchecked(self, value: Any) -> Any:
+        return json.loads(self._msgspec.json.encode(value))
+
     def _dump(self, value: Any) -> Any:
-        text = self._msgspec.json.encode(value)
-        if changed := difference(value, self._load(text)):
-            raise changed
-        return json.loads(text)
+        data = self.unchecked(value)
+        came = self.read(data)
+        self._judge(list(differences(value, came)), data, came)
+        return data
 
     def _load(self, text: str) -> Any:
         try:
@@ -125,39 +131,37 @@ class _Pydantic(_Model):
     def owns(self, value: Any) -> bool:
         return type(value) in (self._kind, self._generic)
 
+    def unchecked(self, value: Any, **form: Any) -> Any:
+        options = {"mode": "json", "round_trip": True, "warnings": False}
+        return self._adapter.dump_python(value, **options, **form)
+
     def _dump(self, value: Any) -> Any:
         # The first form that comes back equal. If possible, fields that were not set stay so. An
-        # alias may be for writing only.
-        forms: list[tuple[bool, bool, set[str] | None]]
-        forms = [(True, True, None), (True, False, None), (False, False, None)]
-        if unchecked := _unset_tuples(value):
-            forms.append((True, False, unchecked))
-        changes: list[Mismatch] = []
-        mismatches: list[Mismatch] = []
-        for by_alias, exclude_unset, exclude in forms:
-            if exclude_unset and not _is_patch(value):
-                continue
-            data = self._adapter.dump_python(
-                value,
-                mode="json",
-                by_alias=by_alias,
-                exclude_unset=exclude_unset,
-                exclude=exclude,
-                round_trip=True,
-                warnings=False,
-            )
+        # alias may be for writing only. Unique keys depend on this choice, so it must not change.
+        forms: list[dict[str, Any]] = [{"by_alias": True}, {"by_alias": False}]
+        if _is_patch(value):
+            forms.insert(0, {"by_alias": True, "exclude_unset": True})
+        if defaults := _unset_tuples(value):
+            forms.append({"by_alias": True, "exclude": defaults})
+        inexact, mismatches = [], []
+        for form in forms:
+            data = self.unchecked(value, **form)
             try:
-                changed = difference(value, self.read(data))
+                came = self.read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
                 continue
-            if changed is None:
-                return data
-            if _MASK in json.dumps(data):
-                remedy = "pass a key by which the task can look it up"
-                changed = Changed("holds a secret, which pydantic masks", remedy)
-            changes.append(changed)
-        raise changes[-1] if changes else mismatches[0]
+            found = list(differences(value, came))
+            if not found or is_equal(value, came):
+                break
+            if "exclude" not in form:
+                inexact.append((found, form, data, came))
+        else:
+            if not inexact:
+                raise mismatches[0]
+            found, form, data, came = min(reversed(inexact), key=lambda one: len(one[0]))
+        self._judge(found, data, came, **form)
+        return data
 
     def _load(self, text: str) -> Any:
         try:

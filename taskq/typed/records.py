@@ -12,7 +12,7 @@ from typing import Any
 
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
-from taskq.typed.difference import difference, field_names
+from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.shape import Changed, Mismatch, Shape, as_base, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
@@ -37,16 +37,16 @@ class RecordShape(Shape):
     def owns(self, value: Any) -> bool:
         return type(value) is self._kind
 
-    def _write_fields(self, value: Any) -> dict[str, Any]:
-        return {
-            name: at(f".{name}", shape.write, getattr(value, name))
-            for name, shape in self._fields.items()
-            if hasattr(value, name)
-        }
+    def unchecked(self, value: Any) -> Any:
+        return {name: getattr(value, name) for name in self._fields if hasattr(value, name)}
 
-    def _check(self, value: Any, data: Any, fields: Mapping[str, Any]) -> None:
-        """Makes an object from its `data`, as the worker will. Raises Changed if the class's own
-        code changes one of the `fields`, which are given as data, too."""
+    def _write_fields(self, value: Any) -> dict[str, Any]:
+        fields = self.unchecked(value).items()
+        return {name: at(f".{name}", self._fields[name].write, one) for name, one in fields}
+
+    def _check(self, value: Any, data: Any, fields: Mapping[str, Any]) -> Any:
+        """Returns an object made from its `data`, as the worker will make it. Raises Changed if the
+        class's own code changes one of the `fields`, which are given as data, too."""
         try:
             made = self.read(data)
         except Mismatch:
@@ -54,12 +54,12 @@ class RecordShape(Shape):
         except Exception as error:
             raise unreadable(self.title, error) from error
         for name, written in fields.items():
-            came = getattr(made, name, None)
-            found = difference(getattr(value, name), came)
+            place, came = f".{name}", getattr(made, name, None)
+            found = next(differences(getattr(value, name), came, place), None)
             # The shape of a field may convert it: a tuple without an annotation, for example.
-            if found and difference(self._fields[name].read(written), came):
-                found.place = f".{name}{found.place}"
-                raise found
+            if found and any(differences(written, at(place, self._fields[name].write, came))):
+                raise found._replace(change=Change.VALUE).error()
+        return made
 
     def _read_fields(self, data: Mapping[str, Any]) -> dict[str, Any]:
         return {
@@ -89,7 +89,7 @@ class Dataclass(RecordShape):
             if name not in self._parameters.values() and name not in self._parameters
             if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
         ]
-        self._unkept = [one.name for one in others]
+        self._has_init_vars = bool(others)
         self._lost = [one.name for one in others if one.default is one.empty]
         self._is_passive = _is_passive(kind)
 
@@ -112,20 +112,15 @@ class Dataclass(RecordShape):
         data = self._write_fields(value)
         if not self._is_passive:
             compared = field_names(value) or ()
-            self._check(value, data, {name: data[name] for name in compared if name in data})
-        if self._unkept:
-            self._check_attributes(value, self.read(data))
+            made = self._check(value, data, {name: data[name] for name in compared if name in data})
+            if self._has_init_vars:
+                left_out = [
+                    Difference(Change.LEFT_OUT, one, None, "", (self._kind, f".{name}"))
+                    for name, one in getattr(value, "__dict__", {}).items()
+                    if name not in data and not is_equal(one, getattr(made, name, None))
+                ]
+                judge(left_out)
         return data
-
-    def _check_attributes(self, value: Any, made: Any) -> None:
-        """Raises Changed for an attribute that is no field, and comes of an InitVar."""
-        for name, one in getattr(value, "__dict__", {}).items():
-            came = getattr(made, name, None)
-            is_data = any("__eq__" in vars(owner) for owner in type(one).__mro__[:-1])
-            is_data = is_data or one is None or type(one) is not type(came)
-            if name not in self._fields and is_data and difference(one, came):
-                remedy = f"make it a field, or {self._unkept[0]}, which cannot be serialized"
-                raise Changed("would arrive with another value", remedy, f".{name}")
 
     def _is_twin(self, kind: type) -> bool:
         """Whether it is the same class defined again: by a notebook, or in an imported script."""

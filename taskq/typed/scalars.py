@@ -13,8 +13,8 @@ from typing import Any
 from uuid import UUID
 
 from taskq.primitives.exact import exact
-from taskq.typed.difference import difference
-from taskq.typed.shape import Changed, Mismatch, Shape, kind_of
+from taskq.typed.difference import differences, judge
+from taskq.typed.shape import Mismatch, Shape, kind_of
 
 # ISO 8601, without months and years, which have no fixed length.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
@@ -83,21 +83,16 @@ class Scalar(Shape):
         self._forms = forms
 
     def owns(self, value: Any) -> bool:
-        return isinstance(value, self._kind)
+        # For Python a datetime is a date. Here it would lose its time.
+        loses_time = self._kind is date and isinstance(value, datetime)
+        return isinstance(value, self._kind) and not loses_time
 
     def write(self, value: Any) -> Any:
         if not self.owns(value):
             return self._show(self.read(exact(value)))
-        if self._kind is date and isinstance(value, datetime):
-            raise Changed("is a datetime, not a date", "pass its .date(), or annotate datetime")
         data = self._show(value)
         if type(value) not in _LOSSLESS:
-            back = self.read(data)
-            if back is not value and difference(value, back):
-                raise Changed(
-                    f"is {kind_of(value)} that would arrive as another {self.title}",
-                    "annotate it with a class that tells the two apart",
-                )
+            judge(list(differences(value, self.read(data))))
         return data
 
     def read(self, data: Any) -> Any:
@@ -139,10 +134,7 @@ class Choice(Shape):
 
     def write(self, value: Any) -> Any:
         data = self._show(value)
-        back = self.read(data)
-        if back != value and any(one is value or one == value for _, one in self._pairs):
-            problem = f"is {kind_of(value)}, but would arrive as {kind_of(back)}"
-            raise Changed(problem, "the values of a Literal must differ in their data")
+        self.read(data)
         return data
 
     def read(self, data: Any) -> Any:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
 from taskq.typed.placeholder import Placeholder
+
+log = logging.getLogger("taskq.client")
 
 # While it is set, messages leave out all that may be a part of a value: the keys of dicts, and what
 # a class has said about it.
@@ -31,7 +34,7 @@ class Mismatch(Exception):
 
 
 class Changed(Mismatch):
-    """A value fits its annotation, but would not arrive equal. It is never sent."""
+    """A value would arrive as something else. Such an argument is never sent."""
 
     def __init__(self, problem: str, remedy: str, place: str = "") -> None:
         super().__init__(f"{problem}; {remedy}", place)
@@ -58,6 +61,10 @@ class Shape:
     def read(self, data: Any) -> Any:
         """The value of plain data."""
         raise NotImplementedError
+
+    def unchecked(self, value: Any) -> Any:
+        """The data or the fields of a value that it owns, whether or not they can be read again."""
+        return self.write(value)
 
     def member(self) -> Shape | None:
         """The shape of the members, if the values are lists or the like."""

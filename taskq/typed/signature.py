@@ -2,6 +2,7 @@
 
 An argument whose annotation needs no conversion, such as `int` or `list[str]`, travels even if it
 does not fit, unless the app is strict: Python enforces no annotations, and programs rely on that.
+A result travels if it can be written at all, because the work is done.
 """
 
 from __future__ import annotations
@@ -9,20 +10,18 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import logging
+import json
 from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter, Signature
 from types import NoneType
 from typing import Any
 
 from taskq.typed.annotations import Shapes, evaluate
-from taskq.typed.containers import Nullable
+from taskq.typed.containers import COLLECTIONS, Nullable
 from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.difference import difference
-from taskq.typed.shape import Changed, Mismatch, Shape, at
+from taskq.typed.scalars import Derived
+from taskq.typed.shape import Changed, Mismatch, Shape, at, log
 from taskq.typed.untyped import UNTYPED, ByClass
-
-_log = logging.getLogger("taskq.client")
 
 Call = tuple[list[Any], dict[str, Any]]
 # (place, shape, value) to the converted value.
@@ -61,10 +60,11 @@ class Types:
 
     def _make(self, key_types: tuple[type, ...]) -> CallShape:
         title = getattr(self._function, "__qualname__", "")
+        # New Shapes for each class: threads must not see each other's unfinished ones.
+        of_class = functools.cache(lambda kind: Shapes(key_types).of(kind))
+        anything = _Anything(of_class, key_types)
         if self._function is None or self.signature is None:
-            # New Shapes for each class: threads must not see each other's unfinished ones.
-            by_class = ByClass(functools.cache(lambda kind: Shapes(key_types).of(kind)))
-            return CallShape(title, [], by_class, UNTYPED, strict=False)
+            return CallShape(title, [], ByClass(of_class), UNTYPED, anything, strict=False)
         # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
         signature = callee_of(self._function).signature
         function = _definition_of(self._function)
@@ -73,7 +73,9 @@ class Types:
         )
         variables = {one.__name__: one for one in getattr(function, "__type_params__", ())}
 
-        def shape_of(shapes: Shapes, annotation: Any, default: Any = ...) -> Shape:
+        shapes = Shapes(key_types)
+
+        def shape_of(annotation: Any, default: Any = ...) -> Shape:
             if annotation is Parameter.empty:
                 return UNTYPED
             shape = shapes.of(evaluate(annotation, names, variables))
@@ -81,18 +83,62 @@ class Types:
                 shape = shape.member() or UNTYPED
             return Nullable(shape) if default is None else shape
 
-        shapes = Shapes(key_types)
-        parameters = [
-            (one, shape_of(shapes, one.annotation, one.default))
-            for one in signature.parameters.values()
-        ]
-        # Finished work must not fail because it has returned a tuple for a Sequence.
-        result = shape_of(Shapes(key_types, any_sequence=True), signature.return_annotation)
-        return CallShape(title, parameters, UNTYPED, result, strict=self._strict)
+        is_hidden = innermost(self._function) is not inspect.unwrap(self._function)
+        parameters = []
+        for one in signature.parameters.values():
+            shape = shape_of(one.annotation, one.default)
+            is_binding = shape is UNTYPED or not (is_hidden or isinstance(shape, Derived))
+            parameters.append((one, shape if is_binding else _Hint(shape)))
+        result = shape_of(signature.return_annotation)
+        return CallShape(title, parameters, UNTYPED, result, anything, strict=self._strict)
+
+
+class _Hint(Shape):
+    """A shape that converts what fits, and refuses nothing: that of a subclass of str or int, or of
+    a function below a wrapper that does not claim its signature, and so may take other values."""
+
+    def __init__(self, shape: Shape) -> None:
+        self.converts = shape.converts
+        self._shape = shape
+
+    def write(self, value: Any) -> Any:
+        return self._shape.write(value)
+
+    def read(self, data: Any) -> Any:
+        try:
+            return self._shape.read(data)
+        except Mismatch:
+            return data
+
+
+class _Anything(ByClass):
+    """Writes whatever has a form as plain data, without asking how it will arrive."""
+
+    def __init__(self, shape_of: Callable[[Any], Shape], key_types: tuple[type, ...]) -> None:
+        super().__init__(shape_of)
+        self._key_types = key_types
+
+    def write(self, value: Any) -> Any:
+        if isinstance(value, Mapping):
+            table = {self._key(key): one for key, one in value.items()}
+            value = table if len(table) == len(value) else value  # the codec refuses it
+        return super().write(value)
+
+    def _key(self, key: Any) -> Any:
+        data = self.write(key)
+        return data if type(data) in self._key_types else json.dumps(data)
+
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, COLLECTIONS):
+            members = self.write(list(value))
+            return sorted(members, key=repr) if isinstance(value, set | frozenset) else members
+        parts = self._shape_of(type(value)).unchecked(value)
+        return parts if parts is value else self.write(parts)
 
 
 class CallShape:
-    """Converts calls and results. `other` is for arguments that no parameter takes."""
+    """Converts calls and results. `other` is for arguments that no parameter takes, and
+    `anything` for results that do not fit."""
 
     def __init__(
         self,
@@ -100,12 +146,14 @@ class CallShape:
         parameters: Sequence[tuple[Parameter, Shape]],
         other: Shape,
         result: Shape,
+        anything: Shape,
         *,
         strict: bool,
     ) -> None:
         self._title = title
         self._strict = strict
-        self._warned: set[Shape] = set()
+        self._anything = anything
+        self._warned: set[object] = set()
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
         self._rest, self._rest_named = ("args", other), other
@@ -139,16 +187,21 @@ class CallShape:
         try:
             return _whole(place, shape.write, value)
         except Mismatch as mismatch:
-            is_changed = isinstance(mismatch, Changed)
-            if is_changed or shape.converts or self._strict or not is_plain(value):
+            is_lenient = not (shape.converts or self._strict) and is_plain(value)
+            if isinstance(mismatch, Changed) or not (is_lenient or isinstance(shape, _Hint)):
                 raise
-            self._warn(shape, f"argument {mismatch}; it is sent as it is")
-            return value
+            try:
+                data = _whole(place, UNTYPED.write, value)
+            except Mismatch:
+                raise mismatch from None
+            self.warn_once(shape, f"argument {mismatch}; it is sent as it is")
+            return data
 
-    def _warn(self, shape: Shape, text: str) -> None:
-        if shape not in self._warned:
-            self._warned.add(shape)
-            _log.warning("%s: %s.", self._title, text)
+    def warn_once(self, subject: object, text: str) -> None:
+        """Logs the first warning about `subject` of this function."""
+        if subject not in self._warned:
+            self._warned.add(subject)
+            log.warning("%s: %s.", self._title, text)
 
     def converts_later(self, index: int) -> bool:
         """Whether a positional parameter behind this one has an annotation that converts."""
@@ -161,38 +214,35 @@ class CallShape:
     def _read(self, place: str, shape: Shape, data: Any) -> Any:
         return _whole(place, shape.read, data) if shape.converts or self._strict else data
 
-    def write_result(self, value: Any) -> Any:
-        """The data of a result. The work is done, so a wrong annotation counts as none. Raises
-        Mismatch."""
+    def write_result(self, value: Any, flaw: Callable[[Any, str], str]) -> Any:
+        """The data of a result. `flaw` is that of the codec. Raises Mismatch, or what the result's
+        class raises, only if it cannot be written at all."""
         try:
-            return _whole("the result", self.result.write, value)
-        except Changed:
-            raise
-        except Mismatch as mismatch:
-            try:
-                data = _whole("", UNTYPED.write, value)
-            except Mismatch:
-                raise mismatch from None
-            if self._misreads(data):
-                raise
-            self._warn(self.result, f"{mismatch}; it is serialized without its annotation")
-            return data
-
-    def _misreads(self, data: Any) -> bool:
-        """Whether the annotation would turn a result that does not fit it into something else."""
-        try:
-            return difference(data, _whole("", self.result.read, data)) is not None
-        except Mismatch:
-            return False
+            data = _whole("the result", self.result.write, value)
+            if not (problem := flaw(data, "the result")):
+                return data
+        except Exception as error:  # noqa: BLE001 - a class may raise anything
+            problem = _problem_of_result(error)
+        data = _whole("the result", self._anything.write, value)
+        if left := flaw(data, ""):
+            place, _, problem = left.partition(" ")
+            raise Mismatch(problem, f"the result{place}")
+        self.warn_once("the result", f"{problem}. It is stored as plain data")
+        return data
 
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
         may have made it."""
         try:
             return _whole("the result", self.result.read, data) if self.result.converts else data
-        except Mismatch as mismatch:
-            _log.warning("%s: %s; it is returned as it is.", self._title, mismatch)
+        except Exception as error:  # noqa: BLE001 - a class may raise anything
+            self.warn_once("a read", f"{_problem_of_result(error)}; it is returned as it is")
             return data
+
+
+def _problem_of_result(error: Exception) -> str:
+    is_ours = isinstance(error, Mismatch)
+    return str(error) if is_ours else f"the class of the result raises {type(error).__name__}"
 
 
 def _whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:

@@ -10,7 +10,7 @@ from taskq.primitives.exact import exact
 from taskq.typed.difference import field_names
 from taskq.typed.models import is_model
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
+from taskq.typed.shape import Mismatch, Shape, at, kind_of
 
 _PLAIN = frozenset({type(None), bool, int, float, str})
 
@@ -47,48 +47,22 @@ class Untyped(Shape):
         return data
 
 
-class Opaque(Untyped):
-    """The annotation is a class that cannot be made from data. Only plain data travels, as it
-    arrives equal."""
-
-    def __init__(self, title: str) -> None:
-        self.title = title
-
-    def write(self, value: Any) -> Any:
-        if isinstance(value, tuple):
-            raise Changed(f"is {kind_of(value)}, but would arrive as a list", self._remedy())
-        return super().write(value)
-
-    def _write_object(self, value: Any) -> Any:
-        if isinstance(value, str | int | float | bytes):
-            return exact(value)
-        raise self._refusal(value)
-
-    def _refusal(self, value: Any) -> Mismatch:
-        problem = f"is {kind_of(value)}, which cannot be rebuilt from the annotation {self.title}"
-        return Changed(problem, self._remedy())
-
-    def _remedy(self) -> str:
-        return "annotate a serializable type, such as a dataclass; for a row, pass its primary key"
-
-
-class Unresolved(Opaque):
-    """The annotation cannot be evaluated."""
+class Unresolved(Untyped):
+    """The annotation cannot be evaluated. Only plain data travels: the function would get text
+    where it expects a date."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__("value")
         self._reason = reason
 
     def member(self) -> Shape:
         return self
 
-    def _refusal(self, value: Any) -> Mismatch:
-        return Mismatch(f"is {kind_of(value)}, but {self._remedy()}")
-
-    def _remedy(self) -> str:
-        return (
-            f"its annotation cannot be evaluated ({self._reason}); define or import the type at "
-            "the top of the module, outside of `if TYPE_CHECKING`"
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, str | int | float | bytes):
+            return exact(value)
+        raise Mismatch(
+            f"is {kind_of(value)}, but its annotation cannot be evaluated ({self._reason}); define "
+            "or import the type at the top of the module, outside of `if TYPE_CHECKING`"
         )
 
 
@@ -101,8 +75,7 @@ class ByClass(Untyped):
     def _write_object(self, value: Any) -> Any:
         if isinstance(value, set | frozenset):
             return sorted(self.write(list(value)), key=repr)
-        shape = self._shape_of(type(value))
-        return (UNTYPED if isinstance(shape, Opaque) else shape).write(value)
+        return self._shape_of(type(value)).write(value)
 
 
 UNTYPED = Untyped()

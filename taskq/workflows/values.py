@@ -13,7 +13,7 @@ from taskq.functions.codec import Codec
 from taskq.functions.encryption import DecryptionError, Encrypted, opened
 from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
-from taskq.typed.difference import difference
+from taskq.typed.difference import differences
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
@@ -41,7 +41,8 @@ class Form(NamedTuple):
     encryption: Encrypted | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
-        """Raises Mismatch; if `is_exact` also for a value that would come back as another one."""
+        """Raises Mismatch; if `is_exact` also for a value that would lose its type because it has
+        no annotation."""
         assert self.codec is not None, "only children return bytes as they are"
         try:
             data = self.shape.write(value)
@@ -53,10 +54,11 @@ class Form(NamedTuple):
         packed = self.codec.encode(data)
         if is_exact and type(value) not in _SCALARS:
             copy = self.shape.read(self.codec.decode(packed))
-            if self.shape is UNTYPED and type(copy) is not type(value):
-                raise Mismatch(f"is {kind_of(value)}, but would come back as {kind_of(copy)}")
-            if changed := difference(value, copy):
-                raise changed
+            if self.shape is UNTYPED:
+                if type(copy) is not type(value):
+                    raise Mismatch(f"is {kind_of(value)}, but would come back as {kind_of(copy)}")
+                if found := next(differences(value, copy), None):
+                    raise found.error()
         return packed
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:

@@ -245,7 +245,7 @@ class _Progress:
             return data
         value = task.rules.types.shape(part.codec.key_types).read_result(data)
         try:
-            return task.rules.types.shape(codec.key_types).write_result(value) if codec else value
+            return task.rules.types.shape(codec.key_types).result.write(value) if codec else value
         except Mismatch:
             return data
 

@@ -194,20 +194,35 @@ def test_a_value_has_the_annotation_of_the_function_that_uses_it(function, argum
     assert read_result(ended.result, JSON, Types(function)) == result
 
 
-def test_a_decorator_that_cannot_be_read_is_named():
+def test_a_decorator_that_cannot_be_read_is_named(caplog):
     task = taskq.App().task(wrapping(unreadable, report))
-    for args in ([], [DAY]):
-        with pytest.raises(TypeError, match="If the decorator unreadable changes the arguments"):
-            task.spec(*args)
+    hint = "If the decorator unreadable changes the arguments"
+    with pytest.raises(TypeError, match=hint):
+        task.spec()
+    assert task.spec(DAY).payload == task.spec(DAY).payload == task.spec(str(DAY)).payload
+    assert caplog.text.count(hint) == 1
 
 
-def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace():
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_a_wrapper_may_take_other_values_than_the_function_below_it(is_strict):
+    def year_of(day: date):
+        return day.year
+
+    def wrapper(**kwargs):
+        kwargs["day"] = date.fromordinal(kwargs["day"])
+        return year_of(**kwargs)
+
+    app = taskq.App(strict_types=is_strict)
+    assert outcome(app, app.task(name="year")(wrapper), day=400).result == b"2"
+
+
+def test_a_key_is_not_made_of_a_default_that_a_decorator_may_replace(caplog):
     def sync(session=None, user=None):
         pass
 
     task = taskq.App().task(name="sync", unique=["user"])(wrapping(unreadable, sync))
-    with pytest.raises(TypeError, match="unique: pass 'user' by keyword"):
-        task.spec(1)
+    assert task.spec(1).unique != task.spec(2).unique
+    assert caplog.text.count("unique: pass 'user' by keyword") == 1
     assert task.spec(user=1).unique != task.spec(user=2).unique
 
 

@@ -291,7 +291,7 @@ def test_own_errors_quote_no_values(broker: Broker, make_app: MakeApp, keys: Any
         pass
 
     app.task(name="result")(lambda key: {key: object()})
-    app.task(name="key")(lambda key: {(key,): 1})
+    app.task(name="key")(lambda key: {(key,): object()})
     app.task(name="submit", give_up_on=TypeError)(lambda key: typed.submit({key: 1}))
     app.workflow(name="step")(lambda key: taskq.step("one", lambda: {key: {1.5j}}))
     app.workflow(name="signal")(lambda key: signal.wait())

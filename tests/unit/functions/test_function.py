@@ -73,7 +73,7 @@ def test_content_type_may_carry_parameters() -> None:
     assert arguments(both, b'{"args": [1]}', headers) == ([1], {})
 
 
-@pytest.mark.parametrize("value", [{1}, object(), float("nan"), "\ud800"])
+@pytest.mark.parametrize("value", [{1: 1, "1": 2}, object(), float("nan"), "\ud800"])
 def test_result_that_is_no_json_is_not_retried(value: Any) -> None:
     ended = run(lambda: value, b"", {})
     assert (ended.ok, ended.retry) == (False, False)

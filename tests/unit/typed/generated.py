@@ -5,11 +5,13 @@ import dataclasses
 import enum
 import itertools
 import math
+import os
 import typing
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
-from uuid import UUID
+from random import Random
+from uuid import UUID, uuid4
 
 import attrs
 import msgspec
@@ -31,6 +33,15 @@ class Level(enum.IntEnum):
     ONE = 1
 
 
+class Private(pydantic.BaseModel, alias_generator=str.upper, populate_by_name=True):
+    _made: UUID = pydantic.PrivateAttr(default_factory=uuid4)
+    note: str | None = None
+
+
+class Excluding(pydantic.BaseModel):
+    made: UUID = pydantic.Field(default_factory=uuid4, exclude=True, repr=False)
+
+
 # The texts are those that other types are written as: unions must not confuse them.
 SCALARS = {
     int: [0, 1, -7, 2**70, Level.ONE],
@@ -50,22 +61,45 @@ SCALARS = {
     Level: list(Level),
     typing.Literal["red", 1]: ["red", 1],
 }
+# These arrive as plain data.
+LOOSE = {
+    typing.Any: [1, "a", (1, 2), {"at": date(2030, 1, 2)}, UUID(int=7), Colour.RED, {1: 2}, {3}],
+    os.PathLike: [Path("a/b")],
+    typing.Hashable: [(1, "a"), Decimal(1)],
+    typing.Collection[int]: [range(2), frozenset({1, 2}), (1,)],
+}
 _numbers = itertools.count()
+
+
+def case(seed, *, is_loose=False):
+    """An annotation and a value; None if pydantic takes no such field or value. With `is_loose`,
+    there are also parts without an exact type, and fields that a model leaves out."""
+    random = Random(seed)
+    random.is_loose = is_loose
+    try:
+        annotation, make = generate(random, random.randint(1, 3))
+        return annotation, make()
+    except (pydantic.PydanticUserError, pydantic.ValidationError):
+        return None
 
 
 def generate(random, depth):
     """An annotation, and a function without arguments that returns a value of it."""
     if depth == 0 or random.random() < 0.15:
-        kind = random.choice(list(SCALARS))
-        return kind, lambda: random.choice(SCALARS[kind])
+        return _scalar(random, LOOSE if random.is_loose and random.random() < 0.2 else SCALARS)
     return random.choice([_collection, _mapping, _union, _union, _alias, _class, _class])(
         random, depth - 1
     )
 
 
+def _scalar(random, values=SCALARS):
+    kind = random.choice(list(values))
+    return kind, lambda: random.choice(values[kind])
+
+
 def _collection(random, depth):
     member, make = generate(random, depth)
-    key, make_key = generate(random, 0)
+    key, make_key = _scalar(random)
     annotation, kind, one = random.choice(
         [
             (list[member], list, make),
@@ -80,13 +114,16 @@ def _collection(random, depth):
 
 
 def _mapping(random, depth):
-    key, make_key = random.choice([generate, _union])(random, 0)
+    key, make_key = _one_of(random, [_scalar(random) for _ in range(random.randint(1, 2))])
     member, make = generate(random, depth)
     return dict[key, member], lambda: {make_key(): make() for _ in range(random.randrange(3))}
 
 
 def _union(random, depth):
-    members = [generate(random, depth), generate(random, depth)]
+    return _one_of(random, [generate(random, depth), generate(random, depth)])
+
+
+def _one_of(random, members):
     members += [(None, lambda: None)] * (random.random() < 0.3)
     annotation = typing.Union[tuple(kind for kind, _ in members)]  # noqa: UP007
     return annotation, lambda: random.choice(members)[1]()  # noqa: PLW0108
@@ -101,10 +138,10 @@ def _alias(random, depth):
 
 def _class(random, depth):
     """It may convert a field when it is made, and its values may be of a subclass."""
-    name = f"Class{next(_numbers)}"
     fields = {field: generate(random, depth) for field in random.choice(["a", "a", "ab"])}
     types = {field: kind for field, (kind, _) in fields.items()}
     converts = random.random() < 0.25
+    name = f"{'Doubling' * converts}Class{next(_numbers)}"
 
     def convert(value):
         return value * 2 if converts and type(value) in (int, str, Decimal, list) else value
@@ -124,6 +161,7 @@ def _class(random, depth):
     elif library == "pydantic":
         kind = pydantic.create_model(
             name,
+            __base__=random.choice([None, Private, Excluding]) if random.is_loose else None,
             __validators__={"after": pydantic.model_validator(mode="after")(after)},
             **{field: (one, ...) for field, one in types.items()},
         )

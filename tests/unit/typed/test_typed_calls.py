@@ -204,7 +204,7 @@ REFUSED = [
     (Any, [Line(1)], "value[0] is a Line, which is serialized only if an annotation names it"),
     ("Missing", ID, "value is a UUID, but its annotation cannot be evaluated (name 'Missing'"),
     (User, {"bornOn": 1}, "value.bornOn is not valid for User"),
-    (User, User(bornOn=NOW.date(), password=pydantic.SecretStr("x")), "value holds a secret"),
+    (User, User(bornOn=NOW.date(), password=pydantic.SecretStr("x")), "value.password holds a"),
     (Event, Event("soon"), "value is not a valid Event"),
 ]
 

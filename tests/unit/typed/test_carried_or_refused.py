@@ -1,4 +1,4 @@
-"""An annotated value arrives equal, or the submit raises TypeError with the place and a remedy."""
+"""A value arrives with its data, or the log names what is lost, or the submit raises TypeError."""
 
 import enum
 import math
@@ -191,31 +191,19 @@ def test_it_arrives_equal(annotation, value):
 REFUSED = [
     (Booking, Booking(entries=[Refund(cents=1)]), ".entries[0] is a Refund, but would arrive as a"),
     (Booking, Booking(entries=[CardCharge(cents=1)]), ".entries[0] is a CardCharge, but"),
-    (list[Booking], [Booking(dry_run=True)], "[0].dry_run would arrive with another value"),
     (Booking, Booking(ratio=math.inf), "['ratio'] is inf"),
-    (Booking, WITH_TOKEN, "._token would arrive with another value"),
     (Price, Price(cents=5), ".cents would arrive with another value"),
     (Tags, Tags(tags="a,b"), " cannot be rebuilt: Tags raises AttributeError"),
     (Pen, Pen(Dog()), ".animal is a Dog, but would arrive as an Animal"),
     (Animal, Animal(math.nan), ".weight is nan"),
     (dict[str, Doubled], {"a": Doubled(1)}, "['a'].count would arrive with another value"),
     (Scaled, Scaled(5), ".cents would arrive with another value"),
-    (Classic, Classic(id=1), " is a Classic, which cannot be rebuilt"),
-    (Player, Player(born=DAY, team=Team(id=1)), ".team is a relationship"),
     (Debit | Credit, Credit(1), " is a Credit, but would arrive as a Debit"),
-    (UUID | str, ID, " is a UUID, but would arrive as a str"),
     (
         tuple[date, ...] | tuple[str, ...],
         ("2030-01-02",),
         "[0] is a str, but would arrive as a date",
     ),
-    (list[int] | tuple[int, ...], (1,), " is a tuple, but would arrive as a list"),
-    (Sequence[int], (1,), " is a tuple, but Sequence arrives as a list"),
-    (Maybe | None, Maybe.NOTHING, " is a Maybe, but would arrive as None"),
-    (Maybe, Maybe.PAIR, " is a Maybe that would arrive as another Maybe"),
-    (Literal[2, Maybe.NOTHING, None], None, " is None, but would arrive as a Maybe"),
-    (PurePath, PureWindowsPath("c:/a"), " is a PureWindowsPath that would arrive as another"),
-    (os.PathLike, Path("a"), " is a PosixPath, which cannot be rebuilt"),
     (dict[int, int], {1: 1, "1": 2}, " has two keys that would arrive as one"),
     (float, math.inf, " is inf, which json cannot carry"),
 ]
@@ -227,6 +215,60 @@ def test_it_is_refused_with_its_place_and_a_remedy(annotation, value, text):
         echo(annotation)[0].spec(value)
     assert str(caught.value).startswith(f"f: argument value{text}")
     assert "; " in str(caught.value)
+
+
+class Event(pydantic.BaseModel):
+    data: Any
+
+
+class Rounded(pydantic.BaseModel):
+    ratio: Annotated[float, pydantic.PlainSerializer(round)]
+
+
+CONVERTED = [
+    (UUID | str, ID, str(ID)),
+    (list[Path | str], [Path("a")], ["a"]),
+    (os.PathLike, Path("a"), "a"),
+    (list[int] | tuple[int, ...], (1,), [1]),
+    (Sequence[date], (DAY,), [DAY]),
+    ("Missing", (1,), [1]),
+    (Maybe | None, Maybe.NOTHING, None),
+    (Event, Event(data={1: (DAY, ID)}), Event(data={"1": [str(DAY), str(ID)]})),
+    (Event, Event(data=Charge(cents=1)), Event(data={"cents": 1})),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value", "came"), CONVERTED, ids=range(len(CONVERTED)))
+def test_it_arrives_as_plain_data_without_a_warning(annotation, value, came, caplog):
+    assert travel(annotation, value) == [came, came]
+    echo(annotation, strict_types=True)[0].spec(value)
+    assert not caplog.records
+
+
+LOST = [
+    (list[Booking], [Booking(dry_run=True)] * 2, "Booking.dry_run is left out"),
+    (Booking | str, WITH_TOKEN, "Booking._token is left out"),
+    (Player, Player(born=DAY, team=Team(id=1)), "Player.team is left out"),
+    (Rounded, Rounded(ratio=0.7), "Rounded.ratio changes"),
+    (Maybe, Maybe.PAIR, "Maybe changes"),
+    (PurePath, PureWindowsPath("c:/a"), "PureWindowsPath changes"),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value", "text"), LOST, ids=range(len(LOST)))
+def test_what_its_class_does_not_write_is_named_once(annotation, value, text, caplog):
+    for codec in CODECS:
+        travel(annotation, value, codec)
+    assert [message.startswith(text) for message in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [(Event(data=[pydantic.SecretStr("x")]), "holds a secret"), (Classic(id=1), "cannot carry")],
+)
+def test_what_has_no_data_is_refused(value, text):
+    with pytest.raises(TypeError, match=text):
+        travel(type(value), value)
 
 
 def test_a_submit_by_name_is_checked_too():
@@ -282,17 +324,31 @@ def returning(annotation, value):
         return value
 
     function.__annotations__ = {"return": annotation}
-    return run(function, b"", {}, None, App().task(name="f")(function).rules)
+    rules = App().task(name="f")(function).rules
+    first, second = (run(function, b"", {}, None, rules) for _ in range(2))
+    assert first == second
+    return first
 
 
-@pytest.mark.parametrize(
-    ("annotation", "value"),
-    [(Price, Price(cents=5)), (Charge | Refund, Refund(cents=1)), (date, NOW), (bytes, "text")],
-)
-def test_a_result_that_would_change_fails_without_a_retry(annotation, value):
-    ended = returning(annotation, value)
-    assert (ended.ok, ended.retry) == (False, False)
-    assert ended.error.startswith("The result cannot be written as JSON: the result")
+RESULTS = [
+    (Price, Price(cents=5), {"cents": 500}),
+    (Tags, Tags(tags="a,b"), {"tags": ["a", "b"]}),
+    (Doubled, Doubled(1), {"count": 2}),
+    (Charge | Refund, Refund(cents=1), {"cents": 1}),
+    (list[Charge], [CardCharge(cents=1)], [{"cents": 1}]),
+    (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
+    (date, NOW, NOW.isoformat()),
+    (bytes, "text", "text"),
+    (None, Pen(Dog()), {"animal": {"weight": None}}),
+    (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
+    ("Missing", Charge(cents=1), {"cents": 1}),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value", "data"), RESULTS, ids=range(len(RESULTS)))
+def test_a_result_that_can_be_written_is_stored_with_one_warning(annotation, value, data, caplog):
+    assert CODECS["json"].decode(returning(annotation, value).result) == data
+    assert caplog.text.count("It is stored as plain data") == 1
 
 
 def test_a_result_may_be_any_sequence():
@@ -307,4 +363,4 @@ def test_a_batch_knows_its_members_through_aliases(annotation):
     task, _ = echo(annotation)
     shape = App().task(name="f", batch=2)(task.function).rules.types.shape((str,))
     assert shape.read(["2030-01-02"], {}) == ([DAY], {})
-    assert shape.read_result(shape.write_result(DAY)) == DAY
+    assert shape.read_result(shape.write_result(DAY, CODECS["json"].flaw)) == DAY
