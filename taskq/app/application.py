@@ -36,6 +36,7 @@ from taskq.app.options import (
     run_rules,
 )
 from taskq.app.periodic import Periodic, send_declaration
+from taskq.app.registration import Registration, place_of
 from taskq.app.task import Submission, Task
 from taskq.app.workflow import Workflow
 from taskq.client import Client
@@ -70,6 +71,7 @@ from taskq.limits import TASK_NAME_SIZE_MAX
 from taskq.messages.schedules import Declared, DeclareRelease
 from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
 from taskq.primitives.exact import exact
+from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
 from taskq.worker.worker import Worker
@@ -117,6 +119,7 @@ class App:
     [option](output.md#kept-logs) of a task.
     """
 
+    @hides_variables
     def __init__(
         self,
         url: str | None = None,
@@ -126,7 +129,7 @@ class App:
         include: Sequence[str] = (),
         timeout: Duration = TIMEOUT_SECONDS,
         carry: Iterable[ContextVar[Any]] = (),
-        unique_ignores: Iterable[ContextVar[Any]] = (),
+        unique_ignores: Iterable[ContextVar[Any]] | None = None,
         strict_types: bool = False,
         name: str | None = None,
         version: str | int | None = None,
@@ -142,10 +145,15 @@ class App:
         self._include = [include] if isinstance(include, str) else list(include)
         self._timeout = timeout
         self._tasks: dict[str, Task[..., Any]] = {}
+        # By the id of their list, and their index in it.
+        self._defined_hooks: dict[tuple[int, int], Registration] = {}
+        # The program may still submit with a definition that another one has replaced.
+        self._replaced_queues: list[str] = []
         self._client: Client | None = None
         self._client_url: str | None = None
-        # The module that makes the app: pool processes of a worker find it there.
-        self.home: str | None = sys._getframe(1).f_globals.get("__name__")
+        # The module that makes the app: pool processes of a worker find it there. Frame 1 is
+        # that of the decorator.
+        self.home: str | None = sys._getframe(2).f_globals.get("__name__")
         self._periodic = Periodic(name, version, self.home)
         APPS[self] = None
 
@@ -168,14 +176,19 @@ class App:
     @property
     def client(self) -> Client:
         """The client that the app submits with; for everything else that clusters can do."""
-        url, client = self.worker_url(), self._client
-        if client is not None and url != self._client_url:
-            _abandon(client)
-            client = None
-        if client is None:
-            client = Client(url, timeout=self._timeout)
-            weakref.finalize(self, _abandon, client)
-            self._client_url, self._client = url, client
+        client = self._client
+        if client is None or self.worker_url() != self._client_url:
+            return self._replace_client(client)
+        return client
+
+    @hides_variables
+    def _replace_client(self, old: Client | None) -> Client:
+        if old is not None:
+            _abandon(old)
+        url = self.worker_url()
+        client = Client(url, timeout=self._timeout)
+        weakref.finalize(self, _abandon, client)
+        self._client_url, self._client = url, client
         return client
 
     @property
@@ -281,11 +294,17 @@ class App:
             except (TypeError, ValueError) as error:
                 title = name if isinstance(name, str) else _name_of(function)
                 raise type(error)(f"{title}: {error}") from None
-            return self._register(kind, function, name, codec, settings, rules, is_raw=given["raw"])
+            made = self._make(kind, function, name, codec, settings, rules, is_raw=given["raw"])
+            made._registration = Registration(function, {**given, "decorator": kind})
+            known = self._tasks.get(name)
+            if known is not None and made._registration.replace_task(known._registration, name):
+                self._replaced_queues.append(known.queue)
+            self._tasks[name] = made
+            return made
 
         return make if function is None else make(function)
 
-    def _register(
+    def _make(
         self,
         kind: type[Task[..., Any]],
         function: Callable[..., Any],
@@ -305,19 +324,11 @@ class App:
         size_max = TASK_NAME_SIZE_MAX if kind is Task else WORKFLOW_NAME_SIZE_MAX
         if len(name.encode()) > size_max:
             raise ValueError(f"name: must have at most {size_max} bytes, not {name!r}")
-        known = self._tasks.get(name)
-        if known is not None and _place_of(known.function) != _place_of(function):
-            hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
-            raise ValueError(
-                f"name: a task named {name!r} already exists; rename one of them{hint}"
-            )
         types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
             raise TypeError(f"{name}: with batch, the function must take one argument, the list")
         rules = rules._replace(types=types, encryption=self.encryption)
-        made = kind(self, name, raw(function) if is_raw else function, codec, settings, rules)
-        self._tasks[name] = made
-        return made
+        return kind(self, name, raw(function) if is_raw else function, codec, settings, rules)
 
     # --- hooks: each may be a plain function or async, whatever the task is -----------------------
 
@@ -325,26 +336,39 @@ class App:
         """Adds `hook(submission, call_next)` around each submit. It gets a PendingSubmit, and
         returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec. It may also
         be a context manager that takes the submission."""
-        return _add(self.hooks.around_submit, hook, around_hook(hook, "submission"))
+        return self._add(self.hooks.around_submit, hook, around_hook(hook, "submission"))
 
     def around_run(self, hook: Hook) -> Hook:
         """Adds `hook(run, call_next)` around each run. It gets a TaskContext, and returns
         `call_next()`, the result. The hook that was added first is the outermost. It may also be a
         context manager that takes the run."""
-        return _add(self.hooks.around_run, hook, around_hook(hook, "run"))
+        return self._add(self.hooks.around_run, hook, around_hook(hook, "run"))
 
     def on_failure(self, hook: Hook) -> Hook:
-        """Adds `hook(run, error)`, which is called for each failed run, also if a retry follows."""
-        return _add(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
+        """Adds `hook(run, error)`, which is called for each failed run. `run.is_last_try` is
+        false if a retry follows."""
+        return self._add(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
 
     def on_process_start(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls before its first run. If it has a
         `yield` or is a context manager, the rest runs when the process ends."""
-        return _add(self.hooks.on_process_start, hook, called_with(hook))
+        return self._add(self.hooks.on_process_start, hook, called_with(hook))
 
     def on_process_stop(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls after its last run."""
-        return _add(self.hooks.on_process_stop, hook, plain_hook(hook))
+        return self._add(self.hooks.on_process_stop, hook, plain_hook(hook))
+
+    def _add(self, hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]) -> Hook:
+        """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
+        places = [place_of(known) for known in hooks]
+        is_again = inspect.isfunction(hook) and place_of(hook) in places
+        index = places.index(place_of(hook)) if is_again else len(hooks)
+        definition = Registration(hook, {})
+        if is_again and (known := self._defined_hooks.get((id(hooks), index))):
+            definition.replace_hook(known)
+        hooks[index : index + 1] = [called]
+        self._defined_hooks[id(hooks), index] = definition
+        return hook
 
     # --- submitting -------------------------------------------------------------------------------
 
@@ -473,7 +497,7 @@ class App:
                     ours += [
                         hook
                         for hook in theirs
-                        if hook not in ours and _place_of(hook)[0] != other.home
+                        if hook not in ours and place_of(hook)[0] != other.home
                     ]
                 self._periodic.adopt(other._periodic)
                 return other._tasks
@@ -498,7 +522,8 @@ class App:
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name, in the order of the tasks."""
-        return list(dict.fromkeys(task.queue for task in self._tasks.values()))
+        queues = [task.queue for task in self._tasks.values()]
+        return list(dict.fromkeys(queues + self._replaced_queues))
 
     def worker_url(self) -> str | None:
         """Where the cluster is, if the app says so."""
@@ -513,20 +538,3 @@ def _name_of(function: Callable[..., Any]) -> str:
         if "<locals>" not in getattr(one, "__qualname__", "<locals>")
     )
     return import_path(next(named, function))
-
-
-def _place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
-    """Where a function is defined; the same when that is done again."""
-    module, name = (getattr(function, key, None) for key in ("__module__", "__qualname__"))
-    # Lambdas and inner functions share a name without being the same function.
-    return (id(function),) if not (module and name) or "<" in name else (module, name)
-
-
-def _add(hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]) -> Hook:
-    """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
-    places = [_place_of(known) for known in hooks]
-    if inspect.isfunction(hook) and _place_of(hook) in places:
-        hooks[places.index(_place_of(hook))] = called
-    else:
-        hooks.append(called)
-    return hook

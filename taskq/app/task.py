@@ -23,6 +23,7 @@ from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.keys import Keys
 from taskq.app.open_spec import HasPlaceholders, OpenSpec
 from taskq.app.options import CallOptions
+from taskq.app.registration import Registration
 from taskq.app.tags import tags_of_call
 from taskq.client.current_run import current_workflow
 from taskq.client.keywords import takes
@@ -181,6 +182,8 @@ class Submission(Generic[P, Result]):
         if self._settings.has_keys:
             values = self._app.hooks.carry.in_keys(spec.headers or {})
             self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
+            if values and spec.unique and not isinstance(self._settings.unique, str):
+                self._app.hooks.carry.warn_of_keys(self._name, values)
         if self._settings.tags:
             keys = Keys(self._name, self._arguments, args, kwargs, {})
             spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
@@ -260,6 +263,8 @@ class PendingSubmit:
 
 class Task(Submission[P, R]):
     """A task of an app. Made by `App.task`."""
+
+    _registration: Registration
 
     def __init__(
         self,

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterable, Mapping
 from contextvars import Context, ContextVar, copy_context
 from typing import Any
 
 from taskq.functions.codec import JSON, json_data
 from taskq.limits import HEADER_SIZE_MAX
+
+_log = logging.getLogger("taskq.client")
 
 HEADER_PREFIX = "taskq-carry-"
 
@@ -19,13 +22,17 @@ class Carry:
     """The variables of `App(carry=..., unique_ignores=...)`. Raises TypeError or ValueError, naming
     the argument."""
 
-    def __init__(self, variables: _Variables = (), unique_ignores: _Variables = ()) -> None:
+    def __init__(
+        self, variables: _Variables = (), unique_ignores: _Variables | None = None
+    ) -> None:
         self.by_header: dict[str, ContextVar[Any]] = {}
         for variable in _listed("carry", variables):
             if self.by_header.setdefault(HEADER_PREFIX + variable.name, variable) is not variable:
                 raise ValueError(f"carry: two variables are named {variable.name!r}")
         self._in_keys = dict(self.by_header)
-        for variable in _listed("unique_ignores", unique_ignores):
+        # The names of the variables for which the app has not said whether they belong into keys.
+        self._undecided = {one.name for one in self.by_header.values() if unique_ignores is None}
+        for variable in _listed("unique_ignores", unique_ignores or ()):
             if variable not in self.by_header.values():
                 raise ValueError(f"unique_ignores: {variable.name!r} must be in carry, too")
             self._in_keys.pop(HEADER_PREFIX + variable.name, None)
@@ -53,6 +60,17 @@ class Carry:
             for header, variable in self._in_keys.items()
             if header in headers and not _is_default(variable, _value(headers[header]))
         }
+
+    def warn_of_keys(self, task: str, names: Iterable[str]) -> None:
+        """These variables have become part of a unique key. Warns once for each undecided one."""
+        for name in sorted(self._undecided.intersection(names)):
+            self._undecided.discard(name)
+            _log.warning(
+                "The carried variable %(name)s is part of the unique key of %(task)s, so submits"
+                " with different values make separate tasks. To leave it out, write"
+                " App(unique_ignores=[%(name)s]); to keep it, write App(unique_ignores=[]).",
+                {"name": name, "task": task},
+            )
 
 
 def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:

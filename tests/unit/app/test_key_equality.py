@@ -212,9 +212,30 @@ def bare(*args, **kwargs): ...
         (sync, {"lane": "tenant"}, {"tennant": "north"}),
     ],
 )
-def test_a_name_that_the_call_does_not_have_is_refused(function, options, kwargs):
-    with pytest.raises(TypeError, match=f"f: {next(iter(options))}: this call has no argument"):
-        task(function, **options).spec(7, **kwargs)
+def test_a_name_that_the_call_does_not_have_gets_a_warning(function, options, kwargs, caplog):
+    made = task(function, **options)
+    one, other = made.spec(7, **kwargs), made.spec(8, **kwargs)
+    assert one.unique != other.unique if "unique" in options else one.lane is None
+    assert caplog.text.count(f"{next(iter(options))}: this call has no argument") == 1
+
+
+@pytest.mark.parametrize(
+    ("decision", "options", "count"),
+    [
+        ({}, {"unique": ["customer"]}, 1),
+        ({}, {"debounce": 60}, 1),
+        ({}, {"unique": "a key"}, 0),
+        ({}, {"lane": "north"}, 0),
+        ({"unique_ignores": []}, {"unique": True}, 0),
+    ],
+)
+def test_a_carried_variable_in_a_key_is_named_once(decision, options, count, caplog):
+    request = ContextVar("request")
+    made = App(carry=[request], **decision).task(sync).options(**options)
+    for number in range(3):
+        request.set(number)
+        made.spec(7)
+    assert caplog.text.count("unique_ignores=[request]") == count
 
 
 def test_keywords_in_a_key():

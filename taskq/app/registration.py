@@ -1,0 +1,104 @@
+"""Decides what happens if a task or a hook is defined under a name that is taken.
+
+the second definition is                        outcome
+the same as the first                           replaces it
+new code, from a reload or a notebook's cell    replaces it
+a function with another name of its own         ValueError
+the same code on another object, at an import   ValueError: the first would run the second
+anything else, such as other options            replaces it, with a warning
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable, Mapping
+from types import CodeType, FrameType
+from typing import Any
+
+_log = logging.getLogger("taskq.client")
+
+
+class Registration:
+    """A function with its options, and the run of a module that is defining it now."""
+
+    def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
+        self._function = function
+        self._options = options
+        self._code = getattr(inspect.unwrap(function), "__code__", None)
+        self._module, self._module_code, self._is_at_import = _running_module()
+
+    def replace_task(self, known: Registration, name: str) -> bool:
+        """Raises ValueError or warns, as the table says. Returns whether it has warned."""
+        is_same = _are_same(self._function, known._function)
+        is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
+        if place_of(self._function) != place_of(known._function) or (
+            is_clash and self._code is known._code and not is_same
+        ):
+            hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
+            raise ValueError(
+                f"name: a task named {name!r} already exists; pass another name= to one of"
+                f" them{hint}"
+            )
+        ours, theirs = self._options, known._options
+        changed = [key for key in ours if not _are_same(ours[key], theirs.get(key))]
+        if self._renews(known) or (is_same and not changed):
+            return False
+        _log.warning(
+            "The task %s is defined again, with another %s. Workers know only the last definition;"
+            " to keep both, pass another name= to one of them.",
+            name,
+            " and ".join(changed) if is_same else "function",
+        )
+        return True
+
+    def replace_hook(self, known: Registration) -> None:
+        """Warns unless it is the same hook."""
+        if not (self._renews(known) or _are_same(self._function, known._function)):
+            text = "The hook %s replaces another one of that name; to keep both, rename one."
+            _log.warning(text, self._function.__qualname__)
+
+    def _is_rerun_of(self, known: Registration) -> bool:
+        return self._module == known._module and self._module_code is not known._module_code
+
+    def _renews(self, known: Registration) -> bool:
+        return self._is_rerun_of(known) and self._code is not known._code
+
+
+def place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
+    """Where a function is defined; the same when that is done again."""
+    module, name = (getattr(function, key, None) for key in ("__module__", "__qualname__"))
+    # Lambdas and inner functions share a name without being the same function.
+    return (id(function),) if not (module and name) or "<" in name else (module, name)
+
+
+def _running_module() -> tuple[str, CodeType | None, bool]:
+    """The name and the code of the innermost module that is being run, and whether the caller is
+    part of its import. A function that the main program calls, such as a fixture, is not."""
+    frame: FrameType | None = sys._getframe(1)
+    is_direct = True
+    while frame is not None:
+        module = frame.f_globals.get("__name__", "")
+        if frame.f_code.co_name == "<module>":
+            return module, frame.f_code, is_direct or not module.endswith("__main__")
+        is_direct = is_direct and module.startswith("taskq.")
+        frame = frame.f_back
+    return "", None, False
+
+
+def _are_same(one: Any, other: Any) -> bool:
+    try:
+        return bool(one == other or _parts(one) == _parts(other))
+    except Exception:  # noqa: BLE001 - the user's objects, such as arrays, may refuse `==`
+        return False
+
+
+def _parts(one: Any) -> Any:
+    """What decides the behaviour of a function or a bound method."""
+    if inspect.ismethod(one):
+        owner = one.__self__
+        return one.__func__, owner if isinstance(owner, type) else owner.__reduce_ex__(2)
+    if inspect.isfunction(one):
+        return one.__code__, one.__defaults__, one.__kwdefaults__, one.__closure__
+    return one

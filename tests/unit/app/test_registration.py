@@ -1,0 +1,79 @@
+"""Two definitions of one name never replace each other in silence."""
+
+import pytest
+
+from taskq import App
+
+LIBRARY = """
+import functools
+
+class Job:
+    @classmethod
+    def handle(cls): return cls.__name__
+
+class Backup(Job): pass
+class Cleanup(Job): pass
+
+class Mailer:
+    def __init__(self, server): self.server = server
+    def send(self): return self.server
+
+def report(tenant=None): return tenant
+
+def of_tenant(name, function):
+    return functools.wraps(function)(lambda: function(name))
+
+def register(function): return app.task(function)
+"""
+
+
+@pytest.fixture
+def module():
+    space = {"app": App(), "__name__": "jobs"}
+    exec(LIBRARY, space)
+    return space
+
+
+DIFFERENT = [
+    ("Backup.handle", "Cleanup.handle"),
+    ("Mailer('eu').send", "Mailer('us').send"),
+    ("of_tenant('a', report)", "of_tenant('b', report)"),
+    ("report", "functools.wraps(report)(functools.partial(report, 'b'))"),
+]
+
+
+@pytest.mark.parametrize(("first", "second"), DIFFERENT)
+@pytest.mark.parametrize("make", ["app.task", "app.workflow", "register"])
+def test_another_callable_is_refused_in_a_module(module, make, first, second):
+    with pytest.raises(ValueError, match="already exists; pass another name="):
+        exec(f"first = {make}({first}); {make}({second})", module)
+    assert list(module["app"].tasks.values()) == [module["first"]]
+
+
+@pytest.mark.parametrize(("first", "second"), DIFFERENT)
+def test_a_cell_may_run_again_and_another_cell_gets_a_warning(module, caplog, first, second):
+    for _ in range(2):
+        exec(f"app.task(unique=lambda: 1)({first})", module)
+    assert not caplog.records
+    exec(f"app.task({second})", module)
+    assert "is defined again, with another function" in caplog.text
+
+
+def test_a_reload_with_new_code_and_options_is_silent(module, caplog):
+    for retries in (1, 2):
+        more = f"app.task(max_retries={retries})(Backup.handle); app.on_process_stop(report)"
+        exec(LIBRARY + more, module)
+    assert not caplog.records
+    assert len(module["app"].tasks) == len(module["app"].hooks.on_process_stop) == 1
+
+
+def test_other_options_get_a_warning_and_both_queues_are_served(module, caplog):
+    exec("app.task(queue='fast')(report); app.task(queue='slow')(report)", module)
+    assert "jobs.report is defined again, with another queue" in caplog.text
+    assert module["app"].worker_queues() == ["slow", "fast"]
+
+
+@pytest.mark.parametrize("decorator", ["task", "on_process_start"])
+def test_two_functions_of_one_name_get_a_warning(module, caplog, decorator):
+    exec(f"@app.{decorator}\ndef send(): return 1\n@app.{decorator}\ndef send(): return 2", module)
+    assert "to keep both" in caplog.text
