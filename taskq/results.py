@@ -190,6 +190,7 @@ class ClaimedTask(NamedTuple):
     lease_ms: Annotated[DurationMs, "length of the lease"]
     timeout_ms: Timeout
     submitted_wall_ms: Annotated[WallMs, "when the task was submitted"]
+    retries_left: Annotated[MaybeCount, "retries that may follow this run; nil: not known"] = None
 
 
 class Claimed(NamedTuple):

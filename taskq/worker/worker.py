@@ -40,9 +40,11 @@ from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.messages.steps import PutSteps, StepsStored
+from taskq.primitives.tracebacks import hides_variables
 from taskq.results import ClaimedTask
-from taskq.worker import signals, step_requests
+from taskq.worker import step_requests
 from taskq.worker.declaration import declare
+from taskq.worker.executors import signals
 from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.choice import make_executor
 from taskq.worker.executors.executor import Run
@@ -103,6 +105,7 @@ class Worker:
     Times are in seconds. Raises WorkerError for options that cannot work.
     """
 
+    @hides_variables
     def __init__(
         self,
         url: str | None,

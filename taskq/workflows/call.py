@@ -70,8 +70,10 @@ class WorkflowCall(Call):
         if reported := self._reported():
             return reported
         ended = super().raised(error)
-        is_final = self._last is not None and self._last.is_final(error)
-        return ended._replace(retry=False) if is_final else ended
+        if self._last is None or not self._last.is_final(error):
+            return ended
+        self.run.retries_left = 0
+        return ended._replace(retry=False)
 
     def _reported(self) -> Ended | None:
         run = self._last

@@ -540,7 +540,7 @@ class Run:
             self._learn(pages[0])
 
     def _learn(self, reply: StepsStored | StepPage) -> None:
-        self.retries_left = reply.retries_left
+        self.retries_left = self.context.retries_left = reply.retries_left
         if self._cancelled is None and reply.cancel != self.cancel:
             self.cancel = reply.cancel
             self.version += 1

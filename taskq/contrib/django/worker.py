@@ -19,7 +19,7 @@ from taskq.contrib.django.framework import PACKAGES, Task, task_backends
 from taskq.contrib.django.run import runner, tell_crash
 from taskq.functions.failure import describe
 from taskq.functions.target import WorkerError
-from taskq.worker import signals as process_signals
+from taskq.worker.executors import signals as process_signals
 
 _log = logging.getLogger("taskq.worker")
 

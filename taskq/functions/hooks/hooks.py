@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
@@ -78,7 +78,7 @@ class ProcessHooks:
         """A context manager is entered now, and left at `stop`. A generator counts as one."""
         made = hook()
         if inspect.iscoroutine(made):
-            on_loop(lambda _: made, self.loop())
+            _adopt(on_loop(lambda _: _context_after(made), self.loop()))
         elif inspect.isgenerator(made):
             next(made, None)
             self._ends.append((hook, lambda: next(made, None)))
@@ -106,8 +106,7 @@ class ProcessHooks:
         wait([entered, holding], return_when=FIRST_COMPLETED)  # type: ignore[arg-type]
         if not entered.done():
             holding.result().unwrap()
-        for variable, value in entered.result().items():
-            variable.set(value)
+        _adopt(entered.result())
 
         def end() -> None:
             if leave.set_running_or_notify_cancel():
@@ -144,6 +143,17 @@ class ProcessHooks:
         # Decided by what it returns: an async hook may be below a plain decorator.
         if inspect.iscoroutine(made := hook(*arguments)):
             on_loop(lambda _: made, self.loop())
+
+
+async def _context_after(hook: Awaitable[Any]) -> Context:
+    await hook
+    return copy_context()
+
+
+def _adopt(context: Context) -> None:
+    """Sets the variables that an async hook has set in its own asyncio task."""
+    for variable, value in context.items():
+        variable.set(value)
 
 
 async def _yielding_once(generator: AsyncIterator[Any]) -> AsyncIterator[None]:

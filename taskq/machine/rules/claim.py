@@ -208,6 +208,7 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
         fields = (
             task.id, lease.token, task.queue, name, payload, headers, task.priority,
             task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
+            max(task.max_retries - task.retries, 0),
         )
         # fmt: on
         tasks.append(_NEW(_CLAIMED_TASK, fields))  # the call takes twice as long

@@ -42,6 +42,7 @@ from taskq.registry import MESSAGE_OF
 from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
+from taskq.worker.executors.signals import STOP_SIGNALS, warn_of_handlers
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
 from taskq.worker.logs.to_parent import send_records
@@ -49,12 +50,8 @@ from taskq.workflows.host import Done, Draining, Host
 
 _log = logging.getLogger("taskq.worker")
 
-# SIGHUP is not known on Windows.
-_IGNORED = [
-    getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
-]
 # With SIGPIPE as it is by default, a write to a node that has gone would end the process.
-_OURS = [*_IGNORED, INTERRUPT_SIGNAL, *([signal.SIGPIPE] if hasattr(signal, "SIGPIPE") else [])]
+_OURS = [*STOP_SIGNALS, INTERRUPT_SIGNAL, *([signal.SIGPIPE] if hasattr(signal, "SIGPIPE") else [])]
 # The functions of `signal` turn each answer into an Enum, which takes longer than a short run.
 _signal: Any = importlib.import_module("_signal")
 # A pipe takes so many bytes whole or not at all.
@@ -76,6 +73,7 @@ def main(parent_pid: int, path: list[str]) -> None:
     try:
         workload = load_workload(Target(module, name, script))
         send_records(lambda fields: parent.send([pipe.LOG, fields]), levels)
+        signals.take_back(warn=lambda: None)  # the parent has imported the same, and warned
         workload.start(shared.loop)
         signals.take_back()
     except WorkerError as error:
@@ -101,15 +99,16 @@ class Signals:
             # A child of multiprocessing is ended by SIGTERM, which may come before `_restore`: it
             # is held back until then.
             os.register_at_fork(
-                before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, _IGNORED),
+                before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS),
                 after_in_parent=self._unblock,
                 after_in_child=self._restore,
             )
 
-    def take_back(self) -> None:
+    def take_back(self, warn: Callable[[], None] = warn_of_handlers) -> None:
         """Undoes what the app's code has done to our signals."""
         for number in _OURS:
             if _signal.getsignal(number) is not self._handler:
+                warn()
                 signal.signal(number, self._handler)
         if sys.platform != "win32":
             _signal.pthread_sigmask(signal.SIG_UNBLOCK, _OURS)
@@ -120,10 +119,10 @@ class Signals:
 
     def _unblock(self) -> None:
         if sys.platform != "win32":
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, _IGNORED)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
     def _restore(self) -> None:
-        for number in _IGNORED:
+        for number in STOP_SIGNALS:
             if signal.getsignal(number) == self._handle:
                 default = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
                 signal.signal(number, default)
@@ -248,7 +247,7 @@ class PoolChild:
                 self._tickets.put(not self._is_closed)  # `get` may have taken one before that
 
     def _run_one(self, fields: list[Any]) -> None:
-        token, task_id, queue_name, name, attempt, headers, payload, deadline_wall = fields
+        token, task_id, queue_name, name, attempt, headers, payload, deadline_wall, left = fields
         # By position: this is done for each task, and names would take twice as long.
         context = TaskContext(
             task_id,
@@ -261,6 +260,7 @@ class PoolChild:
             self._extend,
             self._waits,
             self._host,
+            left,
         )
         interruption = self._signals.interruption
         self._current = context

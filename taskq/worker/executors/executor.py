@@ -50,6 +50,7 @@ class Run(NamedTuple):
             extend=extend,
             waits=waits,
             host=host,
+            retries_left=task.retries_left,
         )
 
 

@@ -146,6 +146,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 task.headers,
                 task.payload,
                 run.deadline_wall,
+                task.retries_left,
             ]
         )
 

@@ -20,8 +20,8 @@ from taskq.typed.shape import kind_of
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
     """The task that stands for a batch: its first one, with the headers that all have in common."""
     members = [
-        (task.task_id, task.token, task.queue, task.attempt, task.headers, task.payload)
-        for task in tasks
+        (one.task_id, one.token, one.queue, one.attempt, one.headers, one.payload, one.retries_left)
+        for one in tasks
     ]
     headers = {
         key: value
@@ -50,9 +50,9 @@ class BatchCall(Call):
         self._ended: list[Ended | None] = []
         self._members: list[Call] = []
         values, calls = [], []
-        for task_id, token, queue, attempt, headers, payload in msgpack.unpackb(self.payload):
+        for task_id, token, queue, attempt, headers, payload, left in msgpack.unpackb(self.payload):
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
-            run._host = self.run._host
+            run._host, run.retries_left = self.run._host, left
             calls.append(Call(self.function, payload, headers, self.rules, run))
         # Output and log may tell of any member, so one that is encrypted decides for all.
         self.run._key = next(filter(None, (member.run._key for member in calls)), None)

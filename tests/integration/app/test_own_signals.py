@@ -175,3 +175,30 @@ def test_an_app_that_lets_gevent_patch_the_pool_process(lab):
     assert lab.result("nap", 0) == child
     worker.terminate()
     assert worker.wait(30) == 0
+
+
+HANDLING = """
+import signal
+app = taskq.App(queue=os.environ["Q"])
+
+def save_place(*_): pass
+def reopen(*_): pass
+
+signal.signal(signal.SIGTERM, save_place)
+
+@app.task(name="listen")
+def listen():
+    signal.signal(signal.SIGHUP, reopen)
+"""
+
+
+def test_each_handler_that_is_replaced_is_named_once(lab):
+    lab.write(handling=HANDLING)
+    worker = lab.work("handling:app", "--concurrency=1")
+    for _ in range(2):
+        lab.result("listen")
+    worker.terminate()
+    worker.wait(30)
+    assert lab.log().count("will not be called") == 2
+    assert "SIGTERM handler save_place" in lab.log()
+    assert "SIGHUP handler reopen" in lab.log()

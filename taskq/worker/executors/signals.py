@@ -1,9 +1,11 @@
-"""The signals of a worker's main process, whatever the app's modules have made of them."""
+"""The signals of a worker's processes, whatever the app's modules have made of them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import logging
 import signal
 import sys
 import threading
@@ -11,7 +13,30 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 # Signals that let the worker drain. SIGHUP: its terminal was closed.
-_STOP = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
+STOP_SIGNALS = [
+    getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
+]
+
+
+def warn_of_handlers() -> None:
+    """Names the app's handlers for the signals to stop. Called before they are replaced."""
+    for number in STOP_SIGNALS:
+        handler = signal.getsignal(number)
+        handler = getattr(handler, "func", handler)  # of a partial
+        module = getattr(handler, "__module__", None) or ""
+        if callable(handler) and module.partition(".")[0] not in ("taskq", "asyncio", "_signal"):
+            _warn_once(number.name, getattr(handler, "__qualname__", type(handler).__name__))
+
+
+@functools.cache
+def _warn_once(name: str, handler: str) -> None:
+    logging.getLogger("taskq.worker").warning(
+        "The %s handler %s will not be called, because the worker handles that signal. Clean up in"
+        " @app.on_process_stop; in a task, catch taskq.RunStopped, which is raised after"
+        " --graceful-shutdown-timeout.",
+        name,
+        handler,
+    )
 
 
 @contextlib.contextmanager
@@ -20,10 +45,13 @@ def handled(stop: Callable[[], None], *, has_pool: bool) -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
+    warn_of_handlers()
     loop = asyncio.get_running_loop()
     # `nohup` wants SIGHUP to stay ignored.
     numbers = [
-        one for one in _STOP if one.name != "SIGHUP" or signal.getsignal(one) != signal.SIG_IGN
+        one
+        for one in STOP_SIGNALS
+        if one.name != "SIGHUP" or signal.getsignal(one) != signal.SIG_IGN
     ]
     with contextlib.ExitStack() as undo:
         if sys.platform == "win32":
@@ -49,12 +77,13 @@ def handled(stop: Callable[[], None], *, has_pool: bool) -> Iterator[None]:
 @contextlib.contextmanager
 def kept() -> Iterator[None]:
     """Takes back what the block does to the signals to stop: for an import while a worker runs."""
-    before = {number: signal.getsignal(number) for number in _STOP}
+    before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
     try:
         yield
     finally:
         for number, handler in before.items():
             if signal.getsignal(number) is not handler:
+                warn_of_handlers()
                 _restore(number, handler)
 
 
