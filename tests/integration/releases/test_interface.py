@@ -1,0 +1,81 @@
+"""The public names, signatures, commands, flags, settings and metrics of each release remain."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from chaos.live.released import RELEASES, ROOT, NoHistory
+from chaos.live.upgrade import environment
+
+pytestmark = pytest.mark.slow
+
+Interface = dict[str, dict[str, list[str]]]
+# Patterns of differences that stop no program, each with the reason.
+HARMLESS = {
+    r"taskq(\.app)?\.Task\(\) .*": "Only `App.task` makes a task.",
+    r"setting webhooks.concurrency no longer: defaults to `16`": "The limit is higher.",
+    r"taskq.outbox.add(_async)? no longer: wake defaults to True": (
+        "NOTIFY made the application's commits take turns. The relay finds the row without it."
+    ),
+}
+
+
+def interface_of(root: Path) -> Interface:
+    command = [sys.executable, Path(__file__).with_name("interface.py"), root]
+    variables = {**environment(root), "TASKQ_BUILD": "pure"}
+    found: Interface = json.loads(subprocess.check_output(command, env=variables))
+    # Other tests keep these two pages equal to the code.
+    settings = (root / "docs/configuration.md").read_text("utf-8")
+    for name, default in re.findall(r"^\| `(\w+\.\S+)` \| (.*?) \|", settings, re.MULTILINE):
+        found[f"setting {name}"] = {"facts": [f"defaults to {default}"]}
+    for page in root.glob("docs/metrics.md"):
+        for name, labels in re.findall(r"`(tq_\w+)\{([\w, ]+)\}`", page.read_text("utf-8")):
+            found[f"metric {name}"] = {"facts": [f"has {x}" for x in re.findall(r"\w+", labels)]}
+        for name in re.findall(r"`(tq_\w+)`", page.read_text("utf-8")):
+            found.setdefault(f"metric {name}", {})
+    return found
+
+
+def differences(old: Interface, new: Interface) -> Iterator[str]:
+    for name, was in sorted(old.items()):
+        if name not in new:
+            yield f"{name} is gone"
+            continue
+        for fact in sorted({*was.get("facts", ())} - {*new[name].get("facts", ())}):
+            yield f"{name} no longer: {fact}"
+        for argument in sorted({*new[name].get("required", ())} - {*was.get("required", ())}):
+            yield f"{name} now requires {argument}"
+
+
+@pytest.fixture(scope="module")
+def present() -> Interface:
+    return interface_of(ROOT)
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_nothing_is_taken_away(version: str, present: Interface, tmp_path: Path) -> None:
+    try:
+        old = interface_of(RELEASES[version].extract(tmp_path, "taskq", "cluster", "docs"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+    assert {"taskq.Client.submit", "$ taskq dead redrive", "setting broker.port"} <= old.keys()
+    assert "takes max_retries=" in old["taskq.App.task"]["facts"]
+    found = differences(old, present)
+    breaks = [one for one in found if not any(re.fullmatch(known, one) for known in HARMLESS)]
+    assert not breaks, "\n".join(breaks)
+    # The comparison does notice what is missing: the first release lacks much of the present.
+    if version == "0.1.0":
+        assert {
+            "taskq.Retry is gone",
+            "taskq.App.task no longer: takes unique=",
+            "$ taskq worker no longer: takes --reload alone",
+            "setting raft.previous_secret is gone",
+            "metric tq_tasks_pending_limit is gone",
+        } <= set(differences(present, old))

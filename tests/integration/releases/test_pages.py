@@ -1,0 +1,158 @@
+"""The pages and examples of each release work on the present code.
+
+If one fails here, mend the code. There are two exceptions: add a message for people that has new
+words to `REWORDED`, and a result that the release had wrong to `CORRECTED`.
+"""
+
+from __future__ import annotations
+
+import shutil
+import warnings
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from chaos.live.released import RELEASES, ROOT, NoHistory
+from tests.integration.releases.replay import PACKAGES, Outcomes, Replay
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+
+
+class Corrected(NamedTuple):
+    """A wrong result that a released page shows, and what the present code gives instead."""
+
+    wrong: str
+    right: str
+    reason: str
+
+
+CORRECTED = (
+    Corrected(
+        "node1=HOST:PORT,node2=127.0.0.1:17382\n",
+        "node1=127.0.0.1:17381,node2=127.0.0.1:17382\n",
+        "`taskq cluster add` advised a placeholder although it knew the address of the member.",
+    ),
+)
+# As a release has it in its pages or tests, and as it is now. They are replaced in this order.
+REWORDED = {
+    # taskq up
+    "node2 leads.": "...\nnode2 is the leader.",  # 0.1.0 had no lines for REST and gRPC
+    " leads now (term": " is now the leader (term",
+    " ended (signal 9)": " exited (signal 9)",
+    ".log. It ends with:": ".log. Last lines:",
+    "(?= leads| ended| is started|": "(?= is (?:now )?the leader| exited|",
+    # taskq cluster
+    "members serve; the cluster goes on without any one of them": "nodes are healthy; one may fail",
+    "members serve; the loss of another one stops the cluster": (
+        "nodes are healthy; the cluster stops if one more fails"
+    ),
+    "holds everything up to": "has everything up to",
+    "leaves node1 alone, in a new": "makes node1 the only member of a new",
+    "is a member now:": "is now a member:",
+    "Before any of them starts again, name all in its raft.peers:": "... raft.peers:",
+    "Before a member is restarted, set its raft.peers to all members:": "... raft.peers:",
+    "Put the address of the Raft port of node1 in the place of HOST:PORT.\n": "",
+    "Replace HOST:PORT by the address of the Raft port of node1.\n": "",
+    # Other commands, the worker's log, and the `detail` of a REST error
+    "Worker ended": "Worker stopped",
+    ".backup: whole": ".backup: valid",
+    "wait until `taskq unblock`": "are blocked until `taskq unblock`",
+    "Pause: the limit openai is closed": "Pause: asked to close the limit openai",
+    "unknown; there are:": "unknown field; the fields are:",
+    # The text of a task's error is followed by its place in the source.
+    "the mail server does not answer\n": "the mail server does not answer...\n",
+    "'bob' has no @\n": "'bob' has no @...\n",
+}
+EDITS = REWORDED | {one.wrong: one.right for one in CORRECTED}
+
+# The tests that play a page or an example, below tests/integration of a release that has them.
+PLAYERS = (
+    "examples",
+    "docs",
+    "app/test_docs.py",
+    "client/test_docs.py",
+    "testing/test_page.py",
+    "cluster/test_maps.py::test_the_page",
+    "contrib_celery/test_program.py::test_both_kinds_of_worker_as_the_page_shows_them",
+    "gateway/test_grpc_nodejs.py",
+    "gateway/grpc/test_nodejs.py",
+)
+LEFT_OUT = (
+    # These run no program of taskq.
+    "docs/test_page.py",
+    "docs/test_readme.py::test_links_lead_somewhere",
+    "examples/test_index.py",
+    # These install one particular version.
+    "docs/test_production_page.py",
+    "docs/test_upgrading_page.py",
+)
+# Pages for operators. They take long, and are thorough tests in the present tree, too.
+OPERATIONS = "test_backup_pages or test_health_page"
+# Two of them have fixed ports, which the present pages may be using at the same time.
+PORTS = {
+    before + old: before + new
+    for before in ("port=", "127.0.0.1:")
+    for old, new in (("173", "172"), ("647", "657"), ("648", "658"))
+}
+
+
+def replay(version: str, home: Path, code: Path | None) -> Replay:
+    try:
+        return Replay(RELEASES[version], home, code, EDITS | PORTS if code else PORTS)
+    except NoHistory as error:
+        pytest.skip(str(error))
+
+
+def compare(version: str, home: Path, code: Path, keywords: str) -> Outcomes:
+    """Plays what `keywords` select on `code`. Only what passes on the release counts as failed."""
+    here = replay(version, home / "here", code)
+    tests = [f"tests/integration/{one}" for one in PLAYERS]
+    tests = [one for one in tests if (here.tree / one.partition("::")[0]).exists()]
+    options = [f"--deselect=tests/integration/{one}" for one in LEFT_OUT]
+    passed, failed = here.run(tests, "-k", keywords, "-n3", "--dist=loadfile", *options)
+    if failed:
+        # Some released tests assert times, and cannot be mended. They get a second try, alone.
+        again, failed = here.run(failed)
+        passed |= again
+    excused = 0
+    if failed:
+        for test, report in replay(version, home / "there", None).run(failed).failed.items():
+            warnings.warn(f"{test} also fails on {version} itself:\n{report}", stacklevel=1)
+            del failed[test]
+            excused += 1
+    assert excused <= len(passed) // 20, "too much fails on the release itself; see the warnings"
+    return Outcomes(passed, failed)
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_pages_and_examples(version: str, tmp_path: Path) -> None:
+    passed, failed = compare(version, tmp_path, ROOT, f"not ({OPERATIONS})")
+    assert not failed, "\n".join(f"{test}\n{report}" for test, report in failed.items())
+    for part in (
+        "test_the_page[retries]",
+        "test_thumbnails",
+        "test_snippets",
+        "test_the_page_runs",
+    ):
+        assert any(part in test for test in passed), f"{part} was not played"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("version", RELEASES)
+def test_pages_for_operators(version: str, tmp_path: Path) -> None:
+    passed, failed = compare(version, tmp_path, ROOT, OPERATIONS)
+    assert not failed, "\n".join(f"{test}\n{report}" for test, report in failed.items())
+    assert len(passed) >= 3
+
+
+def test_a_break_is_noticed(tmp_path: Path) -> None:
+    broken = tmp_path / "broken"
+    for name in PACKAGES:
+        shutil.copytree(ROOT / name, broken / name)
+    shutil.copy(ROOT / "pyproject.toml", broken)
+    with (broken / "taskq/__init__.py").open("a") as file:
+        file.write("del App\n")
+    _, failed = compare("0.1.0", tmp_path, broken, "test_howto and retries")
+    (report,) = failed.values()
+    assert "has no attribute 'App'" in report
