@@ -227,6 +227,10 @@ class Backend(KeyValueStoreBackend):
             count += 1
             rest = max(0.0, deadline - time.monotonic())
             wait = 0 if count == max_iterations else min(rest, longest)
+            if not max_iterations:  # thousands of callers cannot each ask at their interval
+                subject = next(iter(watch.keys)).encode()
+                wait = self._location.client.channel.wait_seconds(wait, subject)
+                wait = min(wait, rest, _WAIT_SECONDS_MAX)
             try:
                 pairs = watch.changes(wait, min(self._seconds(), rest + _GRACE_SECONDS))
             except OUTAGES as error:
