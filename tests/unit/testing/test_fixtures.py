@@ -47,5 +47,7 @@ def test_a_broker_for_each_test(pytester: pytest.Pytester) -> None:
     pytester.makeconftest('pytest_plugins = ["taskq.testing.fixtures"]')
     pytester.makepyfile(SUITE)
     options = ("asyncio_mode=auto", "asyncio_default_fixture_loop_scope=function")
-    outcome = pytester.inline_run("-q", *(f"--override-ini={option}" for option in options))
+    outcome = pytester.inline_run(
+        "-q", "-pno:schemathesis", *(f"--override-ini={option}" for option in options)
+    )
     outcome.assertoutcome(passed=2)
