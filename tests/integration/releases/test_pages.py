@@ -47,6 +47,8 @@ REWORDED = {
     "members serve; the loss of another one stops the cluster": (
         "nodes are healthy; the cluster stops if one more fails"
     ),
+    "'All 3 members serve'": "'All 3 nodes are healthy'",
+    "'another raft.secret'": "'a different raft.secret'",
     "holds everything up to": "has everything up to",
     "leaves node1 alone, in a new": "makes node1 the only member of a new",
     "is a member now:": "is now a member:",
@@ -95,11 +97,19 @@ PORTS = {
     for before in ("port=", "127.0.0.1:")
     for old, new in (("173", "172"), ("647", "657"), ("648", "658"))
 }
+# The pages of 0.1.0 expect a restored cluster at the ports of the first one, and know no gateway.
+OWN_PORTS = {
+    'somebody.follow((DOCS / "operations" / f"{page}.md")': (
+        'somebody._environment.update(TASKQ_BROKER__PORT="17290",'
+        ' TASKQ_API__REST_PORT="0", TASKQ_API__GRPC_PORT="0");'
+        ' somebody.follow((DOCS / "operations" / f"{page}.md")'
+    )
+}
 
 
 def replay(version: str, home: Path, code: Path | None) -> Replay:
     try:
-        return Replay(RELEASES[version], home, code, EDITS | PORTS if code else PORTS)
+        return Replay(RELEASES[version], home, code, EDITS | PORTS | OWN_PORTS if code else PORTS)
     except NoHistory as error:
         pytest.skip(str(error))
 
