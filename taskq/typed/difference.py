@@ -136,6 +136,12 @@ def field_names(value: Any) -> Iterable[str] | None:
     return names
 
 
+def fields_of(value: Any) -> dict[str, Any]:
+    """The fields of a record, except for those that its class excludes."""
+    names = field_names(value) or ()
+    return {name: _part(value, name) for name in names if name not in _excluded(value)}
+
+
 def _is_record(value: Any) -> bool:
     return field_names(value) is not None or hasattr(type(value), "_fields")
 

@@ -19,9 +19,13 @@ from typing import Any
 from taskq.typed.annotations import Shapes, evaluate
 from taskq.typed.containers import COLLECTIONS, Nullable
 from taskq.typed.decorators import callee_of, innermost
+from taskq.typed.difference import Change, differences, fields_of
 from taskq.typed.scalars import Derived
 from taskq.typed.shape import Changed, Mismatch, Shape, at, log
 from taskq.typed.untyped import UNTYPED, ByClass
+
+# A result that its annotation would turn into a wrong value is stored as `[PLAIN_MARK, data]`.
+PLAIN_MARK = "taskq:plain"
 
 Call = tuple[list[Any], dict[str, Any]]
 # (place, shape, value) to the converted value.
@@ -132,7 +136,12 @@ class _Anything(ByClass):
         if isinstance(value, COLLECTIONS):
             members = self.write(list(value))
             return sorted(members, key=repr) if isinstance(value, set | frozenset) else members
-        parts = self._shape_of(type(value)).unchecked(value)
+        if hasattr(value, "tolist"):  # an array or a number of NumPy
+            return self.write(value.tolist())
+        try:
+            parts = self._shape_of(type(value)).unchecked(value)
+        except (TypeError, ValueError):  # its library cannot write one of its fields
+            parts = fields_of(value) or value
         return parts if parts is value else self.write(parts)
 
 
@@ -228,16 +237,34 @@ class CallShape:
             place, _, problem = left.partition(" ")
             raise Mismatch(problem, f"the result{place}")
         self.warn_once("the result", f"{problem}. It is stored as plain data")
-        return data
+        return [PLAIN_MARK, data] if self._misreads(value, data) else data
+
+    def _misreads(self, value: Any, data: Any) -> bool:
+        """Whether the annotation would make another value of it. Its base class does not count."""
+        with contextlib.suppress(Exception):  # then readers get the data anyway
+            return self.result.converts and any(
+                (one.change is Change.VALUE and one.came is not None)
+                or (one.change is Change.CLASS and not isinstance(one.sent, type(one.came)))
+                for one in differences(value, self.result.read(data))
+            )
+        return False
 
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
         may have made it."""
+        if is_marked_plain(data):
+            self.warn_once("a read", "the annotation would change the result; it is plain data")
+            return data[1]
         try:
             return _whole("the result", self.result.read, data) if self.result.converts else data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             self.warn_once("a read", f"{_problem_of_result(error)}; it is returned as it is")
             return data
+
+
+def is_marked_plain(data: Any) -> bool:
+    """Whether the data of a result must not be converted by its annotation."""
+    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
 
 
 def _problem_of_result(error: Exception) -> str:

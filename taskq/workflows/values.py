@@ -15,7 +15,7 @@ from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
-from taskq.typed.signature import Types
+from taskq.typed.signature import Types, is_marked_plain
 from taskq.typed.untyped import UNTYPED
 
 
@@ -71,6 +71,10 @@ class Form(NamedTuple):
             data = self.codec.decode(packed) if packed else None
             if type(data) in _SCALARS:
                 scalars[name] = data
+            elif is_marked_plain(data):
+                if self.shape.converts:
+                    raise Mismatch("would be changed by the return annotation of its task")
+                data = data[1]
         return self.shape.read(data)
 
 

@@ -66,8 +66,11 @@ def breaks(earlier, later):
             errors = [one[seed][way].get("error", "") for one in (earlier[-1], later)]
             if way == "argument" and "Union" in seen["case"] and all(map(AMBIGUOUS.search, errors)):
                 continue
-            is_corrected = way == "argument" and any(
-                text in now.get("error", "") and was_wrong(seen["sent"], was["came"])
+            # Such an argument is refused, and such a result is returned as plain data.
+            refusal = now.get("error", "") if way == "argument" else ""
+            is_plain = "taskq:plain" in now.get("bytes", "")
+            is_corrected = any(
+                (is_plain or text in refusal) and was_wrong(seen["sent"], was["came"])
                 for text, was_wrong in CORRECTED.items()
             )
             # Below a decorator without `functools.wraps`, annotations had no effect.

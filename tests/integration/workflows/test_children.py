@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import date
 
 import pytest
@@ -440,3 +441,28 @@ def test_a_client_submits_only_inside_a_step(app, broker, method):
     for handle in refused:
         assert f"Client.{method}() would submit again in each run" in error_of(handle)
     assert len(list(app.client.tasks(queue="plain"))) == 1
+
+
+@dataclass
+class Paid:
+    order: int
+
+
+@dataclass
+class Declined:
+    order: int
+
+
+def test_a_result_is_never_read_as_another_class(app, work):
+    @app.task
+    def charge() -> Paid | Declined:
+        return Declined(17)
+
+    @app.workflow
+    def order():
+        return isinstance(charge.submit().result(), Paid)
+
+    alone, parent = charge.submit(), order.submit()
+    work()
+    assert alone.result() == {"order": 17}
+    assert "would be changed by the return annotation" in error_of(parent)

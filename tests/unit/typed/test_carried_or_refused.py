@@ -3,6 +3,7 @@
 import enum
 import math
 import os
+from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import date, datetime
@@ -331,10 +332,12 @@ def returning(annotation, value):
 
 
 RESULTS = [
-    (Price, Price(cents=5), {"cents": 500}),
+    (Price, Price(cents=5), ["taskq:plain", {"cents": 500}]),
     (Tags, Tags(tags="a,b"), {"tags": ["a", "b"]}),
-    (Doubled, Doubled(1), {"count": 2}),
-    (Charge | Refund, Refund(cents=1), {"cents": 1}),
+    (Doubled, Doubled(1), ["taskq:plain", {"count": 2}]),
+    (Charge | Refund, Refund(cents=1), ["taskq:plain", {"cents": 1}]),
+    (Event, Event(data=b"\xff"), {"data": "/w=="}),
+    (list[int], array("i", [1]), [1]),
     (list[Charge], [CardCharge(cents=1)], [{"cents": 1}]),
     (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
     (date, NOW, NOW.isoformat()),
