@@ -14,8 +14,11 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from types import CodeType, FrameType
 from typing import Any
+
+from taskq.typed.decorators import innermost
 
 _log = logging.getLogger("taskq.client")
 
@@ -26,16 +29,18 @@ class Registration:
     def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
         self._function = function
         self._options = options
-        self._code = getattr(inspect.unwrap(function), "__code__", None)
+        self._code = _code_of(function)
         self._module, self._module_code, self._is_at_import = _running_module()
 
     def replace_task(self, known: Registration, name: str) -> bool:
         """Raises ValueError or warns, as the table says. Returns whether it has warned."""
         is_same = _are_same(self._function, known._function)
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
-        if place_of(self._function) != place_of(known._function) or (
-            is_clash and self._code is known._code and not is_same
-        ):
+        names = {getattr(one._code, "co_qualname", one) for one in (self, known)}
+        homes = {getattr(one._function, "__module__", None) for one in (self, known)}
+        is_again = self._is_rerun_of(known) and len(names) == len(homes) == 1
+        is_other = not is_again and place_of(self._function) != place_of(known._function)
+        if is_other or (is_clash and self._code is known._code and not is_same):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
                 f"name: a task named {name!r} already exists; pass another name= to one of"
@@ -60,7 +65,11 @@ class Registration:
             _log.warning(text, self._function.__qualname__)
 
     def _is_rerun_of(self, known: Registration) -> bool:
-        return self._module == known._module and self._module_code is not known._module_code
+        ours, theirs = self._module_code, known._module_code
+        if self._module != known._module or ours is theirs or ours is None or theirs is None:
+            return False
+        # IPython compiles each statement of a cell by itself.
+        return ours.co_filename != theirs.co_filename or min(_lines(ours)) <= max(_lines(theirs))
 
     def _renews(self, known: Registration) -> bool:
         return self._is_rerun_of(known) and self._code is not known._code
@@ -71,6 +80,17 @@ def place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
     module, name = (getattr(function, key, None) for key in ("__module__", "__qualname__"))
     # Lambdas and inner functions share a name without being the same function.
     return (id(function),) if not (module and name) or "<" in name else (module, name)
+
+
+def _code_of(function: Callable[..., Any]) -> CodeType | None:
+    function = innermost(function)
+    if isinstance(function, partial):
+        return _code_of(function.func)
+    return getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
+
+
+def _lines(code: CodeType) -> list[int]:
+    return [line for *_, line in code.co_lines() if line]
 
 
 def _running_module() -> tuple[str, CodeType | None, bool]:

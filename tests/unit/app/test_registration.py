@@ -1,5 +1,7 @@
 """Two definitions of one name never replace each other in silence."""
 
+import ast
+
 import pytest
 
 from taskq import App
@@ -77,3 +79,19 @@ def test_other_options_get_a_warning_and_both_queues_are_served(module, caplog):
 def test_two_functions_of_one_name_get_a_warning(module, caplog, decorator):
     exec(f"@app.{decorator}\ndef send(): return 1\n@app.{decorator}\ndef send(): return 2", module)
     assert "to keep both" in caplog.text
+
+
+def test_the_statements_of_one_cell_are_one_run(module):
+    cell = ast.parse("app.task(Backup.handle)\napp.task(Cleanup.handle)")
+    first, second = (compile(ast.Module([one], []), "<cell 1>", "exec") for one in cell.body)
+    exec(first, module)
+    with pytest.raises(ValueError, match="already exists"):
+        exec(second, module)
+
+
+@pytest.mark.parametrize("function", ["lambda: 1", "functools.partial(report, 'a')", "Send()"])
+def test_callables_without_a_name_can_be_reloaded(module, caplog, function):
+    source = f"{LIBRARY}class Send:\n def __call__(self): pass\napp.task({function}, name='send')"
+    for _ in range(2):
+        exec(source, module)
+    assert not caplog.records
