@@ -25,6 +25,7 @@ from taskq.client.calls.moment import Duration, field_ms
 from taskq.client.current_run import current_run, current_workflow
 from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
+from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
 
@@ -186,7 +187,9 @@ class TaskContext:
 
     def cancel(self, reason: str = "cancelled") -> None:
         """Sets `is_cancelled`; called by the worker, from any thread."""
-        self.stop_reason = reason
+        # A run that has passed its time limit has failed, also if it then loses its lease.
+        if not (self.stop_reason and reason == CANCELLED_REASON):
+            self.stop_reason = reason
 
     def extend(self, lease: Duration | None = None) -> timedelta:
         """A longer lease from now on (default: its usual length); what was granted.

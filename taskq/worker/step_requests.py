@@ -61,6 +61,8 @@ def _answered(
 ) -> None:
     error = lease_lost() if future.cancelled() else future.exception()
     if error is None:
+        if holding := held.get(command.token):  # for the hooks, if the run's process dies
+            holding.task = holding.task._replace(retries_left=future.result().retries_left)
         done(future.result())
     elif type(command) is LoadSteps and command.stale:  # the node may be behind
         ask(link, held, command, done)

@@ -23,18 +23,17 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any
 from uuid import UUID
 
 from taskq.client import AsyncClient
 from taskq.client.leases.contact import FAILURES
 from taskq.client.leases.heartbeats import WorkerLost
-from taskq.client.leases.held import Phase
-from taskq.client.leases.holder import Holder
+from taskq.client.leases.held import Holding, Phase
+from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, WorkerLink
-from taskq.commands import Nack, Ping
+from taskq.commands import Nack, Ping, TaskResult
 from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
@@ -263,7 +262,7 @@ class Worker:
             room=self._room,
             take=self._take,
             stop=self._stop_run,
-            answered=partial(answered, self.counts),
+            answered=self._answered,
             failed=self._failed,
             warn=_log.warning,
             hungry=self._is_hungry,
@@ -372,7 +371,7 @@ class Worker:
             return  # it outlasted the shutdown, and was released
         holding.run_secs = secs
         if ended.died:
-            self._tell_death(holding.task, ended.error)
+            self._tell_hooks(holding.task, ChildProcessError(ended.error))
         if holding.phase is Phase.LOST:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
@@ -385,9 +384,15 @@ class Worker:
         else:
             self._keeper.report(report_of(holding.task, ended, secs), stored)
 
-    def _tell_death(self, task: ClaimedTask, reason: str) -> None:
-        """Tells the hooks in place of a pool process that has died."""
-        arguments = Run(task, 0.0, None).context(None), ChildProcessError(reason)
+    def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
+        instead = answered(self.counts, holding, report, answer)
+        if isinstance(instead, TaskResult) and not instead.retry and isinstance(answer, TaskqError):
+            self._tell_hooks(holding.task._replace(retries_left=0), answer)
+        return instead
+
+    def _tell_hooks(self, task: ClaimedTask, error: Exception) -> None:
+        """For a failure that its run cannot see: its process died, or its result was refused."""
+        arguments = Run(task, 0.0, None).context(None), error
         hooks = self._workload.hooks
         threading.Thread(
             target=hooks.failed, args=arguments, name="taskq-hook", daemon=True

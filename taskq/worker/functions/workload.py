@@ -120,6 +120,8 @@ class Workload:
             raise WorkerError(f"Cannot load {title}: expected a function or an app, not {kind}.")
         self._former = _former_names(self._by_name)
         self.clean = CleanContext()
+        # One for start and stop: a variable can only be reset in the context that has set it.
+        self._hook_context = self.clean.new()
 
     def reload(self) -> None:
         """Takes the functions that the app has now."""
@@ -136,16 +138,12 @@ class Workload:
 
     def start(self, loop: FindLoop) -> None:
         """Prepares the process that runs the functions. Blocks. Raises WorkerError."""
-
-        def start() -> CleanContext:
-            self.hooks.start(loop)
-            return CleanContext()
-
-        self.clean = self.clean.run(start)
+        self._hook_context.run(self.hooks.start, loop)
+        self.clean = self._hook_context.run(CleanContext)
 
     def stop(self) -> None:
         """That process runs nothing more. Blocks."""
-        self.clean.run(self.hooks.stop)
+        self._hook_context.run(self.hooks.stop)
 
     def find(self, name: str) -> Runnable | None:
         """What runs a task of this name; None for a name that is not registered."""

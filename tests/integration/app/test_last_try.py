@@ -20,6 +20,13 @@ def note(word, run):
 async def connect():
     pool.set("open")
 
+@app.on_process_start
+def scope():
+    token = pool.set(pool.get())
+    yield
+    pool.reset(token)
+    open("reset", "w").close()
+
 @app.on_failure
 def tell(run, error):
     note("hook", run)
@@ -43,6 +50,19 @@ def batch(values):
 def crash():
     os._exit(1)
 
+@app.task(name="large")
+def large():
+    return "x" * 2_000_000
+
+@app.task(name="blocked")
+def blocked():
+    os.system("until grep -q 'was lost' log0; do sleep 0.1; done")
+
+@app.workflow(name="crashing step")
+def crashing_step():
+    taskq.step("first", until_last_try, True)
+    taskq.step("second", os._exit, 1)
+
 def until_last_try(succeeds):
     note("step", taskq.current_task())
     assert succeeds and taskq.current_task().is_last_try
@@ -62,10 +82,15 @@ def notes_of(lab, handle):
     return (lab.folder / str(handle.id)).read_text().strip()
 
 
+def noted_later(lab, handle, wanted):
+    notes = lab.folder / str(handle.id)
+    until(lambda: notes.exists() and notes.read_text().strip() == wanted)
+
+
 @pytest.mark.parametrize("executor", ["process", "thread"])
 def test_a_run_and_its_hook_know_the_last_try(lab, executor):
     lab.write(shop=PROGRAM)
-    lab.work("shop:app", "--concurrency=1", f"--executor={executor}")
+    worker = lab.work("shop:app", "--concurrency=1", f"--executor={executor}")
     assert lab.result("pool") == "open"
 
     handle = lab.submit("fail", **ONE_RETRY)
@@ -75,6 +100,12 @@ def test_a_run_and_its_hook_know_the_last_try(lab, executor):
     assert notes_of(lab, lab.submit("fail", True, **ONE_RETRY)) == "run HOOK"
     assert notes_of(lab, lab.submit("batch", 1, **ONE_RETRY)) == "run hook RUN HOOK"
     assert notes_of(lab, lab.submit("steps", **ONE_RETRY)) == "step hook STEP step hook STEP HOOK"
+    noted_later(lab, lab.submit("large", **ONE_RETRY), "HOOK")
     if executor == "process":
-        notes = lab.folder / str(lab.submit("crash", **ONE_RETRY).id)
-        until(lambda: notes.exists() and notes.read_text() == "hook HOOK ")
+        noted_later(lab, lab.submit("crash", **ONE_RETRY), "hook HOOK")
+        noted_later(lab, lab.submit("crashing step", **ONE_RETRY), "step hook STEP hook HOOK")
+    else:
+        noted_later(lab, lab.submit("blocked", timeout=2), "HOOK")
+    assert lab.result("pool") == "open"
+    worker.terminate()
+    until((lab.folder / "reset").exists)
