@@ -27,9 +27,10 @@ _SWEEP_SECS, _SWEEP_SHARE = 60.0, 0.001
 _ID_MIN = 200
 
 # Finds nothing if ids are not drawn in ascending order. A restart gives the sequence a new file.
+# Without the right to read it, a reset would go unnoticed, so the floor then stays at 0.
 _SEQUENCE = f"""SELECT seqrelid, pg_relation_filenode(seqrelid),
     CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
-        THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
+        THEN coalesce(pg_sequence_last_value(seqrelid), 0) ELSE 0 END
 FROM pg_sequence WHERE seqrelid = CAST(pg_get_serial_sequence('{NAME}', 'id') AS regclass)
     AND seqcache = 1 AND seqincrement > 0"""
 
@@ -54,8 +55,6 @@ class Floor:
         self._reset()
 
     def _reset(self) -> None:
-        # The id of a recent row. It stands in for the sequence if the relay may not read that.
-        self.seen_id = 0
         # An id that had been drawn before the writers were listed.
         self._drawn = 0
         # For the transaction id of each writer, an id that is lower than all that it has drawn.
@@ -77,10 +76,7 @@ class Floor:
     def has_rows(self, state: State) -> bool:
         """Whether there is a row of a state. Call it between turns."""
         with self.database.reading() as table:
-            first = table.first(state)
-        if first and state is State.NEW:
-            self.seen_id = first[0]
-        return first is not None
+            return table.first(state) is not None
 
     def move(self) -> None:
         """Moves the floor past the rows that were sent, if that is due. Call it between turns."""
@@ -102,11 +98,10 @@ class Floor:
 
     def _read_writers(self) -> tuple[int, dict[int, int]]:
         """The next values of `_drawn` and `_writers`."""
-        ((sequence, file, last_id),) = self._table.run(_SEQUENCE) or [(None, None, 0)]
-        if file != self._sequence_file or (last_id is not None and last_id < self._drawn):
+        ((sequence, file, drawn),) = self._table.run(_SEQUENCE) or [(None, None, 0)]
+        if file != self._sequence_file or drawn < self._drawn:
             self._sequence_file = file
             self._reset()
-        drawn = self.seen_id if last_id is None else last_id
         if self._writers or (drawn != self._drawn and max(drawn, self._drawn) >= _ID_MIN):
             found = [writer for (writer,) in self._table.run(_WRITERS, sequence=sequence)]
             if None not in found:

@@ -20,6 +20,7 @@ from taskq.outbox.delivery import REQUEST_SECS, Fate
 from taskq.outbox.floor import Floor
 from taskq.outbox.rounds import Round, run_round
 from taskq.outbox.table import Census, State
+from taskq.primitives.tracebacks import hides_variables
 from taskq.telemetry.points import outbox_counted
 
 _log = logging.getLogger("taskq.outbox")
@@ -50,6 +51,7 @@ class Relay:
     `with Relay(...):` runs it in a thread. Raises ValueError for an invalid URL.
     """
 
+    @hides_variables
     def __init__(
         self,
         database: str | Connect,
@@ -184,8 +186,6 @@ class Relay:
             if is_ours:
                 floor.check()
                 done = run_round(database.table, client.core.channel, state, after, self._max_age)
-        if state is State.NEW and done.last_id:
-            floor.seen_id = done.last_id
         self.sent_count += done.fates[Fate.SENT]
         if done.fates[Fate.REFUSED]:
             self._census_at = min(self._census_at, time.monotonic() + _IDLE_SECS)

@@ -135,7 +135,7 @@ def entries_read(table):
     return table.run(sql)[0][0]
 
 
-@pytest.fixture(params=["owner", "no right to the sequence"])
+@pytest.fixture(params=["owner", "a role of its own"])
 def watched(request, shop, url, monkeypatch):
     """While a dump is open. Only the first move reads from the lowest id."""
 
@@ -150,6 +150,7 @@ def watched(request, shop, url, monkeypatch):
 
     query(url, "DROP ROLE IF EXISTS relay; CREATE ROLE relay LOGIN")
     query(url, "GRANT USAGE ON SCHEMA public TO relay; GRANT ALL ON taskq_outbox TO relay")
+    query(url, "GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO relay")
     made = Watched(shop, url, url if request.param == "owner" else url.replace("taskq@", "relay@"))
     for name, value in {"_MOVE_SECS": 0, "_MOVE_SHARE": 1e9, "_SWEEP_SECS": 3_600}.items():
         monkeypatch.setattr(floor, name, value)
@@ -208,6 +209,14 @@ def test_ids_that_start_again_or_are_cached(shop, db, url, watched):
         db.commit()
         watched.wait_for(count)
         watched.send(1)
+
+
+@on_postgresql
+def test_a_reset_of_a_sequence_that_the_relay_may_not_read(url, watched):
+    query(url, "REVOKE ALL ON ALL SEQUENCES IN SCHEMA public FROM relay")
+    watched.send(250)
+    query(url, "SELECT setval('taskq_outbox_id_seq', 1)")
+    watched.send(1)
 
 
 @on_postgresql
