@@ -173,6 +173,8 @@ def _without_year(fields: list[str]) -> list[str]:
 
 def _from_sunday_as_1(weekdays: str) -> str:
     """AWS and Quartz count weekdays from 1 for Sunday."""
+    for day in range(7):
+        weekdays = re.sub(rf"(?i)(?<![^,]){_short(day)}(?=/)", str(day + 1), weekdays)
     # Their steps end on Saturday, and those of cron on the Sunday after it.
     weekdays = re.sub(
         r"(?<![^,])([1-7])/([1-9][0-9]*)",

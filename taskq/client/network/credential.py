@@ -48,7 +48,8 @@ class Credential:
             raise ConnectionFailed(str(error)) from None
 
     def _read(self) -> str:
-        where = f"{KEY_VARIABLE}: the file {self._file}"
+        name = "tq_..." if self._file.startswith("tq_") else self._file  # a key, behind a stray @
+        where = f"{KEY_VARIABLE}: the file {name}"
         try:
             with open(self._file, "rb") as file:
                 key = trimmed(decode(file.read(FILE_SIZE_MAX)))

@@ -104,6 +104,7 @@ def test_refusals_say_what_to_write(written, advice):
         ("1,7", "SUN,SAT"),
         ("6-2", "FRI,SAT,SUN,MON"),
         ("2/2", "MON,WED,FRI"),
+        ("WED/2,2", "WED,FRI,MON"),
         ("2-6/2", "MON-FRI/2"),
         ("6#3", "FRI#3"),
         ("6L", "5L"),
