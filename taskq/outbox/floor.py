@@ -9,7 +9,8 @@ in this order, the sequence's last id, the holders of that lock (the *writers*),
 row. Below both ids, only one of those writers can still commit a row. Every later read checks in
 its own snapshot whether a writer has ended, and if so, starts below that writer's ids.
 
-The floor is never stored, and each relay has its own.
+The floor is never stored, and each relay has its own. It is used only while such a snapshot is
+open, and only with the server on which it was found: after a failover, ids may be drawn again.
 """
 
 from __future__ import annotations
@@ -25,6 +26,14 @@ _MOVE_SECS, _MOVE_SHARE = 0.5, 0.05
 _SWEEP_SECS, _SWEEP_SHARE = 60.0, 0.001
 # So few entries fit into one page of the index, and a floor would save nothing.
 _ID_MIN = 200
+
+_STARTED = "CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
+# The server's start, the next transaction id, and the age of the oldest one that is still needed.
+_HORIZON = f"""SELECT {_STARTED}, txid_snapshot_xmax(txid_current_snapshot()), GREATEST(
+    (SELECT max(GREATEST(age(backend_xmin), age(backend_xid))) FROM pg_stat_activity
+        WHERE pid <> pg_backend_pid()),
+    (SELECT max(age(xmin)) FROM pg_replication_slots),
+    (SELECT max(age(transaction)) FROM pg_prepared_xacts))"""
 
 # Finds nothing if ids are not drawn in ascending order. A restart gives the sequence a new file.
 # Without the right to read it, a reset would go unnoticed, so the floor then stays at 0.
@@ -51,6 +60,8 @@ class Floor:
     def __init__(self, database: Database) -> None:
         self.database, self._table = database, database.table
         self._move_at = self._sweep_at = 0.0
+        # What `_HORIZON` returned at the last move.
+        self._started = self._next_transaction = 0
         self._sequence_file: int | None = None
         self._reset()
 
@@ -71,7 +82,11 @@ class Floor:
             f" THEN {below} END"
             for writer, below in self._writers.items()
         )
-        self._table.floors = dict.fromkeys(State, str(bottom)) | {State.NEW: f"LEAST({new}{ended})"}
+        floors = dict.fromkeys(State, str(bottom)) | {State.NEW: f"LEAST({new}{ended})"}
+        self._table.floors = {
+            state: f"CASE WHEN {_STARTED} = {self._started} THEN {floor} END"
+            for state, floor in floors.items()
+        }
 
     def has_rows(self, state: State) -> bool:
         """Whether there is a row of a state. Call it between turns."""
@@ -86,7 +101,7 @@ class Floor:
         if is_sweep := began >= self._sweep_at:
             self._set(0, 0)
         with self.database.reading():
-            drawn, writers = self._read_writers()
+            drawn, writers = self._read_writers() if self._is_needed() else (0, {})
         if drawn != self._drawn or self._bottom < drawn or self._writers:
             with self.database.reading():  # a snapshot that is younger than the list of writers
                 self._raise_to(drawn, writers)
@@ -95,6 +110,16 @@ class Floor:
             self._sweep_at = now + max(_SWEEP_SECS, (now - began) / _SWEEP_SHARE)
         else:
             self._move_at = now + max(_MOVE_SECS, (now - began) / _MOVE_SHARE)
+
+    def _is_needed(self) -> bool:
+        """Whether a snapshot is older than the last move. If not, the floor goes back to 0."""
+        ((started, upcoming, age),) = self._table.run(_HORIZON)
+        is_old = age is not None and upcoming - age <= self._next_transaction
+        is_needed = bool(is_old and started == self._started)
+        self._started, self._next_transaction = started, upcoming
+        if not is_needed:
+            self._reset()
+        return is_needed
 
     def _read_writers(self) -> tuple[int, dict[int, int]]:
         """The next values of `_drawn` and `_writers`."""

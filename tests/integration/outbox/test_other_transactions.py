@@ -220,11 +220,25 @@ def test_a_reset_of_a_sequence_that_the_relay_may_not_read(url, watched):
 
 
 @on_postgresql
-def test_a_row_with_an_explicit_id_is_found(shop, db, url, monkeypatch):
-    monkeypatch.setattr(floor, "_SWEEP_SECS", 0.1)
+def test_another_server_is_read_from_its_lowest_id(shop, db, url, watched, monkeypatch):
+    watched.send(250)
+    # As after a failover behind a pooler, which keeps the relay's connection.
+    monkeypatch.setattr(floor, "_HORIZON", floor._HORIZON.replace(floor._STARTED, "1"))
+    outbox.add(db, shop.ship.spec(1))
+    db.execute("UPDATE taskq_outbox SET id = 5")
+    db.commit()
+    watched.wait_for(251)
+
+
+@on_postgresql
+@pytest.mark.parametrize("has_dump", [False, True])
+def test_a_row_with_an_explicit_id_is_found(shop, db, url, monkeypatch, has_dump):
+    monkeypatch.setattr(floor, "_SWEEP_SECS", 0.1 if has_dump else 3_600)
     monkeypatch.setattr(floor, "_SWEEP_SHARE", 1)
     query(url, "SELECT setval('taskq_outbox_id_seq', 1000)")
-    with outbox.Relay(url, shop.app) as relay:
+    with closing(connect(url)) as dump, outbox.Relay(url, shop.app) as relay:
+        if has_dump:
+            dump.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         until(lambda: relay.census, what="the start")
         outbox.add(db, shop.ship.spec(1))
         db.execute("UPDATE taskq_outbox SET id = 5")
