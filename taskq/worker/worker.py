@@ -159,6 +159,7 @@ class Worker:
         self._given_link = link
         self._schedules = work.load.schedules() if link is None else None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._starting: asyncio.Task[None] | None = None
         self._ending = asyncio.Event()
         self._error: TaskqError | None = None  # why it ends, unless it was asked to
         self._was_told_to_stop = False  # by `stop`
@@ -212,6 +213,8 @@ class Worker:
 
     def _hurry(self) -> None:
         self._is_hurried = True
+        if self._starting is not None:
+            self._starting.cancel()  # a start hook may wait for ever
         if self._loop is not None:
             self._keeper.changed.set()
 
@@ -226,17 +229,28 @@ class Worker:
         self.output = Sender(asyncio.get_running_loop(), self._request, self._task_of)
         reaching = asyncio.create_task(self._reach())
         try:
-            await self._executor.start(self)
-            try:
-                await self._work()
-            finally:
-                await self._executor.close()
+            if await self._start():
+                try:
+                    await self._work()
+                finally:
+                    await self._executor.close()
         finally:
             reaching.cancel()
             self.output.close()
             await self._link.close()
         if self._error is not None:
             raise self._error
+
+    async def _start(self) -> bool:
+        """Starts the executor. Returns False if a second signal has come first."""
+        self._starting = asyncio.create_task(self._executor.start(self))
+        try:
+            await self._starting
+        except asyncio.CancelledError:
+            if not self._is_hurried:
+                raise
+            return False
+        return True
 
     def _connect(self) -> WorkerLink:
         self._client = client = AsyncClient(self._url, name=self.name)

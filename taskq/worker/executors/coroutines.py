@@ -14,6 +14,7 @@ import time
 from taskq.functions.context import TaskContext, enter
 from taskq.functions.function import Ended, failed
 from taskq.functions.hooks import sentry
+from taskq.functions.hooks.around import in_thread
 from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import CANCELLED, Run, Runs
 from taskq.worker.executors.line import Line
@@ -45,7 +46,7 @@ class Coroutines:
     async def start(self, runs: Runs) -> None:
         """See `Executor`."""
         try:
-            await asyncio.to_thread(self._workload.start, self._shared.loop)
+            await in_thread(lambda: self._workload.start(self._shared.loop))
         except WorkerError:
             await asyncio.to_thread(self._shared.close)
             raise

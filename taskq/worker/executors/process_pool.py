@@ -103,15 +103,13 @@ class ProcessPool:
         self._guard = Guard()
         try:
             await self._start_one()
+            others = [self._start_one() for _ in range(self._size - 1)]
+            for problem in await asyncio.gather(*others, return_exceptions=True):
+                if problem is not None:
+                    raise problem
         except BaseException:
-            self._guard.close(all_ended=True)
-            raise
-        others = [self._start_one() for _ in range(self._size - 1)]
-        found = await asyncio.gather(*others, return_exceptions=True)
-        problem = next((one for one in found if isinstance(one, BaseException)), None)
-        if problem is not None:
             await self.close()
-            raise problem
+            raise
 
     async def _start_one(self) -> None:
         process = PoolProcess(self, self._target)

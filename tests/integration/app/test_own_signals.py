@@ -202,3 +202,16 @@ def test_each_handler_that_is_replaced_is_named_once(lab):
     assert lab.log().count("will not be called") == 2
     assert "SIGTERM handler save_place" in lab.log()
     assert "SIGHUP handler reopen" in lab.log()
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_a_second_signal_ends_a_start_hook_that_waits(lab, executor):
+    hook = "app.on_process_start(lambda: open('begun', 'w').close() or time.sleep(600))"
+    lab.write(waiting=f"import time{HANDLING}{hook}")
+    worker = lab.work("waiting:app", "--concurrency=1", f"--executor={executor}")
+    until((lab.folder / "begun").exists)
+    worker.send_signal(signal.SIGINT)
+    until(lambda: "Signal again" in lab.log())
+    worker.send_signal(signal.SIGINT)
+    assert worker.wait(30) == 0
+    assert "Traceback" not in lab.log()
