@@ -35,6 +35,8 @@ class Registration:
     def replace_task(self, known: Registration, name: str) -> bool:
         """Raises ValueError or warns, as the table says. Returns whether it has warned."""
         is_same = _are_same(self._function, known._function)
+        if inspect.ismethod(self._function) and not self._is_rerun_of(known):
+            is_same = self._function == known._function  # equal objects may be configured later
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         names = {getattr(one._code, "co_qualname", one) for one in (self, known)}
         homes = {getattr(one._function, "__module__", None) for one in (self, known)}

@@ -95,3 +95,8 @@ def test_callables_without_a_name_can_be_reloaded(module, caplog, function):
     for _ in range(2):
         exec(source, module)
     assert not caplog.records
+
+
+def test_objects_that_are_equal_for_now_are_different(module):
+    with pytest.raises(ValueError, match="already exists"):
+        exec("app.task(Mailer(None).send); app.task(Mailer(None).send)", module)
