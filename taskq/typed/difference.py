@@ -31,6 +31,7 @@ class Change(Enum):
 
     FORM = auto()  # the same data as another type: a date as text, a tuple as a list
     LEFT_OUT = auto()  # its class does not write it
+    ORDER = auto()  # of a list, as by `list(set(...))`
     VALUE = auto()
     CLASS = auto()  # a record, or a member of an Enum, becomes one of another class
 
@@ -64,9 +65,9 @@ def judge(found: list[Difference], *, is_stable: bool = True) -> None:
     for one in found:
         if one.change is Change.LEFT_OUT:
             continue
-        if _MASK in repr(one.came):
+        if ("***" if one.change is Change.VALUE else _MASK) in repr(one.came):
             remedy = "pass a key by which the task can look it up"
-            raise Changed("holds a secret, which pydantic masks", remedy, one.place)
+            raise Changed("holds a secret, which would arrive masked", remedy, one.place)
         if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:
             problem = f"is {one.sent}, which its class cannot write"
             raise Changed(problem, "use None or a finite number", one.place)
@@ -116,7 +117,7 @@ def _change_of(sent: Any, came: Any) -> Change:
     if isinstance(sent, Mapping) and isinstance(came, Mapping):
         return Change.VALUE
     is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
-    is_text = type(sent) is not str and came == str(sent).lower()  # a number as a key
+    is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})
     is_form = is_text or (is_converted and sent is not None and came is not None)
     return Change.FORM if is_form else Change.VALUE
 
@@ -183,6 +184,9 @@ def _of_collections(sent: Any, came: Any, place: str) -> Iterator[Difference]:
     if len(sent) != len(came):
         yield Difference(Change.VALUE, sent, came, place)
         return
+    if type(sent) is type(came) is list and _is_shuffled(sent, came):
+        yield Difference(Change.ORDER, sent, came, place)
+        return
     if not is_same_kind:
         yield Difference(Change.FORM, sent, came, place)
     elif isinstance(sent, Set):
@@ -191,6 +195,10 @@ def _of_collections(sent: Any, came: Any, place: str) -> Iterator[Difference]:
         sent, came = sorted(sent, key=str), sorted(came, key=str)
     for index, (ours, theirs) in enumerate(zip(sent, came, strict=False)):
         yield from differences(ours, theirs, f"{place}[{index}]")
+
+
+def _is_shuffled(sent: list[Any], came: list[Any]) -> bool:
+    return not is_equal(sent, came) and is_equal(sorted(sent, key=repr), sorted(came, key=repr))
 
 
 def is_equal(sent: Any, came: Any) -> bool:

@@ -57,8 +57,11 @@ class RecordShape(Shape):
             place, came = f".{name}", getattr(made, name, None)
             found = next(differences(getattr(value, name), came, place), None)
             # The shape of a field may convert it: a tuple without an annotation, for example.
-            if found and any(differences(written, at(place, self._fields[name].write, came))):
-                raise found._replace(change=Change.VALUE).error()
+            again = at(place, self._fields[name].write, came) if found else written
+            changes = {one.change for one in differences(written, again)}
+            if found and changes:
+                change = Change.ORDER if changes == {Change.ORDER} else Change.VALUE
+                judge([found._replace(change=change, field=(self._kind, place))], is_stable=False)
         return made
 
     def _read_fields(self, data: Mapping[str, Any]) -> dict[str, Any]:

@@ -64,11 +64,11 @@ class Types:
 
     def _make(self, key_types: tuple[type, ...]) -> CallShape:
         title = getattr(self._function, "__qualname__", "")
-        # New Shapes for each class: threads must not see each other's unfinished ones.
-        of_class = functools.cache(lambda kind: Shapes(key_types).of(kind))
-        anything = _Anything(of_class, key_types)
+        anything = Anything(key_types)
         if self._function is None or self.signature is None:
-            return CallShape(title, [], ByClass(of_class), UNTYPED, anything, strict=False)
+            return CallShape(
+                title, [], ByClass(_by_class(key_types)), UNTYPED, anything, strict=False
+            )
         # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
         signature = callee_of(self._function).signature
         function = _definition_of(self._function)
@@ -97,6 +97,11 @@ class Types:
         return CallShape(title, parameters, UNTYPED, result, anything, strict=self._strict)
 
 
+def _by_class(key_types: tuple[type, ...]) -> Callable[[Any], Shape]:
+    """New Shapes for each class: threads must not see each other's unfinished ones."""
+    return functools.cache(lambda kind: Shapes(key_types).of(kind))
+
+
 class _Hint(Shape):
     """A shape that converts what fits, and refuses nothing: that of a subclass of str or int, or of
     a function below a wrapper that does not claim its signature, and so may take other values."""
@@ -115,11 +120,11 @@ class _Hint(Shape):
             return data
 
 
-class _Anything(ByClass):
+class Anything(ByClass):
     """Writes whatever has a form as plain data, without asking how it will arrive."""
 
-    def __init__(self, shape_of: Callable[[Any], Shape], key_types: tuple[type, ...]) -> None:
-        super().__init__(shape_of)
+    def __init__(self, key_types: tuple[type, ...]) -> None:
+        super().__init__(_by_class(key_types))
         self._key_types = key_types
 
     def write(self, value: Any) -> Any:

@@ -273,6 +273,8 @@ class _Attempt:
         try:
             return STEP, self._form.write(self.value)
         except Mismatch as mismatch:
+            if self._form.shape.converts and (packed := self._form.write_misfit(self.value)):
+                return STEP, packed
             if self._is_strict or not is_misannotated(self._form, mismatch):
                 raise
         return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done

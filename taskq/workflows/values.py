@@ -15,7 +15,7 @@ from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
-from taskq.typed.signature import Types, is_marked_plain
+from taskq.typed.signature import Anything, Types, is_marked_plain
 from taskq.typed.untyped import UNTYPED
 
 
@@ -59,6 +59,17 @@ class Form(NamedTuple):
                     raise Mismatch(f"is {kind_of(value)}, but would come back as {kind_of(copy)}")
                 if found := next(differences(value, copy), None):
                     raise found.error()
+        return packed
+
+    def write_misfit(self, value: Any) -> bytes | None:
+        """The bytes of a value that does not fit the type, if `read` refuses them, too. Stored,
+        they keep the work from being repeated, and are read once the annotation is corrected."""
+        assert self.codec is not None, "only children return bytes as they are"
+        packed = None
+        with suppress(Mismatch):
+            packed = Form(self.codec, Anything(self.codec.key_types)).write(value, is_exact=False)
+            self.read(packed, "", {})
+            return None
         return packed
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:

@@ -499,3 +499,19 @@ def test_too_many_children_are_refused_before_the_first_starts(app, broker):
     handle = app.workflow(name="wide")(lambda: taskq.gather("all", [spec] * 20_000)).submit()
     assert broker.run(app) == 1
     assert "at most 20,000 steps" in error_of(handle)
+
+
+def test_a_step_whose_result_does_not_fit_is_not_repeated(app, work):
+    charges, kinds = [], [tuple[int, str]]
+
+    @app.workflow
+    def order():
+        return taskq.step("charge", lambda: (17, charges.append(1)), returns=kinds[-1])
+
+    handle = order.submit()
+    work()
+    assert "its value[1] is None, not a str" in error_of(handle)
+    kinds.append(tuple[int, str | None])
+    app.client.redrive([handle.id])
+    work()
+    assert (handle.result(), charges) == ([17, None], [1])

@@ -226,7 +226,17 @@ class Rounded(pydantic.BaseModel):
     ratio: Annotated[float, pydantic.PlainSerializer(round)]
 
 
+class Server(pydantic.BaseModel):
+    port: int = "25"
+    hosts: Annotated[list[str], pydantic.AfterValidator(lambda hosts: hosts[::-1])] = []
+
+
+class Login(pydantic.BaseModel):
+    password: Annotated[str, pydantic.PlainSerializer(lambda _: "***")]
+
+
 CONVERTED = [
+    (Server, Server(), Server(port=25)),
     (UUID | str, ID, str(ID)),
     (list[Path | str], [Path("a")], ["a"]),
     (os.PathLike, Path("a"), "a"),
@@ -247,6 +257,7 @@ def test_it_arrives_as_plain_data_without_a_warning(annotation, value, came, cap
 
 
 LOST = [
+    (Server, Server(hosts=["a", "b"]), "Server.hosts changes"),
     (list[Booking], [Booking(dry_run=True)] * 2, "Booking.dry_run is left out"),
     (Booking | str, WITH_TOKEN, "Booking._token is left out"),
     (Player, Player(born=DAY, team=Team(id=1)), "Player.team is left out"),
@@ -265,7 +276,11 @@ def test_what_its_class_does_not_write_is_named_once(annotation, value, text, ca
 
 @pytest.mark.parametrize(
     ("value", "text"),
-    [(Event(data=[pydantic.SecretStr("x")]), "holds a secret"), (Classic(id=1), "cannot carry")],
+    [
+        (Event(data=[pydantic.SecretStr("x")]), "holds a secret"),
+        (Login(password="x"), "holds a secret"),
+        (Classic(id=1), "cannot carry"),
+    ],
 )
 def test_what_has_no_data_is_refused(value, text):
     with pytest.raises(TypeError, match=text):
