@@ -27,7 +27,6 @@ from taskq.client.forms import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
 from taskq.functions.codec import CONTENT_TYPE_HEADER
-from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
@@ -78,7 +77,7 @@ def with_key(task: NewTask, key: str) -> Steps[NewTask]:
     headers = {n: v for n, v in task.headers.items() if n not in (TRACEPARENT, TRACESTATE)}
     whole = task._replace(payload=b"", headers=headers)._asdict()
     lasting = _without_times(whole) | {
-        "headers": {n: v for n, v in headers.items() if _is_part_of_call(n)},
+        "headers": {n: v for n, v in headers.items() if n == CONTENT_TYPE_HEADER},
         "terms": _without_times(task.terms),
     }
     digests = [sha256(text) for text in dict.fromkeys(map(_text_of, (lasting, whole)))]
@@ -92,11 +91,6 @@ def with_key(task: NewTask, key: str) -> Steps[NewTask]:
             yield
     forms = " ".join(digest.digest()[:FINGERPRINT_SIZE].hex() for digest in digests)
     return task._replace(id=id_of_key(task.queue, key), terms={**task.terms, FINGERPRINT: forms})
-
-
-def _is_part_of_call(header: str) -> bool:
-    """A carried variable, such as a tenant, tells calls apart as it does in unique keys."""
-    return header == CONTENT_TYPE_HEADER or header.startswith(HEADER_PREFIX)
 
 
 def _without_times(fields: dict[str, Any]) -> dict[str, Any]:

@@ -192,8 +192,6 @@ def test_the_same_key_with_another_request_is_refused(client: httpx.Client) -> N
     assert submit('{"name":"n","ttl":null,"kwargs":{"b":2,"a":1}}', traceparent=trace) == 200
     assert submit('{"kwargs": {"a": 1, "b": 3}, "name": "n"}') == 409
     assert submit('{"kwargs": {"a": 1, "b": 2}, "name": "n", "priority": 1}') == 409
-    tenant = '"headers": {"taskq-carry-tenant": "b"}'
-    assert submit(f'{{"kwargs": {{"a": 1, "b": 2}}, "name": "n", {tenant}}}') == 409
 
 
 @pytest.mark.parametrize("shape", ["one", "batch", "atomic"])
