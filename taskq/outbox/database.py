@@ -25,7 +25,10 @@ _VERSION_SECS = 0.005
 # How long a relay looks for a moment at which nobody uses SQLite, before it queues for the lock.
 _YIELD_SECS = 2.0
 # The planner's statistics say little about a table that fills and empties all the time.
-_PLANS = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off"
+_PLANS = "; ".join(
+    f"SET LOCAL {name} = off"
+    for name in ("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit")
+)
 # Added to the table's number for its advisory lock: "tqob" in the upper half.
 _LOCK_KEY = 0x74716F62 << 32
 # PostgreSQL ends the session of a relay that hangs in its turn for so long.

@@ -15,7 +15,9 @@ open, and only with the server on which it was found: after a failover, ids may 
 
 from __future__ import annotations
 
+import logging
 import time
+from functools import cache
 
 from taskq.outbox.database import Database
 from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, State
@@ -39,7 +41,7 @@ _HORIZON = f"""SELECT {_STARTED}, txid_snapshot_xmax(txid_current_snapshot()), G
 # Without the right to read it, a reset would go unnoticed, so the floor then stays at 0.
 _SEQUENCE = f"""SELECT seqrelid, pg_relation_filenode(seqrelid),
     CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
-        THEN coalesce(pg_sequence_last_value(seqrelid), 0) ELSE 0 END
+        THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
 FROM pg_sequence WHERE seqrelid = CAST(pg_get_serial_sequence('{NAME}', 'id') AS regclass)
     AND seqcache = 1 AND seqincrement > 0"""
 
@@ -124,6 +126,9 @@ class Floor:
     def _read_writers(self) -> tuple[int, dict[int, int]]:
         """The next values of `_drawn` and `_writers`."""
         ((sequence, file, drawn),) = self._table.run(_SEQUENCE) or [(None, None, 0)]
+        if drawn is None:
+            _warn_of_privilege()
+            drawn = 0
         if file != self._sequence_file or drawn < self._drawn:
             self._sequence_file = file
             self._reset()
@@ -157,3 +162,12 @@ class Floor:
         waiting = self._table.tally(State.WAITING, self._new)
         refused = self._table.tally(State.REFUSED, self._new)
         return waiting[0] + refused[0], waiting[1] + refused[1]
+
+
+@cache
+def _warn_of_privilege() -> None:
+    logging.getLogger("taskq.outbox").warning(
+        "The relay slows down while a dump or another long transaction is open. To prevent that,"
+        " grant its role USAGE on the sequence %s_id_seq.",
+        NAME,
+    )

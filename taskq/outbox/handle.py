@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -28,6 +30,13 @@ if TYPE_CHECKING:
 
 # The pause between two questions doubles from the first value to the second.
 _PAUSE_SECS = (0.005, 0.25)
+# Of the handles that have reached the longer pause, so many ask; the others wait for their turn.
+_POLLING_COUNT_MAX = 50
+
+
+@lru_cache(maxsize=1)  # a process that was forked has a new loop
+def _turns(_loop: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    return asyncio.Semaphore(_POLLING_COUNT_MAX)
 
 
 class Arriving(_AppHandle[Result]):
@@ -72,10 +81,24 @@ class Arriving(_AppHandle[Result]):
                     if timeout is None
                     else TimeoutError(text)
                 )
-            await asyncio.sleep(min(pause, left))
+            if pause < _PAUSE_SECS[1]:
+                await asyncio.sleep(min(pause, left))
+            else:
+                await self._poll_in_turns(left)
             pause = min(2 * pause, _PAUSE_SECS[1])
         self._has_arrived = True
         return None if timeout is None else round(max(0.0, began + given - time.monotonic()), 3)
+
+    async def _poll_in_turns(self, secs: float) -> None:
+        """Asks until the task is there, for at most `secs`. Only a miss keeps its turn for a pause,
+        so thousands of handles cost little, and still end quickly once their tasks arrive."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(secs):
+                while not self._has_arrived:
+                    async with _turns(asyncio.get_running_loop()):
+                        self._has_arrived = await self._is_there()
+                        if not self._has_arrived:
+                            await asyncio.sleep(_PAUSE_SECS[1])
 
     async def _look(self) -> None:
         """Asks once which task the submit has joined."""

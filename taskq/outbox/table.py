@@ -234,8 +234,13 @@ class Table:
 
     def delete(self, ids: list[int]) -> None:
         """The cluster has these rows."""
+        which = f"id IN ({_listed(ids)})"
+        if self.dialect == POSTGRESQL:
+            # If the table seems empty, any index seems as good. Only the key's has this order.
+            places = f"SELECT ctid FROM {NAME} WHERE {which} ORDER BY id"
+            which = f"ctid = ANY(ARRAY({places})) AND 0 + {which}"
         if ids:
-            self.run(f"DELETE FROM {NAME} WHERE id IN ({_listed(ids)})")
+            self.run(f"DELETE FROM {NAME} WHERE {which}")
 
     def mark(self, ids: list[int], state: State, error: str) -> None:
         """These rows stay, for a reason. It is stored as ASCII, which every database can hold."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import closing
 
 import pytest
@@ -256,3 +257,20 @@ def test_a_frequent_key_is_left_to_the_relay(shop, url, monkeypatch):
             outbox.add(session, shop.ship.options(unique="frequent").spec(number))
         assert (settled(shop), shop.drain(url)) == ([0], 1)
     assert shop.run() == [0, 1]
+
+
+async def test_many_handles_ask_in_turns_and_all_hear_of_their_tasks(shop, db, url, monkeypatch):
+    async def is_there(self, ask=outbox.handle.Arriving._is_there):
+        asked.append(time.monotonic())
+        return await ask(self)
+
+    asked, handles = [], [outbox.add(db, shop.ship.spec(number)) for number in range(20)]
+    db.commit()
+    monkeypatch.setattr(outbox.handle.Arriving, "_is_there", is_there)
+    monkeypatch.setattr(outbox.handle, "_turns", lambda _, one=asyncio.Semaphore(1): one)  # noqa: B008
+    monkeypatch.setattr(outbox.handle, "_PAUSE_SECS", (0.05, 0.05))
+    waits = asyncio.gather(*handles)
+    await asyncio.to_thread(until, lambda: len(asked) >= 30, what="questions")
+    assert asked[29] - asked[0] > 0.4  # each asks once, and the ten others come one by one
+    await asyncio.to_thread(lambda: (shop.drain(url), shop.run()))
+    assert len(await waits) == 20
