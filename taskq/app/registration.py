@@ -38,9 +38,7 @@ class Registration:
         if inspect.ismethod(self._function) and not self._is_rerun_of(known):
             is_same = self._function == known._function  # equal objects may be configured later
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
-        names = {getattr(one._code, "co_qualname", one) for one in (self, known)}
-        homes = {getattr(one._function, "__module__", None) for one in (self, known)}
-        is_again = self._is_rerun_of(known) and len(names) == len(homes) == 1
+        is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
         is_other = not is_again and place_of(self._function) != place_of(known._function)
         if is_other or (is_clash and self._code is known._code and not is_same):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
@@ -50,7 +48,7 @@ class Registration:
             )
         ours, theirs = self._options, known._options
         changed = [key for key in ours if not _are_same(ours[key], theirs.get(key))]
-        if self._renews(known) or (is_same and not changed):
+        if self._is_edit_of(known) or (is_same and not changed):
             return False
         _log.warning(
             "The task %s is defined again, with another %s. Workers know only the last definition;"
@@ -62,7 +60,7 @@ class Registration:
 
     def replace_hook(self, known: Registration) -> None:
         """Warns unless it is the same hook."""
-        if not (self._renews(known) or _are_same(self._function, known._function)):
+        if not (self._is_edit_of(known) or _are_same(self._function, known._function)):
             text = "The hook %s replaces another one of that name; to keep both, rename one."
             _log.warning(text, self._function.__qualname__)
 
@@ -73,8 +71,13 @@ class Registration:
         # IPython compiles each statement of a cell by itself.
         return ours.co_filename != theirs.co_filename or min(_lines(ours)) <= max(_lines(theirs))
 
-    def _renews(self, known: Registration) -> bool:
-        return self._is_rerun_of(known) and self._code is not known._code
+    def _is_edit_of(self, known: Registration) -> bool:
+        """Whether the same `def` was compiled again. All lambdas have one name."""
+        if self._code is known._code or self._code is None or known._code is None:
+            return False
+        has_name = self._code.co_qualname == known._code.co_qualname != "<lambda>"
+        homes = {getattr(one._function, "__module__", None) for one in (self, known)}
+        return has_name and len(homes) == 1 and self._is_rerun_of(known)
 
 
 def place_of(function: Callable[..., Any]) -> tuple[Any, ...]:

@@ -100,3 +100,10 @@ def test_callables_without_a_name_can_be_reloaded(module, caplog, function):
 def test_objects_that_are_equal_for_now_are_different(module):
     with pytest.raises(ValueError, match="already exists"):
         exec("app.task(Mailer(None).send); app.task(Mailer(None).send)", module)
+
+
+@pytest.mark.parametrize("function", ["lambda: {}", "functools.partial(report, {})"])
+def test_other_callables_without_a_name_are_refused_in_another_cell(module, function):
+    exec(f"app.task({function.format(1)}, name='send')", module)
+    with pytest.raises(ValueError, match="already exists"):
+        exec(f"app.task({function.format(2)}, name='send')", module)
