@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import functools
 import logging
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -154,6 +155,8 @@ class TaskContext:
 
         Nodes before version 0.4.0 do not tell the retries, so with them only such errors count.
         """
+        if self.retries_left is None and self._host is not None:
+            _warn_of_old_nodes()
         return self.retries_left == 0
 
     @property
@@ -323,6 +326,11 @@ class TaskContext:
         if self._extend is None:
             raise TaskqError("the task is not running in a worker, so it has no lease to extend")
         return self._extend(self.token, lease_ms)
+
+
+@functools.cache
+def _warn_of_old_nodes() -> None:
+    _log.warning("is_last_try does not count retries until the nodes run taskq 0.4.0 or newer.")
 
 
 def _granted(lease_ms: int) -> timedelta:

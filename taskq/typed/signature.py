@@ -12,9 +12,10 @@ import functools
 import inspect
 import json
 from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime
 from inspect import Parameter, Signature
 from types import NoneType
-from typing import Any
+from typing import Any, TypeGuard
 
 from taskq.typed.annotations import Shapes, evaluate
 from taskq.typed.containers import COLLECTIONS, Nullable
@@ -147,7 +148,12 @@ class Anything(ByClass):
             parts = self._shape_of(type(value)).unchecked(value)
         except (TypeError, ValueError):  # its library cannot write one of its fields
             parts = fields_of(value) or value
-        return parts if parts is value else self.write(parts)
+        if parts is not value or isinstance(value, bytes):
+            return parts if isinstance(parts, bytes) else self.write(parts)
+        if isinstance(value, Sequence):  # a row of a database
+            return self.write(list(value))
+        has_text = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
+        return str(value) if has_text else value
 
 
 class CallShape:
@@ -245,13 +251,17 @@ class CallShape:
         return [PLAIN_MARK, data] if self._misreads(value, data) else data
 
     def _misreads(self, value: Any, data: Any) -> bool:
-        """Whether the annotation would make another value of it. Its base class does not count."""
+        """Whether the annotation would make another value of it. Its base class does not count,
+        and neither does a field that is new at each read, such as a time stamp."""
         with contextlib.suppress(Exception):  # then readers get the data anyway
-            return self.result.converts and any(
-                (one.change is Change.VALUE and one.came is not None)
-                or (one.change is Change.CLASS and not isinstance(one.sent, type(one.came)))
-                for one in differences(value, self.result.read(data))
-            )
+            came = self.result.read(data)
+            stamps = {one.place for one in differences(came, self.result.read(data))}
+            for one in differences(value, came) if self.result.converts else ():
+                ours, theirs = type(one.sent), type(one.came)
+                is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
+                is_harmless = is_related or one.came is None or one.place in stamps
+                if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
+                    return True
         return False
 
     def read_result(self, data: Any) -> Any:
@@ -267,7 +277,7 @@ class CallShape:
             return data
 
 
-def is_marked_plain(data: Any) -> bool:
+def is_marked_plain(data: Any) -> TypeGuard[list[Any]]:
     """Whether the data of a result must not be converted by its annotation."""
     return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
 

@@ -91,7 +91,7 @@ def who() -> list[object]:
 
 
 def unwritable() -> object:
-    return {1, 2}
+    return object()
 
 
 async def nap(secs: float) -> str:

@@ -4,13 +4,15 @@ import enum
 import math
 import os
 from array import array
+from collections import UserList
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
+from ipaddress import IPv4Address
 from pathlib import Path, PurePath, PureWindowsPath
 from typing import Annotated, Any, Literal, NamedTuple, NewType, TypeVar
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import attrs
@@ -346,7 +348,17 @@ def returning(annotation, value):
     return first
 
 
+@dataclass
+class Stamped:
+    stamp: int = 0
+
+    def __post_init__(self):
+        self.stamp = uuid4().int
+
+
 RESULTS = [
+    (Stamped, stamped := Stamped(), {"stamp": stamped.stamp}),
+    (Any, UserList([IPv4Address(1)]), ["0.0.0.1"]),
     (Price, Price(cents=5), ["taskq:plain", {"cents": 500}]),
     (Tags, Tags(tags="a,b"), {"tags": ["a", "b"]}),
     (Doubled, Doubled(1), ["taskq:plain", {"count": 2}]),
@@ -356,6 +368,7 @@ RESULTS = [
     (list[Charge], [CardCharge(cents=1)], [{"cents": 1}]),
     (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
     (date, NOW, NOW.isoformat()),
+    (datetime, DAY, str(DAY)),
     (bytes, "text", "text"),
     (None, Pen(Dog()), {"animal": {"weight": None}}),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),

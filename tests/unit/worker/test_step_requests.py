@@ -13,6 +13,7 @@ from taskq.client.network.direct_socket import Miss
 from taskq.errors import ErrorCode, refuse
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.worker.step_requests import ask, ask_directly, lease_lost
+from tests.unit.client.leases.test_held import task
 
 LOAD, PUT = LoadSteps(bytes(16), 7), PutSteps(bytes(16), 7)
 STALE = LOAD._replace(stale=True)
@@ -20,7 +21,8 @@ STALE = LOAD._replace(stale=True)
 
 async def exchange(commands, *, is_behind=False):
     """What is sent for the requests of one run, and what the run gets."""
-    sent, answers, held = [], [], {7: Holding(None, Phase.OPEN, None)}
+    sent, answers, held = [], [], {7: Holding(task(7), Phase.OPEN, None)}
+    reply = SimpleNamespace(retries_left=2)
 
     def request(command):
         sent.append(command)
@@ -28,14 +30,15 @@ async def exchange(commands, *, is_behind=False):
         if is_behind and command == STALE:
             future.set_exception(lease_lost())
         else:
-            future.set_result("reply")
+            future.set_result(reply)
         return future
 
     for command in commands:
         answered = asyncio.get_running_loop().create_future()
         ask(SimpleNamespace(request=request), held, command, answered.set_result)
         answers.append(await answered)
-    assert set(answers) == {"reply"}
+    assert answers == [reply] * len(commands)
+    assert held[7].task.retries_left == 2
     return sent
 
 
