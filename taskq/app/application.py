@@ -336,29 +336,31 @@ class App:
         """Adds `hook(submission, call_next)` around each submit. It gets a PendingSubmit, and
         returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec. It may also
         be a context manager that takes the submission."""
-        return self._add(self.hooks.around_submit, hook, around_hook(hook, "submission"))
+        return self._add_hook(self.hooks.around_submit, hook, around_hook(hook, "submission"))
 
     def around_run(self, hook: Hook) -> Hook:
         """Adds `hook(run, call_next)` around each run. It gets a TaskContext, and returns
         `call_next()`, the result. The hook that was added first is the outermost. It may also be a
         context manager that takes the run."""
-        return self._add(self.hooks.around_run, hook, around_hook(hook, "run"))
+        return self._add_hook(self.hooks.around_run, hook, around_hook(hook, "run"))
 
     def on_failure(self, hook: Hook) -> Hook:
         """Adds `hook(run, error)`, which is called for each failed run. `run.is_last_try` is
         false if a retry follows."""
-        return self._add(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
+        return self._add_hook(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
 
     def on_process_start(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls before its first run. If it has a
         `yield` or is a context manager, the rest runs when the process ends."""
-        return self._add(self.hooks.on_process_start, hook, called_with(hook))
+        return self._add_hook(self.hooks.on_process_start, hook, called_with(hook))
 
     def on_process_stop(self, hook: Hook) -> Hook:
         """Adds `hook()`, which each process of a worker calls after its last run."""
-        return self._add(self.hooks.on_process_stop, hook, plain_hook(hook))
+        return self._add_hook(self.hooks.on_process_stop, hook, plain_hook(hook))
 
-    def _add(self, hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]) -> Hook:
+    def _add_hook(
+        self, hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]
+    ) -> Hook:
         """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
         places = [place_of(known) for known in hooks]
         is_again = inspect.isfunction(hook) and place_of(hook) in places

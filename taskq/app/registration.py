@@ -6,6 +6,8 @@ new code, from a reload or a notebook's cell    replaces it
 a function with another name of its own         ValueError
 the same code on another object, at an import   ValueError: the first would run the second
 anything else, such as other options            replaces it, with a warning
+
+A reload is told from a clash by the code object of the module that runs: it is new for each run.
 """
 
 from __future__ import annotations

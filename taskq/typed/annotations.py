@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import sys
 import typing
 from collections import Counter, OrderedDict, abc, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, get_args, get_origin
@@ -197,3 +198,8 @@ def _fields_of(kind: type) -> dict[str, Any]:
 
 def _names_of(thing: Any) -> dict[str, Any]:
     return getattr(sys.modules.get(thing.__module__), "__dict__", {})
+
+
+def shapes_by_class(key_types: tuple[type, ...]) -> Callable[[Any], Shape]:
+    """New Shapes for each class: threads must not see each other's unfinished ones."""
+    return functools.cache(lambda kind: Shapes(key_types).of(kind))

@@ -10,23 +10,18 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import json
 from collections.abc import Callable, Mapping, Sequence
-from datetime import date, datetime
 from inspect import Parameter, Signature
 from types import NoneType
-from typing import Any, TypeGuard
+from typing import Any
 
-from taskq.typed.annotations import Shapes, evaluate
-from taskq.typed.containers import COLLECTIONS, Nullable
+from taskq.typed.annotations import Shapes, evaluate, shapes_by_class
+from taskq.typed.containers import Nullable
 from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.difference import Change, differences, fields_of
+from taskq.typed.misfits import PLAIN_MARK, Anything, is_marked_plain, misreads
 from taskq.typed.scalars import Derived
 from taskq.typed.shape import Changed, Mismatch, Shape, at, log
 from taskq.typed.untyped import UNTYPED, ByClass
-
-# A result that its annotation would turn into a wrong value is stored as `[PLAIN_MARK, data]`.
-PLAIN_MARK = "taskq:plain"
 
 Call = tuple[list[Any], dict[str, Any]]
 # (place, shape, value) to the converted value.
@@ -67,9 +62,8 @@ class Types:
         title = getattr(self._function, "__qualname__", "")
         anything = Anything(key_types)
         if self._function is None or self.signature is None:
-            return CallShape(
-                title, [], ByClass(_by_class(key_types)), UNTYPED, anything, strict=False
-            )
+            by_class = ByClass(shapes_by_class(key_types))
+            return CallShape(title, [], by_class, UNTYPED, anything, strict=False)
         # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
         signature = callee_of(self._function).signature
         function = _definition_of(self._function)
@@ -98,11 +92,6 @@ class Types:
         return CallShape(title, parameters, UNTYPED, result, anything, strict=self._strict)
 
 
-def _by_class(key_types: tuple[type, ...]) -> Callable[[Any], Shape]:
-    """New Shapes for each class: threads must not see each other's unfinished ones."""
-    return functools.cache(lambda kind: Shapes(key_types).of(kind))
-
-
 class _Hint(Shape):
     """A shape that converts what fits, and refuses nothing: that of a subclass of str or int, or of
     a function below a wrapper that does not claim its signature, and so may take other values."""
@@ -119,41 +108,6 @@ class _Hint(Shape):
             return self._shape.read(data)
         except Mismatch:
             return data
-
-
-class Anything(ByClass):
-    """Writes whatever has a form as plain data, without asking how it will arrive."""
-
-    def __init__(self, key_types: tuple[type, ...]) -> None:
-        super().__init__(_by_class(key_types))
-        self._key_types = key_types
-
-    def write(self, value: Any) -> Any:
-        if isinstance(value, Mapping):
-            table = {self._key(key): one for key, one in value.items()}
-            value = table if len(table) == len(value) else value  # the codec refuses it
-        return super().write(value)
-
-    def _key(self, key: Any) -> Any:
-        data = self.write(key)
-        return data if type(data) in self._key_types else json.dumps(data)
-
-    def _write_object(self, value: Any) -> Any:
-        if isinstance(value, COLLECTIONS):
-            members = self.write(list(value))
-            return sorted(members, key=repr) if isinstance(value, set | frozenset) else members
-        if hasattr(value, "tolist"):  # an array or a number of NumPy
-            return self.write(value.tolist())
-        try:
-            parts = self._shape_of(type(value)).unchecked(value)
-        except (TypeError, ValueError):  # its library cannot write one of its fields
-            parts = fields_of(value) or value
-        if parts is not value or isinstance(value, bytes):
-            return parts if isinstance(parts, bytes) else self.write(parts)
-        if isinstance(value, Sequence):  # a row of a database
-            return self.write(list(value))
-        has_text = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
-        return str(value) if has_text else value
 
 
 class CallShape:
@@ -248,21 +202,7 @@ class CallShape:
             place, _, problem = left.partition(" ")
             raise Mismatch(problem, f"the result{place}")
         self.warn_once("the result", f"{problem}. It is stored as plain data")
-        return [PLAIN_MARK, data] if self._misreads(value, data) else data
-
-    def _misreads(self, value: Any, data: Any) -> bool:
-        """Whether the annotation would make another value of it. Its base class does not count,
-        and neither does a field that is new at each read, such as a time stamp."""
-        with contextlib.suppress(Exception):  # then readers get the data anyway
-            came = self.result.read(data)
-            stamps = {one.place for one in differences(came, self.result.read(data))}
-            for one in differences(value, came) if self.result.converts else ():
-                ours, theirs = type(one.sent), type(one.came)
-                is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
-                is_harmless = is_related or one.came is None or one.place in stamps
-                if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
-                    return True
-        return False
+        return [PLAIN_MARK, data] if misreads(self.result, value, data) else data
 
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
@@ -275,11 +215,6 @@ class CallShape:
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             self.warn_once("a read", f"{_problem_of_result(error)}; it is returned as it is")
             return data
-
-
-def is_marked_plain(data: Any) -> TypeGuard[list[Any]]:
-    """Whether the data of a result must not be converted by its annotation."""
-    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
 
 
 def _problem_of_result(error: Exception) -> str:

@@ -14,8 +14,9 @@ from taskq.functions.encryption import DecryptionError, Encrypted, opened
 from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
+from taskq.typed.misfits import Anything, is_marked_plain
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of
-from taskq.typed.signature import Anything, Types, is_marked_plain
+from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
 
 

@@ -1,0 +1,75 @@
+"""Results that do not fit their annotation. They are stored all the same, because the work is done,
+and a dead letter would invite a redrive that repeats it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Mapping, Sequence
+from datetime import date, datetime
+from typing import Any, TypeGuard
+
+from taskq.typed.annotations import shapes_by_class
+from taskq.typed.containers import COLLECTIONS
+from taskq.typed.difference import Change, differences, fields_of
+from taskq.typed.shape import Shape
+from taskq.typed.untyped import ByClass
+
+# A result that its annotation would turn into a wrong value is stored as `[PLAIN_MARK, data]`.
+PLAIN_MARK = "taskq:plain"
+
+
+class Anything(ByClass):
+    """Writes whatever has a form as plain data, without asking how it will arrive."""
+
+    def __init__(self, key_types: tuple[type, ...]) -> None:
+        super().__init__(shapes_by_class(key_types))
+        self._key_types = key_types
+
+    def write(self, value: Any) -> Any:
+        if isinstance(value, Mapping):
+            table = {self._key(key): one for key, one in value.items()}
+            value = table if len(table) == len(value) else value  # the codec refuses it
+        return super().write(value)
+
+    def _key(self, key: Any) -> Any:
+        data = self.write(key)
+        return data if type(data) in self._key_types else json.dumps(data)
+
+    def _write_object(self, value: Any) -> Any:
+        if isinstance(value, COLLECTIONS):
+            members = self.write(list(value))
+            return sorted(members, key=repr) if isinstance(value, set | frozenset) else members
+        if hasattr(value, "tolist"):  # an array or a number of NumPy
+            return self.write(value.tolist())
+        try:
+            parts = self._shape_of(type(value)).unchecked(value)
+        except (TypeError, ValueError):  # its library cannot write one of its fields
+            parts = fields_of(value) or value
+        if parts is not value or isinstance(value, bytes):
+            return parts if isinstance(parts, bytes) else self.write(parts)
+        if isinstance(value, Sequence):  # a row of a database
+            return self.write(list(value))
+        has_text = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
+        return str(value) if has_text else value
+
+
+def misreads(shape: Shape, value: Any, data: Any) -> bool:
+    """Whether the annotation would make another value of it. Its base class does not count,
+    and neither does a field that is new at each read, such as a time stamp."""
+    with contextlib.suppress(Exception):  # then readers get the data anyway
+        came = shape.read(data)
+        stamps = {one.place for one in differences(came, shape.read(data))}
+        for one in differences(value, came) if shape.converts else ():
+            ours, theirs = type(one.sent), type(one.came)
+            is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
+            is_harmless = is_related or one.came is None or one.place in stamps
+            if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
+                return True
+    return False
+
+
+def is_marked_plain(data: Any) -> TypeGuard[list[Any]]:
+    """Whether the data of a result must not be converted by its annotation."""
+    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
