@@ -4,7 +4,6 @@ and a dead letter would invite a redrive that repeats it.
 
 from __future__ import annotations
 
-import contextlib
 import json
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
@@ -58,15 +57,20 @@ class Anything(ByClass):
 def misreads(shape: Shape, value: Any, data: Any) -> bool:
     """Whether the annotation would make another value of it. Its base class does not count,
     and neither does a field that is new at each read, such as a time stamp."""
-    with contextlib.suppress(Exception):  # then readers get the data anyway
+    if not shape.converts:
+        return False
+    try:
         came = shape.read(data)
         stamps = {one.place for one in differences(came, shape.read(data))}
-        for one in differences(value, came) if shape.converts else ():
-            ours, theirs = type(one.sent), type(one.came)
-            is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
-            is_harmless = is_related or one.came is None or one.place in stamps
-            if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
-                return True
+        found = list(differences(value, came))
+    except Exception:  # noqa: BLE001 - a class may raise anything; readers then get the data
+        return False
+    for one in found:
+        ours, theirs = type(one.sent), type(one.came)
+        is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
+        is_harmless = is_related or one.came is None or one.place in stamps
+        if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
+            return True
     return False
 
 
