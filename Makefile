@@ -97,13 +97,14 @@ test-fuzz-short: $(READY) ## Send a few generated requests to each REST route
 # A file stays with one worker, because its tests often judge one long run.
 # With what needs root: hosts of our own, links, clocks, mounts. ROOT= leaves that out.
 ROOT := or root
-# The tutorial starts 20 programs in a row, which takes a whole core. It runs last, and alone.
-TUTORIAL := tests/integration/docs/test_tutorial.py
+# The tutorial starts 20 programs in a row, which takes a whole core, and the pages of releases are
+# played by a pytest with workers of its own. They run last, and alone.
+ALONE := tests/integration/docs/test_tutorial.py tests/integration/releases/test_pages.py
 .PHONY: test-long
 test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root (ROOT= without)
-	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) --ignore $(TUTORIAL) -q -n $(WORKERS) --dist loadfile \
+	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) $(ALONE:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
 		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
-	@$(BIN)/python -m pytest $(TUTORIAL) -q $(ARGS) || [ $$? = 5 ] # 5: ARGS has deselected it
+	@$(BIN)/python -m pytest $(ALONE) -q -m "not thorough" $(ARGS) || [ $$? = 5 ] # 5: ARGS has deselected it
 
 .PHONY: test-thorough
 test-thorough: test-fuzz ## Before a release: run the longest tests, for which CI has no time (ROOT= without root)

@@ -37,11 +37,16 @@ async def other_tenant(scene: Scene, tries: Tries) -> None:
     ):
         theirs = await queues.fill(owner)
         await owner.ask(flow.PutLimit(LIMIT, concurrency=5))
+        # Without it, the cluster would take their task back from a worker that seems dead.
+        heartbeat = commands.Heartbeat(theirs.worker, [theirs.token])
         for caller in (http, rpc):
             await _by_name_and_id(scene, tries, caller, theirs)
+            await owner.ask(heartbeat)
             await _lists(scene, tries, caller, theirs)
             await _limits(scene, tries, caller, owner)
+            await owner.ask(heartbeat)
             await _cursors(scene, tries, caller, owner)
+            await owner.ask(heartbeat)
         await _page(scene, tries, http, theirs)
         await _idempotency_keys(scene, tries, http)
         events = await http.send("GET", EVENTS, scene.keys["our_producer"])

@@ -73,6 +73,7 @@ def breaks(earlier, later):
                 (is_plain or text in refusal) and was_wrong(seen["sent"], was["came"])
                 for text, was_wrong in CORRECTED.items()
             )
+            is_corrected |= is_plain and "Union" in seen["case"]  # another member had read it
             # Below a decorator without `functools.wraps`, annotations had no effect.
             is_typed_now = seen["case"].startswith("bare") and now.get("bytes") == was["bytes"]
             if was["equal"] or not (is_corrected or is_typed_now):
@@ -81,7 +82,8 @@ def breaks(earlier, later):
 
 def test_what_a_release_carried_is_carried_in_the_same_way(released):
     present = outcomes_with(ROOT)
-    assert sum("bytes" in one["argument"] for one in present.values()) > 0.7 * len(present)
+    for way in ("argument", "result"):
+        assert sum("bytes" in one[way] for one in present.values()) > 0.7 * len(present)
     found = list(breaks(released, present))
     assert not found, "\n".join(found)
 

@@ -66,7 +66,7 @@ def travel(app, take, give, value, seen):
     try:
         handle = give.submit()
         came = handle.result(timeout=60)
-        stored = app.client.handle(handle.id).result()
+        stored = app.client.result(handle.id)
         seen["result"] = {"came": repr(came), "equal": came == value, "bytes": repr(stored)}
     except Exception as error:  # noqa: BLE001 - it is the outcome
         seen["result"]["error"] = str(error)
