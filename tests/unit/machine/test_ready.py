@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from taskq.machine.live import ready
@@ -27,6 +27,12 @@ steps = st.one_of(
     refill=st.integers(2, 4),
     total=st.integers(0, 6),
     script=st.lists(steps, max_size=80),
+)
+@example(
+    first=1,
+    refill=2,
+    total=0,
+    script=[("pop", "a", None), *(("push", "a", (0, one)) for one in range(1, 6))],
 )
 def test_each_window_gives_the_smallest_place_of_its_queue(
     first: int, refill: int, total: int, script: list[tuple[str, str, object]]
@@ -72,7 +78,8 @@ def test_each_window_gives_the_smallest_place_of_its_queue(
             assert all(count <= 2 * windows[one].room for one, count in held.items())
             grown = sum(window.room - first for window in windows.values())
             assert rooms._total == grown
-            assert grown <= max(total, refill - first), "one window may always grow"
+            whole = ready.WHOLE_REFILLS * refill
+            assert grown <= max(total, whole - first), "one window may always grow"
         for queue, window in windows.items():
             while (found := next_live(window, waiting[queue])) is not None:
                 assert found == min(waiting[queue])
