@@ -84,8 +84,8 @@ def judge(found: list[Difference], *, is_stable: bool = True) -> None:
 @functools.lru_cache(maxsize=1024)
 def _warn_once(field: tuple[type, str], change: Change) -> None:
     what = "is left out" if change is Change.LEFT_OUT else "changes"
-    text = "%s%s %s when it is serialized. If the receiver needs its value, pass that separately."
-    log.warning(text, field[0].__name__, field[1], what)
+    advice = "If the receiver needs its value, pass that separately."
+    log.warning(f"{field[0].__name__}{field[1]} {what} when it is serialized. {advice}")
 
 
 def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:

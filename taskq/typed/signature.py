@@ -175,7 +175,7 @@ class CallShape:
         """Logs the first warning about `subject` of this function."""
         if subject not in self._warned:
             self._warned.add(subject)
-            log.warning("%s: %s.", self._title, text)
+            log.warning(f"{self._title}: {text}.")
 
     def converts_later(self, index: int) -> bool:
         """Whether a positional parameter behind this one has an annotation that converts."""

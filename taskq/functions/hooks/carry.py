@@ -66,10 +66,9 @@ class Carry:
         for name in sorted(self._undecided.intersection(names)):
             self._undecided.discard(name)
             _log.warning(
-                "The carried variable %(name)s is part of the unique key of %(task)s, so submits"
+                f"The carried variable {name} is part of the unique key of {task}, so submits"
                 " with different values make separate tasks. To leave it out, write"
-                " App(unique_ignores=[%(name)s]); to keep it, write App(unique_ignores=[]).",
-                {"name": name, "task": task},
+                f" App(unique_ignores=[{name}]); to keep it, write App(unique_ignores=[])."
             )
 
 
