@@ -24,7 +24,7 @@ from taskq.fields import (
     Time,
 )
 from taskq.levels import LEVEL_LIMIT
-from taskq.registry import By, Role, Sort, Way, message, route
+from taskq.registry import By, Role, Sort, Way, count_of, message, route
 from taskq.results import (
     NAME,
     U63,
@@ -141,7 +141,7 @@ class Withdraw(NamedTuple):
 
 
 @route("POST /v1/queues/{queue}/tasks", "Submit a task, or up to 1000 as `tasks`", Way.SUBMIT)
-@message(0x10, Sort.COMMAND, role=Role.PRODUCER, reply=Submitted, scope=By.QUEUE)
+@message(0x10, Sort.COMMAND, role=Role.PRODUCER, reply=Submitted, scope=By.QUEUE, weight=1)
 class SubmitTask(NamedTuple):
     """Puts a task into a queue. A repeat with the same `id` gets the same answer and creates no
     second task. Without an `id`, it does create one.
@@ -166,7 +166,15 @@ class SubmitTask(NamedTuple):
     keep_result: KeepResult = True
 
 
-@message(0x11, Sort.COMMAND, role=Role.PRODUCER, reply=BatchReply, member=Submitted, scope=By.QUEUE)
+@message(
+    0x11,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=BatchReply,
+    member=Submitted,
+    scope=By.QUEUE,
+    weight=count_of("tasks"),
+)
 class SubmitTasks(NamedTuple):
     """Many submits in one frame, answered one by one in order."""
 
@@ -174,7 +182,14 @@ class SubmitTasks(NamedTuple):
 
 
 @route("POST /v1/queues/{queue}/claims", "Take the next tasks of a queue under a lease", Way.CLAIM)
-@message(0x12, Sort.COMMAND, role=Role.WORKER, reply=Claimed, scope=By.QUEUES)
+@message(
+    0x12,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Claimed,
+    scope=By.QUEUES,
+    weight=lambda command: min(command.max_tasks, limits.CLAIM_COUNT_MAX),
+)
 class ClaimTask(NamedTuple):
     """Takes the next ready tasks of the queues under a lease.
 
@@ -195,7 +210,7 @@ class ClaimTask(NamedTuple):
     "POST /v1/claims/{claim}/complete", "Complete a run", Way.LEASE, ok=True, error="", retry=True
 )
 @route("POST /v1/claims/{claim}/fail", "Fail a run", Way.LEASE, ok=False, result=None)
-@message(0x13, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
+@message(0x13, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK, weight=1)
 class TaskResult(NamedTuple):
     """Ends a run as completed or failed."""
 
@@ -208,14 +223,22 @@ class TaskResult(NamedTuple):
 
 
 @route("POST /v1/outcomes", "End many runs")
-@message(0x14, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=OutcomeReply, scope=By.TASK)
+@message(
+    0x14,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=BatchReply,
+    member=OutcomeReply,
+    scope=By.TASK,
+    weight=count_of("outcomes"),
+)
 class TaskResults(NamedTuple):
     """Many outcomes in one frame, answered one by one in order."""
 
     outcomes: Annotated[list[TaskResult], ListOf(Record(TaskResult), limits.BATCH_COUNT_MAX, 1)]
 
 
-@message(0x15, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
+@message(0x15, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK, weight=1)
 class Ack(NamedTuple):
     """Completes a task without a result."""
 
@@ -224,7 +247,7 @@ class Ack(NamedTuple):
 
 
 @route("POST /v1/claims/{claim}/release", "Release a task", Way.LEASE)
-@message(0x16, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK)
+@message(0x16, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK, weight=1)
 class Nack(NamedTuple):
     """Releases a task. It keeps its place in the queue, and does not use up a retry.
 
@@ -240,7 +263,7 @@ class Nack(NamedTuple):
 
 
 @route("POST /v1/claims/{claim}/extend", "Extend a lease", Way.LEASE)
-@message(0x17, Sort.COMMAND, role=Role.WORKER, reply=Extended, scope=By.TASK)
+@message(0x17, Sort.COMMAND, role=Role.WORKER, reply=Extended, scope=By.TASK, weight=1)
 class ExtendLease(NamedTuple):
     """Extends a lease under the same token, but never past the task's timeout."""
 
@@ -250,7 +273,14 @@ class ExtendLease(NamedTuple):
 
 
 @route("POST /v1/workers/{worker_id}/heartbeat", "Extend the leases of a worker")
-@message(0x18, Sort.COMMAND, role=Role.WORKER, reply=HeartbeatReply, scope=By.WORKER)
+@message(
+    0x18,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=HeartbeatReply,
+    scope=By.WORKER,
+    weight=lambda command: 1 + len(command.tokens) // 8,
+)
 class Heartbeat(NamedTuple):
     """Reports that the worker is alive, and extends exactly the leases of `tokens`."""
 
@@ -262,7 +292,7 @@ class Heartbeat(NamedTuple):
 
 
 @route("PUT /v1/workers/{worker_id}", "Register a worker")
-@message(0x19, Sort.COMMAND, role=Role.WORKER, reply=Registered, scope=By.WORKER)
+@message(0x19, Sort.COMMAND, role=Role.WORKER, reply=Registered, scope=By.WORKER, weight=1)
 class RegisterWorker(NamedTuple):
     """Registers a worker."""
 
@@ -275,7 +305,14 @@ class RegisterWorker(NamedTuple):
 
 
 @route("DELETE /v1/workers/{worker_id}", "Deregister a worker")
-@message(0x1A, Sort.COMMAND, role=Role.WORKER, reply=Deregistered, scope=By.WORKER)
+@message(
+    0x1A,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Deregistered,
+    scope=By.WORKER,
+    weight=limits.ADVANCE_LIMIT,
+)
 class DeregisterWorker(NamedTuple):
     """Removes a worker and releases its tasks, as Nack does. Its waiting claims get empty answers;
     do not send another claim afterwards."""
@@ -284,7 +321,7 @@ class DeregisterWorker(NamedTuple):
 
 
 @route("POST /v1/tasks/{task_id}/cancel", "Cancel a task")
-@message(0x1B, Sort.COMMAND, role=Role.PRODUCER, reply=CancelReply, scope=By.TASK)
+@message(0x1B, Sort.COMMAND, role=Role.PRODUCER, reply=CancelReply, scope=By.TASK, weight=1)
 class CancelTask(NamedTuple):
     """Cancels a waiting task at once, or asks a running one to stop."""
 
@@ -399,7 +436,7 @@ class ListQueues(NamedTuple):
 
 
 @route("PUT /v1/queues/{queue}", "Create a queue")
-@message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
+@message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class CreateQueue(NamedTuple):
     """Creates a queue. A repeat succeeds; other settings for an existing queue are refused with
     `ALREADY_EXISTS`."""
@@ -410,7 +447,7 @@ class CreateQueue(NamedTuple):
 
 
 @route("POST /v1/queues/{queue}/pause", "Pause a queue")
-@message(0x32, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
+@message(0x32, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class PauseQueue(NamedTuple):
     """Claims skip the queue until it is resumed. Running tasks continue."""
 
@@ -418,7 +455,7 @@ class PauseQueue(NamedTuple):
 
 
 @route("POST /v1/queues/{queue}/resume", "Resume a queue")
-@message(0x33, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
+@message(0x33, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class ResumeQueue(NamedTuple):
     """Claims take tasks from the queue again."""
 
@@ -426,7 +463,14 @@ class ResumeQueue(NamedTuple):
 
 
 @route("POST /v1/queues/{queue}/purge", "Cancel the waiting tasks of a queue")
-@message(0x34, Sort.COMMAND, role=Role.ADMIN, reply=Purged, scope=By.QUEUE)
+@message(
+    0x34,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Purged,
+    scope=By.QUEUE,
+    weight=lambda command: command.limit,
+)
 class PurgeQueue(NamedTuple):
     """Cancels waiting and scheduled tasks, never leased ones. Repeat it while the answer has
     `more`."""
@@ -438,7 +482,7 @@ class PurgeQueue(NamedTuple):
 
 
 @route("DELETE /v1/queues/{queue}", "Delete an empty queue")
-@message(0x35, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE)
+@message(0x35, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class DeleteQueue(NamedTuple):
     """Deletes a queue that has no waiting, running or dead tasks; otherwise it is refused with
     `WRONG_STATE`. Ended tasks are kept until their retention is over. A later submit creates the
@@ -463,7 +507,15 @@ class ListDead(NamedTuple):
 
 @route("POST /v1/tasks/{task_id}/redrive", "Run a dead task again", Way.ONE_OF_MANY)
 @route("POST /v1/dead/redrive", "Run dead tasks again")
-@message(0x41, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done, scope=By.TASK)
+@message(
+    0x41,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=BatchReply,
+    member=Done,
+    scope=By.TASK,
+    weight=count_of("task_ids"),
+)
 class RedriveDead(NamedTuple):
     """Makes dead tasks ready again: same id, counters at zero, history kept."""
 
@@ -472,7 +524,15 @@ class RedriveDead(NamedTuple):
 
 @route("DELETE /v1/tasks/{task_id}", "Delete a dead task", Way.ONE_OF_MANY)
 @route("POST /v1/dead/delete", "Delete dead tasks")
-@message(0x42, Sort.COMMAND, role=Role.ADMIN, reply=BatchReply, member=Done, scope=By.TASK)
+@message(
+    0x42,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=BatchReply,
+    member=Done,
+    scope=By.TASK,
+    weight=count_of("task_ids"),
+)
 class DeleteDead(NamedTuple):
     """Deletes dead tasks."""
 
@@ -588,28 +648,28 @@ class ListFailures(NamedTuple):
 # --- log entries that no client sends ------------------------------------------------------------
 
 
-@message(0x60, Sort.INTERNAL)
+@message(0x60, Sort.INTERNAL, weight=lambda command: command.limit)
 class Advance(NamedTuple):
     """Acts on what is due: dead workers, leases, schedules, TTLs; at most `limit` deadlines."""
 
     limit: Annotated[int, Int(1, 100_000)] = limits.ADVANCE_LIMIT
 
 
-@message(0x61, Sort.INTERNAL)
+@message(0x61, Sort.INTERNAL, weight=1)
 class Configure(NamedTuple):
     """Replicates the leader's limits, because `apply` may depend on nothing outside the log."""
 
     settings: Annotated[dict[str, int], MapOf(Text(60), Int(0, U63), 100)]
 
 
-@message(0x62, Sort.INTERNAL)
+@message(0x62, Sort.INTERNAL, weight=lambda command: command.limit)
 class Retain(NamedTuple):
     """Drops finished and dead tasks past their retention, and old ids past the repeat window."""
 
     limit: Annotated[int, Int(1, 100_000)] = limits.ADVANCE_LIMIT
 
 
-@message(0x63, Sort.INTERNAL)
+@message(0x63, Sort.INTERNAL, weight=1)
 class SkipTokens(NamedTuple):
     """Tokens go on `skipped` further: a state that lost its latest entries must give none again
     that they gave. Made by restoring a backup and by recovering from one survivor."""
@@ -617,7 +677,7 @@ class SkipTokens(NamedTuple):
     skipped: Annotated[int, Int(1, 1 << 40)]
 
 
-@message(0x68, Sort.INTERNAL)
+@message(0x68, Sort.INTERNAL, weight=limits.ENTRY_WEIGHT)
 class RaiseLevel(NamedTuple):
     """Raises the cluster's feature level. The leader proposes it when every member can run that
     level; its entry has that level itself, so that a node which cannot read it stops before it."""

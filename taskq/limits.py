@@ -20,6 +20,9 @@ FRAME_MARGIN: Final = 64 * KIB
 ENTRY_SIZE_MAX: Final = 4 * MIB
 # Tasks in one SubmitTasks, TaskResults, ... frame: bounds the work of one entry (about 10 ms).
 BATCH_COUNT_MAX: Final = 1_000
+# The commands of one entry weigh at most this (`registry.message`), so that it is applied in a few
+# milliseconds. A heavier command has an entry of its own.
+ENTRY_WEIGHT: Final = 512
 
 QUEUE_COUNT_MAX: Final = 10_000
 QUEUE_NAME_PATTERN: Final = r"[A-Za-z0-9._:-]{1,200}"

@@ -16,6 +16,9 @@ from taskq.levels import LEVEL_FIRST
 
 Shape = TypeVar("Shape", bound=type)
 Value = TypeVar("Value")
+# The work of a command, in tasks: a number, or a function of the command. Records inside a command
+# may be plain lists.
+Weight = int | Callable[[Any], int]
 
 
 class Sort(Enum):
@@ -122,6 +125,7 @@ class Message:
     member: type | None = None
     scope: By | None = None
     listing: bool = False
+    weight: Weight = 0
 
     # Made when first asked for: compiling those of all messages is a tenth of the start of a short
     # command.
@@ -189,10 +193,12 @@ def message(
     listing: bool = False,
     since: int = LEVEL_FIRST,
     field_count: int | None = None,
+    weight: Weight = 0,
 ) -> Callable[[Shape], Shape]:
     """Class decorator: enters a `NamedTuple` into the registry under `code` (1..126). `since`: the
     feature level that it came with, if it goes through the log or has a long list. `field_count`:
-    how many fields it had at its release, if it has got more."""
+    how many fields it had at its release, if it has got more. `weight`: the most tasks, steps or
+    keys that it acts on. A command needs one, because entries of the log are filled by weight."""
 
     def enter(shape: Shape) -> Shape:
         assert 0 < code < 0x7F, f"{shape.__name__} in {file_of(shape)} needs a code from 1 to 126"
@@ -200,7 +206,11 @@ def message(
             f"{MESSAGES[code].name} in {file_of(MESSAGES[code].shape)} and {shape.__name__} in"
             f" {file_of(shape)} have the same code. docs/protocol.md lists the codes of requests"
         )
-        row = Message(code, shape, sort, role, reply, member, scope, listing)
+        assert weight or sort not in (Sort.COMMAND, Sort.INTERNAL), (
+            f"{shape.__name__} in {file_of(shape)} needs a weight: the most tasks, steps or keys"
+            ' that it acts on, such as weight=1 or weight=count_of("tasks")'
+        )
+        row = Message(code, shape, sort, role, reply, member, scope, listing, weight)
         MESSAGES[code] = row
         MESSAGE_OF[shape] = row
         if since > LEVEL_FIRST:
@@ -210,6 +220,17 @@ def message(
         return shape
 
     return enter
+
+
+def count_of(*lists: str) -> Weight:
+    """The weight of a command that acts on each item of these fields."""
+    return lambda command: sum([len(getattr(command, name)) for name in lists]) or 1
+
+
+def weigh(command: Any) -> int:
+    """The weight of a command; see `message`."""
+    weight = MESSAGE_OF[type(command)].weight
+    return weight if isinstance(weight, int) else weight(command)
 
 
 def route(

@@ -20,7 +20,7 @@ from taskq.messages.search import (
     Since,
     Until,
 )
-from taskq.registry import By, Role, Sort, message, route
+from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
     NEXT_PAGE,
     STATE,
@@ -108,7 +108,15 @@ class Acted(NamedTuple):
 @route("POST /v1/actions/delete", "Delete tasks", action="delete")
 @route("POST /v1/actions/redrive", "Run tasks again", action="redrive")
 @route("POST /v1/actions/cancel", "Cancel tasks", action="cancel")
-@message(0x0A, Sort.COMMAND, role=Role.ADMIN, reply=Acted, scope=By.QUEUE, since=LEVEL)
+@message(
+    0x0A,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Acted,
+    scope=By.QUEUE,
+    since=LEVEL,
+    weight=ACT_COUNT_MAX,
+)
 class ActOnTasks(NamedTuple):
     """Acts on the tasks `task_ids`, or on one page of the tasks that match a filter. With a filter,
     repeat the request with `after` and `as_of_wall_ms` of the answer until `after` is nil.
@@ -147,7 +155,7 @@ class ActOnTasks(NamedTuple):
     ] = None
 
 
-@message(0x65, Sort.INTERNAL, since=LEVEL)
+@message(0x65, Sort.INTERNAL, since=LEVEL, weight=count_of("task_ids"))
 class ActOnIds(NamedTuple):
     """What the leader puts into the log for `ActOnTasks`, which depends on the asker's key.
 
@@ -169,7 +177,9 @@ class Stopping(NamedTuple):
 
 
 @route("POST /v1/workers/{worker_id}/stop", "Make a worker finish its tasks and stop")
-@message(0x0B, Sort.COMMAND, role=Role.ADMIN, reply=Stopping, scope=By.FEATURE, since=LEVEL)
+@message(
+    0x0B, Sort.COMMAND, role=Role.ADMIN, reply=Stopping, scope=By.FEATURE, since=LEVEL, weight=1
+)
 class StopWorker(NamedTuple):
     """Asks a worker to finish the tasks that it runs, and to exit. From now on its claims are
     refused with `WORKER_STOPPING`, and the answers to its heartbeats have `stop`. This lasts until

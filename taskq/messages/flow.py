@@ -32,7 +32,7 @@ from taskq.fields import (
     Record,
     Text,
 )
-from taskq.registry import By, Role, Sort, Way, message, route
+from taskq.registry import By, Role, Sort, Way, count_of, message, route
 from taskq.results import (
     NAME,
     NEXT_PAGE,
@@ -114,6 +114,7 @@ class Enqueued(NamedTuple):
     member=Enqueued,
     since=2,
     scope=By.QUEUE,
+    weight=count_of("tasks"),
 )
 class Enqueue(NamedTuple):
     """Submits tasks with terms, answered one by one in order. The same id again is answered alike.
@@ -130,7 +131,9 @@ class Enqueue(NamedTuple):
 
 
 @route("POST /v1/claims/{claim}/pause", "Release a task and close a limit", Way.LEASE)
-@message(0x1D, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.FEATURE)
+@message(
+    0x1D, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.FEATURE, weight=1
+)
 class PauseRun(NamedTuple):
     """Closes a limit for `pause_ms`, and gives a task back as Nack does. The task waits as long,
     also if it does not count against that limit."""
@@ -142,7 +145,7 @@ class PauseRun(NamedTuple):
 
 
 @route("POST /v1/claims/{claim}/retry", "Fail a run and set the retry delay", Way.LEASE)
-@message(0x1E, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.TASK)
+@message(0x1E, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.TASK, weight=1)
 class RetryAfter(NamedTuple):
     """Ends a run as failed. If the task has a retry left, that comes after `delay_ms`."""
 
@@ -152,7 +155,15 @@ class RetryAfter(NamedTuple):
     delay_ms: Annotated[DurationMs, "the delay before the retry, in place of the backoff"]
 
 
-@message(0x1F, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=3, scope=By.FEATURE)
+@message(
+    0x1F,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=Done,
+    since=3,
+    scope=By.FEATURE,
+    weight=count_of("tokens"),
+)
 class NoteWait(NamedTuple):
     """The runs with these tokens wait for the end of a task, or do so no longer. Meanwhile the task
     passes reservations, and its Cause says whether it is in a deadlock. The note ends by itself
@@ -189,7 +200,7 @@ class LimitPage(NamedTuple):
 
 
 @route("PUT /v1/limits/{name}", "Create or change a limit")
-@message(0x36, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
+@message(0x36, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PutLimit(NamedTuple):
     """Makes or changes a limit: at most `rate` runs start in any `period_ms`, and at most
     `concurrency` run at once. Runs under way go on, and count."""
@@ -201,7 +212,7 @@ class PutLimit(NamedTuple):
 
 
 @route("DELETE /v1/limits/{name}", "Delete a limit")
-@message(0x37, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
+@message(0x37, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class DeleteLimit(NamedTuple):
     """Deletes a limit. Tasks that name it are no longer held back; new ones are refused."""
 
@@ -210,7 +221,7 @@ class DeleteLimit(NamedTuple):
 
 @route("POST /v1/limits/{name}/close", "Close a limit for a time")
 @route("POST /v1/limits/{name}/open", "Open a limit", pause_ms=0, note="")
-@message(0x38, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE)
+@message(0x38, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class CloseLimit(NamedTuple):
     """No task of this limit starts for `pause_ms` from now. 0 opens it."""
 
@@ -255,7 +266,7 @@ class LanePage(NamedTuple):
 
 
 @route("PUT /v1/lanes/{lane:any}", "Set the weight of a lane")
-@message(0x3A, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
+@message(0x3A, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
 class WeighLane(NamedTuple):
     """Gives the lanes of this name, in all queues, `weight` times the usual share of time."""
 
@@ -296,7 +307,7 @@ class BlockPage(NamedTuple):
 
 
 @route("POST /v1/blocks", "Block tasks of a name, of a lane, or of both")
-@message(0x3C, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
+@message(0x3C, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
 class BlockTasks(NamedTuple):
     """Tasks of a name, of a lane, or of both wait in all queues. Runs under way go on."""
 
@@ -307,7 +318,7 @@ class BlockTasks(NamedTuple):
 
 
 @route("DELETE /v1/blocks", "Lift a block")
-@message(0x3D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY)
+@message(0x3D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
 class UnblockTasks(NamedTuple):
     """Lifts the block of exactly this name and lane. The tasks go on from their places."""
 

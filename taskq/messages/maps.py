@@ -113,7 +113,9 @@ class Cleared(NamedTuple):
 @route("POST /v1/maps/{map}/keys", "Append a value", key=None)
 @route("PUT /v1/maps/{map}/key", "Store a value; `key` is in the body")
 @route("PUT /v1/maps/{map}/keys/{key:any}", "Store a value")
-@message(0x28, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE)
+@message(
+    0x28, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE, weight=1
+)
 class SetKey(NamedTuple):
     """Stores a value under a key, and replaces the key's TTL. Without a key the value is appended:
     its key is its version in 19 digits. `QUEUE_FULL` if maps hold as many bytes as they may."""
@@ -128,7 +130,7 @@ class SetKey(NamedTuple):
 
 
 @route("POST /v1/maps/{map}/add", "Add to the number under a key")
-@message(0x29, Sort.COMMAND, role=Role.PRODUCER, reply=Added, since=2, scope=By.FEATURE)
+@message(0x29, Sort.COMMAND, role=Role.PRODUCER, reply=Added, since=2, scope=By.FEATURE, weight=1)
 class AddToKey(NamedTuple):
     """Adds to the number that a key holds in decimal digits. A missing key counts as 0 and gets
     `ttl_ms`; a key that exists keeps its TTL. `WRONG_STATE` if the value is no number, or if the
@@ -143,7 +145,9 @@ class AddToKey(NamedTuple):
 
 @route("DELETE /v1/maps/{map}/key", "Delete a key; `key` is in the query")
 @route("DELETE /v1/maps/{map}/keys/{key:any}", "Delete a key")
-@message(0x2A, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE)
+@message(
+    0x2A, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE, weight=1
+)
 class DeleteKey(NamedTuple):
     """Deletes a key, if it exists."""
 
@@ -154,7 +158,15 @@ class DeleteKey(NamedTuple):
 
 
 @route("DELETE /v1/maps/{map}", "Delete the keys of a map")
-@message(0x2B, Sort.COMMAND, role=Role.PRODUCER, reply=Cleared, since=2, scope=By.FEATURE)
+@message(
+    0x2B,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=Cleared,
+    since=2,
+    scope=By.FEATURE,
+    weight=limits.ENTRY_WEIGHT,
+)
 class ClearMap(NamedTuple):
     """Deletes the keys of a map. Bounded: while the answer says `more`, send it again with a new
     `change_id`."""

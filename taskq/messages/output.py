@@ -135,7 +135,14 @@ class LogPage(NamedTuple):
 
 @route("POST /v1/claims/{claim}/write", "Write output, progress and log lines", Way.WRITE)
 @message(
-    0x3F, Sort.COMMAND, role=Role.WORKER, reply=BatchReply, member=Done, since=LEVEL, scope=By.TASK
+    0x3F,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=BatchReply,
+    member=Done,
+    since=LEVEL,
+    scope=By.TASK,
+    weight=lambda command: sum([weight_of(Write(*one)) for one in command.writes]) // PART_WEIGHT,
 )
 class WriteOutput(NamedTuple):
     """Writes of running tasks, answered one by one in order. A repeated write changes nothing. One

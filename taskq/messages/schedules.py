@@ -30,7 +30,7 @@ from taskq.fields import (
     Time,
 )
 from taskq.levels import LEVEL_MAX
-from taskq.registry import By, Role, Sort, message, route
+from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
     HEADERS,
     NAME,
@@ -173,7 +173,7 @@ class Declared(NamedTuple):
 
 
 @route("PUT /v1/schedules/{name}", "Create or change a schedule")
-@message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
+@message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PutSchedule(NamedTuple):
     """Creates or changes a schedule, which submits a task at each due time. A repeat changes
     nothing, and a pause stays. Give either `cron` or `every_ms`."""
@@ -219,7 +219,7 @@ def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
 
 
 @route("DELETE /v1/schedules/{name}", "Delete a schedule")
-@message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
+@message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class DeleteSchedule(NamedTuple):
     """Deletes a schedule. Tasks that it made stay."""
 
@@ -227,7 +227,7 @@ class DeleteSchedule(NamedTuple):
 
 
 @route("POST /v1/schedules/{name}/pause", "Pause a schedule")
-@message(0x46, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
+@message(0x46, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PauseSchedule(NamedTuple):
     """A schedule has no due times until it is resumed."""
 
@@ -236,7 +236,7 @@ class PauseSchedule(NamedTuple):
 
 
 @route("POST /v1/schedules/{name}/resume", "Resume a schedule")
-@message(0x47, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE)
+@message(0x47, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class ResumeSchedule(NamedTuple):
     """A paused schedule goes on with its first due time after now."""
 
@@ -244,7 +244,9 @@ class ResumeSchedule(NamedTuple):
 
 
 @route("POST /v1/schedules/{name}/trigger", "Submit its task now")
-@message(0x48, Sort.COMMAND, role=Role.PRODUCER, reply=Triggered, since=2, scope=By.FEATURE)
+@message(
+    0x48, Sort.COMMAND, role=Role.PRODUCER, reply=Triggered, since=2, scope=By.FEATURE, weight=1
+)
 class TriggerSchedule(NamedTuple):
     """Submits a schedule's task now, also during a pause and whatever `overlap` says. `id`: as in
     `SubmitTask`."""
@@ -262,6 +264,7 @@ class TriggerSchedule(NamedTuple):
     member=Triggered,
     since=2,
     scope=By.FEATURE,
+    weight=count_of("due_wall_ms"),
 )
 class BackfillSchedule(NamedTuple):
     """Submits a schedule's task for due times that have passed; `GetSchedule` lists them. A due
@@ -272,7 +275,15 @@ class BackfillSchedule(NamedTuple):
 
 
 @route("PUT /v1/apps/{app:any}/schedules", "Set an app's schedules")
-@message(0x4A, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=2, scope=By.FEATURE)
+@message(
+    0x4A,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Declared,
+    since=2,
+    scope=By.FEATURE,
+    weight=limits.BATCH_COUNT_MAX,
+)
 class DeclareSchedules(NamedTuple):
     """All schedules in the code of an app. Those that it had before and lacks now are deleted.
 
@@ -292,7 +303,15 @@ class DeclareSchedules(NamedTuple):
 
 
 @route("PUT /v1/apps/{app:any}/release", "Declare a release's schedules")
-@message(0x4D, Sort.COMMAND, role=Role.WORKER, reply=Declared, since=3, scope=By.FEATURE)
+@message(
+    0x4D,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Declared,
+    since=3,
+    scope=By.FEATURE,
+    weight=limits.BATCH_COUNT_MAX,
+)
 class DeclareRelease(NamedTuple):
     """The schedules that one process found in one release of an app's code.
 
@@ -371,7 +390,7 @@ class Firing(NamedTuple):
     problem: Words = ""
 
 
-@message(0x64, Sort.INTERNAL, since=2)
+@message(0x64, Sort.INTERNAL, since=2, weight=count_of("firings"))
 class Fire(NamedTuple):
     """Moves schedules on, as the leader computed it. The same again changes nothing."""
 

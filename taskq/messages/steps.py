@@ -13,7 +13,7 @@ from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
 from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text, Time
 from taskq.messages.flow import NewTask
-from taskq.registry import By, Role, Sort, message, route
+from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
     STATE,
     U63,
@@ -222,7 +222,15 @@ class KeyHolder(NamedTuple):
     task_id: TaskId
 
 
-@message(0x04, Sort.COMMAND, role=Role.WORKER, reply=StepsStored, since=LEVEL, scope=By.FEATURE)
+@message(
+    0x04,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=StepsStored,
+    since=LEVEL,
+    scope=By.FEATURE,
+    weight=count_of("results", "children", "timers", "drops"),
+)
 class PutSteps(NamedTuple):
     """Stores steps of a running task, all or none: results first, then children, then timers. A
     name that the task has already changes nothing, so the command can be repeated.
@@ -242,7 +250,15 @@ class PutSteps(NamedTuple):
     drops: Annotated[list[str], ListOf(_NAME, COMMAND_COUNT_MAX), "names of steps"] = []
 
 
-@message(0x05, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.FEATURE)
+@message(
+    0x05,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=OutcomeReply,
+    since=LEVEL,
+    scope=By.FEATURE,
+    weight=count_of("results", "children", "timers"),
+)
 class Wait(NamedTuple):
     """Stores steps as PutSteps does, and ends the run. The task is suspended until one of its two
     counts has reached the number given here; if one has already, it is ready at once.
@@ -266,7 +282,9 @@ class Wait(NamedTuple):
 
 
 @route("POST /v1/tasks/{task_id}/signals/{name}", "Send a signal to a workflow")
-@message(0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK)
+@message(
+    0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK, weight=1
+)
 class Signal(NamedTuple):
     """Gives a task a signal, which is kept with its steps. The same name and key count once. A new
     signal to a task that has ended or is dead is refused with `WRONG_STATE`, and one to a task that
@@ -305,7 +323,9 @@ class LoadSteps(NamedTuple):
     stale: Stale = False
 
 
-@message(0x09, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.TASK)
+@message(
+    0x09, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.TASK, weight=1
+)
 class Restart(NamedTuple):
     """Ends the run, and starts the task anew with another payload. Its steps are dropped; open
     children go on. It keeps the signals that it has not read, and a request to cancel that
@@ -318,7 +338,7 @@ class Restart(NamedTuple):
 
 
 @route("POST /v1/tasks/{task_id}/redrive-from", "Run a dead workflow again from a step")
-@message(0x0D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=LEVEL, scope=By.TASK)
+@message(0x0D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=LEVEL, scope=By.TASK, weight=1)
 class RedriveFrom(NamedTuple):
     """Runs a dead task again, or a cancelled one that has kept its arguments. First it drops
     `step`, the steps called `step/...`, and all that were made later, and cancels their open
@@ -340,7 +360,9 @@ class FindKey(NamedTuple):
     stale: Stale = False
 
 
-@message(0x0F, Sort.COMMAND, role=Role.WORKER, reply=Signalled, since=LEVEL, scope=By.FEATURE)
+@message(
+    0x0F, Sort.COMMAND, role=Role.WORKER, reply=Signalled, since=LEVEL, scope=By.FEATURE, weight=1
+)
 class SendSignal(NamedTuple):
     """Signal, for a running task. Its token must be valid, and the key must cover both tasks."""
 

@@ -25,7 +25,7 @@ CODE = max(set(range(1, 0x60)) - set(MESSAGES))
 NEW_CALL = 'client.call(commands.MarkQueue("chaos-a"))'
 
 MARK_QUEUE = f'''
-@message({CODE}, Sort.COMMAND, role=Role.ADMIN, reply=Done, since={LEVEL})
+@message({CODE}, Sort.COMMAND, role=Role.ADMIN, reply=Done, since={LEVEL}, weight=1)
 class MarkQueue(NamedTuple):
     """Writes when the queue was marked."""
 

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
-from taskq.limits import ENTRY_SIZE_MAX
+from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT
 from taskq.machine.records.entry import encode_entry
-from taskq.messages.flow import Enqueue
-from taskq.messages.maps import ClearMap
-from taskq.messages.schedules import BackfillSchedule, DeclareRelease, DeclareSchedules, Fire
-
-# About how many tasks one entry acts on. It takes a few milliseconds to apply. Then its answers go
-# out while the next entry is applied. A single batch may be larger.
-ENTRY_WEIGHT = 512
-# A claim counts as at most this many tasks: few claims find as many as they ask for.
-CLAIM_WEIGHT_MAX = 100
+from taskq.registry import weigh
 
 
 class Sink(Protocol):
@@ -27,30 +18,6 @@ class Sink(Protocol):
 
 
 Proposal = tuple[Any, Sink, Any]  # command, sink, tag
-
-# A heartbeat's work for this many leases counts as much as one task.
-TOKENS_PER_WEIGHT = 8
-# The highest number of tasks that a command acts on. Commands that are missing here act on one.
-_WEIGHTS: dict[type, Callable[[Any], int]] = {
-    commands.SubmitTasks: lambda command: len(command.tasks),
-    Enqueue: lambda command: len(command.tasks),
-    commands.TaskResults: lambda command: len(command.outcomes),
-    commands.ClaimTask: lambda command: min(command.max_tasks, CLAIM_WEIGHT_MAX),
-    commands.Heartbeat: lambda command: 1 + len(command.tokens) // TOKENS_PER_WEIGHT,
-    commands.RedriveDead: lambda command: len(command.task_ids),
-    commands.DeleteDead: lambda command: len(command.task_ids),
-    commands.PurgeQueue: lambda command: command.limit,
-    ClearMap: lambda command: ENTRY_WEIGHT,
-    Fire: lambda command: len(command.firings),
-    BackfillSchedule: lambda command: len(command.due_wall_ms),
-    DeclareSchedules: lambda command: 1 + len(command.schedules),
-    DeclareRelease: lambda command: 1 + len(command.schedules) + len(command.tasks) // 10,
-    commands.Advance: lambda command: command.limit,
-    commands.Retain: lambda command: command.limit,
-    commands.RaiseLevel: lambda command: ENTRY_WEIGHT,  # an entry of its own
-}
-
-
 Part = tuple[list[Proposal], bytes]
 
 
@@ -67,9 +34,7 @@ def _by_weight(waiting: list[Proposal]) -> list[list[Proposal]]:
     batch: list[Proposal] = []
     weight = 0
     for proposal in waiting:
-        command = proposal[0]
-        weigh = _WEIGHTS.get(type(command))
-        one = 1 if weigh is None else weigh(command)
+        one = weigh(proposal[0])
         if batch and weight + one > ENTRY_WEIGHT:
             batches.append(batch)
             batch, weight = [], 0

@@ -24,7 +24,9 @@ SET, GET = sorted(set(range(0x10, 0x60)) - set(MESSAGES))[:2]
 CLASSES = f'''
 
 @route("PUT /v1/queues/{{queue}}/lease", "Change the lease of a queue")
-@message({SET}, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, since={LEVEL_MAX})
+@message(
+    {SET}, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, since={LEVEL_MAX}, weight=1
+)
 class SetLease(NamedTuple):
     """Changes the length of a queue's leases."""
 

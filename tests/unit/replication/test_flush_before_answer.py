@@ -6,10 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster.replication.state.packing import ENTRY_WEIGHT
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import Refusal
-from taskq.limits import ENTRY_SIZE_MAX, FRAME_SIZE_MAX, MIB
+from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT, FRAME_SIZE_MAX, MIB
 from taskq.machine.records.entry import decode_entry, encode_entry
 from tests.unit.replication.rig import Rig
 
