@@ -57,6 +57,7 @@ from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
+from taskq.worker.weights import Weights
 from taskq.workflows.host import Done, Draining
 
 _log = logging.getLogger("taskq.worker")
@@ -82,7 +83,8 @@ class Worker:
 
     - `url`: by default that of the app, and then `TASKQ_URL`.
     - `tasks`: a `taskq.App`, a function, or the "module:name" of one.
-    - `queues`: by default those that the app's tasks name.
+    - `queues`: by default those that the app's tasks name. Earlier queues go first. With weights,
+      such as `{"mails": 3, "reports": 1}`, they share the slots instead.
     - `concurrency`: how many tasks run at a time.
     - `prefetch`: how many tasks it claims beyond those that can run now. By default it claims
       ahead only while runs are short, and have neither lanes nor limits. Such a task waits here
@@ -109,7 +111,7 @@ class Worker:
         self,
         url: str | None,
         tasks: object,
-        queues: str | Sequence[str] = (),
+        queues: str | Sequence[str] | Mapping[str, int] = (),
         *,
         concurrency: int = 4,
         prefetch: int | None = None,
@@ -140,6 +142,9 @@ class Worker:
         self._url = url or work.load.url
         self._workload = work.load
         self._concurrency = concurrency
+        self._weights: Weights | None = None
+        if isinstance(queues, Mapping) and queues:
+            self._weights = Weights(queues, concurrency, lambda name: self._batch_of(name) or 1)
         # A third: so that two heartbeats may go lost before the worker takes itself for cut off.
         self._interval_secs = min(heartbeat_interval, max_inactivity / 3)
         self._drain_secs = graceful_shutdown_timeout
@@ -282,6 +287,7 @@ class Worker:
             hungry=self._is_hungry,
             usage=lambda: usage.sample(self._executor.child_pids()),
             dismissed=self._dismissed,
+            plan=self._weights.plan if self._weights else None,
         )
         self._keeper = keeper = Keeper(
             self._link, holder, self.name, self._interval_secs, self._inactivity_secs
@@ -327,6 +333,8 @@ class Worker:
                 continue
             if task is not claimed:
                 self._keeper.held[task.token].task = task
+            if self._weights:
+                self._weights.taken(task)
             if self._metering.must_start(task, now) and not self._executor.claimable():
                 self.run_given_back(task.token)
                 continue
@@ -337,13 +345,21 @@ class Worker:
                 self._set_limit(task.token, limit_ms / 1000)
             self._executor.run(Run(task, now, deadline_wall))
 
+    def _batch_of(self, name: str) -> int:
+        """The size of a task's batches; 0 if it runs alone."""
+        found = self._workload.find(name)
+        return found.rules.batch if found else 0
+
     def _set_limit(self, token: int, limit_secs: float) -> None:
         assert self._loop is not None
         secs = limit_secs - min(limit_secs * LIMIT_MARGIN, LIMIT_MARGIN_SECS)
         reason = f"the time limit of {limit_secs:g} s was exceeded"
         self._limits[token] = self._loop.call_later(secs, self._executor.stop, token, reason)
 
-    def _forget_limit(self, token: int) -> None:
+    def _left(self, token: int, secs: float = 0.0) -> None:
+        """A task has left the executor, after a run of `secs` or without one."""
+        if self._weights and (holding := self._keeper.held.get(token)):
+            self._weights.ended(holding.task, secs)
         if self._limits and (limit := self._limits.pop(token, None)):
             limit.cancel()
 
@@ -378,7 +394,7 @@ class Worker:
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
-        self._forget_limit(token)
+        self._left(token, secs)
         stored = self.output.end(token)
         holding = self._keeper.held.get(token)
         if holding is None or holding.phase is Phase.SENDING:
@@ -414,7 +430,7 @@ class Worker:
 
     def run_given_back(self, token: int) -> None:
         """See `Runs`."""
-        self._forget_limit(token)
+        self._left(token)
         if (holding := self._keeper.held.get(token)) is not None:
             self._keeper.report(Nack(holding.task.task_id, token), self.output.end(token))
 

@@ -36,9 +36,9 @@ from taskq.worker.worker import Worker
 
 @click.command("worker", cls=WorkerCommand)
 @click.argument("tasks", metavar="MODULE:APP")
-@click.option("--queue", "queues", multiple=True,
-              help="Queue to take tasks from. May be repeated; earlier queues have priority."
-                  " Default: the app's queues.")  # fmt: skip
+@click.option("--queue", "queues", multiple=True, metavar="NAME[=WEIGHT]",
+              help="Queue to take tasks from. May be repeated; earlier queues have priority,"
+                  " unless weights share the slots. Default: the app's queues.")  # fmt: skip
 @click.option("--concurrency", type=click.IntRange(1), default=4, show_default=True,
               envvar="TASKQ_WORKER__CONCURRENCY", show_envvar=True,
               help="Maximum concurrent tasks.")  # fmt: skip
@@ -113,7 +113,7 @@ def worker_command(
     url = url if on_command_line("url") else None
     _prepare(url)
     try:
-        worker = Worker(url, tasks, queues, **options)
+        worker = Worker(url, tasks, _with_weights(queues), **options)
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
     except ValueError as error:
@@ -134,6 +134,21 @@ def worker_command(
             f" {counts['dropped']} dropped."
         )
     raise click.exceptions.Exit(exits.OK)
+
+
+def _with_weights(queues: tuple[str, ...]) -> tuple[str, ...] | dict[str, Any]:
+    """The queues as `Worker` takes them, which checks the weights. No queue's name has a `=`."""
+    if not any("=" in queue for queue in queues):
+        return queues
+    weights: dict[str, Any] = {}
+    for queue in queues:
+        name, sign, weight = queue.partition("=")
+        if not (name and sign):
+            raise WorkerError(f"--queue {queue}: with weights, write every queue as NAME=WEIGHT.")
+        if name in weights:
+            raise WorkerError(f"--queue: {name} has two weights.")
+        weights[name] = int(weight) if weight.isdecimal() else weight
+    return weights
 
 
 def _prepare(url: str | None) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 from taskq.results import ClaimedTask
 
@@ -29,8 +30,17 @@ SIZE_MAX = 1_000
 # Every so many claims ask for twice as many as ever came, to see whether they come.
 PROBE_EVERY = 16
 
-# (count, seconds to wait) to tasks.
-Claim = Callable[[int, float], Awaitable[list[ClaimedTask]]]
+# (queues, count, seconds to wait) to tasks.
+Claim = Callable[[list[str], int, float], Awaitable[list[ClaimedTask]]]
+
+
+class Plan(NamedTuple):
+    """What one claim asks for."""
+
+    queues: list[str]
+    max_tasks: int
+    # Called once, with the tasks that came. A claim that is withdrawn or fails brings none.
+    answered: Callable[[list[ClaimedTask]], None] = lambda _: None
 
 
 class Claims:
@@ -39,6 +49,7 @@ class Claims:
     `room()`: how many tasks could be taken now, without those asked for. `hungry(asked)`: whether
     runs will soon end with nothing to follow, so that even a small claim is worth sending.
     `changed` is set when either may have grown. `size()`: how many tasks one claim can return.
+    `plan(count)`: the next claim, for at most so many tasks.
     """
 
     def __init__(
@@ -50,6 +61,7 @@ class Claims:
         changed: asyncio.Event,
         wait_secs: float,
         size: Callable[[], int],
+        plan: Callable[[int], Plan],
     ) -> None:
         self._claim = claim
         self._take = take
@@ -58,11 +70,12 @@ class Claims:
         self._changed = changed
         self._wait_secs = wait_secs
         self._size = size
+        self._plan = plan
         self._backlog_claims = 0  # how many may be under way; 0: there is no backlog
         self._is_lively = False  # whether the last claim brought a task
         self._asked = 0
         self._begun = 0
-        self._open: dict[asyncio.Task[None], int] = {}  # with the count that each asks for
+        self._open: dict[asyncio.Task[None], Plan] = {}
         self._waiting: list[asyncio.Task[None]] = []  # those of them that may wait
         self._error: BaseException | None = None
 
@@ -108,29 +121,31 @@ class Claims:
         return [claim for claim in tuple(self._waiting) if claim.cancel()]
 
     def _begin(self, count: int, wait_secs: float) -> None:
-        self._asked += count
+        plan = self._plan(count)
+        self._asked += plan.max_tasks
         self._begun += 1
-        claim = asyncio.create_task(self._one(count, wait_secs))
-        self._open[claim] = count
+        claim = asyncio.create_task(self._one(plan, wait_secs))
+        self._open[claim] = plan
         if wait_secs:
             self._waiting.append(claim)
         # A claim that is withdrawn before its first step runs none of its own code.
         claim.add_done_callback(self._close)
 
-    def _close(self, claim: asyncio.Task[None]) -> None:
+    def _close(self, claim: asyncio.Task[None], tasks: list[ClaimedTask] | None = None) -> None:
         if claim in self._waiting:
             self._waiting.remove(claim)
-        if claim in self._open:
-            self._asked -= self._open.pop(claim)
+        if plan := self._open.pop(claim, None):
+            self._asked -= plan.max_tasks
+            plan.answered(tasks or [])
             self._changed.set()
 
-    async def _one(self, count: int, wait_secs: float) -> None:
+    async def _one(self, plan: Plan, wait_secs: float) -> None:
         own = asyncio.current_task()
         assert own is not None, "a claim is a task of its own"
         try:
-            tasks = await self._claim(count, wait_secs)
-            self._close(own)
-            is_full = len(tasks) >= min(count, self._size())
+            tasks = await self._claim(plan.queues, plan.max_tasks, wait_secs)
+            self._close(own, tasks)
+            is_full = len(tasks) >= min(plan.max_tasks, self._size())
             more = min(self._backlog_claims + CLAIMS_STEP, CLAIMS_MAX)
             self._backlog_claims = more if is_full else 0
             self._is_lively = bool(tasks)

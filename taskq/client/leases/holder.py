@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from taskq.client.leases.claims import Plan
 from taskq.client.leases.held import Holding
 from taskq.client.leases.link import Release
 from taskq.commands import TaskResult
@@ -39,3 +40,5 @@ class Holder(NamedTuple):
     # An operator has stopped the worker (`StopWorker`). The keeper claims no more, and keeps the
     # leases. The holder should finish its tasks and end. Without this it only gets a warning.
     dismissed: Callable[[], None] | None = None
+    # Chooses the order of the queues and the size of each claim; see `Claims`.
+    plan: Callable[[int], Plan] | None = None

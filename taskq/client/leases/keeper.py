@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
-from taskq.client.leases.claims import WAIT_SECS, Claims
+from taskq.client.leases.claims import WAIT_SECS, Claims, Plan
 from taskq.client.leases.contact import FAILURES, Contact, is_dismissal
 from taskq.client.leases.heartbeats import Heartbeats
 from taskq.client.leases.held import Held
@@ -130,15 +130,17 @@ class Keeper:
     def _new_claims(self, queues: Queues, *, rotate: bool) -> Claims:
         order = deque(queues)
 
-        async def claim(count: int, wait_secs: float) -> list[ClaimedTask]:
+        def in_order(count: int) -> Plan:
             if rotate:
                 order.rotate(-1)
-            return await self._claim(list(order), count, wait_secs)
+            return Plan(list(order), count)
 
         # A link that was written for version 0.1.0 has no such method.
         size = getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT)
-        hungry = self._holder.hungry
-        return Claims(claim, self._take, self._room, hungry, self.changed, self._wait_secs, size)
+        hungry, plan = self._holder.hungry, self._holder.plan or in_order
+        return Claims(
+            self._claim, self._take, self._room, hungry, self.changed, self._wait_secs, size, plan
+        )
 
     async def _claim(self, queues: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
         began = self._contact.now()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
-from taskq.client.leases.claims import CLAIMS_MAX, CLAIMS_STEP, WAITING_MAX, Claims
+from taskq.client.leases.claims import CLAIMS_MAX, CLAIMS_STEP, WAITING_MAX, Claims, Plan
 from taskq.results import ClaimedTask
 
 WAIT_SECS = 20.0
@@ -32,9 +33,10 @@ class Queue:
             self.changed,
             WAIT_SECS,
             lambda: batch_max,
+            partial(Plan, ["q"]),
         )
 
-    async def claim(self, count: int, wait_secs: float) -> list[ClaimedTask]:
+    async def claim(self, _: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
         self.claims.append((count, wait_secs))
         answer: asyncio.Future[list[ClaimedTask]] = asyncio.get_running_loop().create_future()
         (self.waiting if wait_secs else self.open).append((count, answer))
@@ -178,11 +180,20 @@ async def test_the_end_of_the_loop_ends_its_claims() -> None:
 async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() -> None:
     asked, room = [], [1]
 
-    async def claim(count, _wait):
+    async def claim(_queues, count, _wait):
         asked.append(count)
         await asyncio.Event().wait()
 
-    claims = Claims(claim, list, lambda: room[0], lambda _: True, asyncio.Event(), 20.0, lambda: 10)
+    claims = Claims(
+        claim,
+        list,
+        lambda: room[0],
+        lambda _: True,
+        asyncio.Event(),
+        20.0,
+        lambda: 10,
+        partial(Plan, ["q"]),
+    )
     claiming = asyncio.create_task(claims.claim_all())
     await asyncio.sleep(0)
     assert asked == []

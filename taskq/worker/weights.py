@@ -1,0 +1,125 @@
+"""Shares the slots of a worker between its queues by weight.
+
+A claim tries its queues in order, so the worker only has to choose the order and the size of each
+claim. Every claim names all queues: what one of them cannot use goes to the next.
+
+Two rules decide. A queue keeps the whole slots of its share and gets at most one more, so that long
+tasks cannot take all slots. Within these bounds, the queue that has used the least time for its
+weight goes first.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from taskq.client.leases.claims import Plan
+from taskq.functions.target import WorkerError
+from taskq.limits import WEIGHT_MAX
+from taskq.results import ClaimedTask
+from taskq.worker.executors.pace import FLOOR_SECS, HORIZON_SECS
+
+# A queue that has fallen behind may catch up by this long in each slot, and by one run.
+CREDIT_SECS = 1.0
+
+
+@dataclass(slots=True, eq=False)
+class _Queue:
+    name: str
+    weight: int
+    # The seconds of its runs that have ended, divided by its weight.
+    used: float = 0.0
+    # Its runs that were claimed and have not ended, and the tasks that open claims may get of it.
+    runs: float = 0.0
+    asked: int = 0
+    # How long its runs take lately; 0 until the first has ended.
+    typical_secs: float = 0.0
+    # How many tasks like its last one make one run.
+    batch: int = 1
+    # Whether the last claim that reached it wanted more than it had.
+    is_idle: bool = False
+
+    @property
+    def load(self) -> float:
+        return round(self.runs + self.asked / self.batch, 6)
+
+    def lack(self, slots: float) -> int:
+        """How many more tasks fill so many slots, with the short ones that may wait for them."""
+        rounds = 1 + (int(HORIZON_SECS / self.typical_secs) if self.typical_secs else 0)
+        return round((math.ceil(slots) * rounds - self.load) * self.batch)
+
+    def rank(self, slots: float) -> tuple[bool, bool, float]:
+        """The lowest goes first."""
+        expected = self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
+        return self.lack(slots) <= 0, self.load >= math.floor(slots), expected
+
+
+class Weights:
+    """Plans the claims of a worker with `concurrency` slots. `batch_of(name)`: how many tasks of
+    that name make one run. Raises WorkerError for an invalid weight."""
+
+    def __init__(
+        self, weights: Mapping[str, int], concurrency: int, batch_of: Callable[[str], int]
+    ) -> None:
+        for name, weight in weights.items():
+            if type(weight) is not int or not 1 <= weight <= WEIGHT_MAX:
+                raise WorkerError(
+                    f"The weight of queue {name} must be a whole number from 1 to {WEIGHT_MAX},"
+                    f" not {weight!r}."
+                )
+        self._queues = {name: _Queue(name, weight) for name, weight in weights.items()}
+        self._concurrency = concurrency
+        self._batch_of = batch_of
+
+    def plan(self, count: int) -> Plan:
+        """The next claim, for at most `count` tasks."""
+        queues = self._queues.values()
+        busy = sum(one.weight for one in queues if not one.is_idle)
+        every = sum(one.weight for one in queues)
+
+        def slots(one: _Queue) -> float:
+            return self._concurrency * one.weight / (every if one.is_idle else busy)
+
+        order = sorted(queues, key=lambda one: one.rank(slots(one)))
+        # An idle queue may have tasks again, so the claim must fit all up to the first busy one.
+        last = next((index for index, one in enumerate(order) if not one.is_idle), 0)
+        likely = order[: last + 1]
+        count = max(1, min(count, *(one.lack(slots(one)) for one in likely)))
+        for one in likely:
+            one.asked += count
+        answered = partial(self._answered, order, likely, count)
+        return Plan([one.name for one in order], count, answered)
+
+    def _answered(
+        self, order: list[_Queue], likely: list[_Queue], count: int, tasks: list[ClaimedTask]
+    ) -> None:
+        for one in likely:
+            one.asked -= count
+        if not tasks:
+            for one in order:
+                one.is_idle = True
+            return
+        served = self._queues[tasks[-1].queue]
+        served.is_idle, position = False, order.index(served)
+        for one in order[:position]:  # an idle queue earns nothing
+            one.is_idle, one.used = True, max(one.used, served.used)
+        for one in order[position + 1 :]:
+            credit_secs = (CREDIT_SECS + one.typical_secs) * self._concurrency
+            one.used = max(one.used, served.used - credit_secs / one.weight)
+
+    def taken(self, task: ClaimedTask) -> None:
+        """The worker is going to run a task."""
+        queue = self._queues[task.queue]
+        queue.batch = self._batch_of(task.name)
+        queue.runs += 1 / queue.batch
+
+    def ended(self, task: ClaimedTask, secs: float) -> None:
+        """The run of a task that was `taken` took so long; 0 if it never started."""
+        queue, part = self._queues[task.queue], 1 / self._batch_of(task.name)
+        queue.runs -= part
+        if secs:
+            secs = max(secs, FLOOR_SECS)
+            queue.used += secs * part / queue.weight
+            queue.typical_secs += (secs - queue.typical_secs) * (0.2 if queue.typical_secs else 1)

@@ -1,0 +1,65 @@
+"""The slots of a model worker, shared by weight. Time is simulated."""
+
+import heapq
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from taskq.worker.weights import Weights
+
+
+class Slots:
+    def __init__(self, weights, concurrency, batches=None):
+        self.batches = Counter(batches)
+        self.weights = Weights(weights, concurrency, lambda name: self.batches[name] or 1)
+        self.concurrency, self.now, self.running = concurrency, 0.0, []
+
+    def work(self, secs, **lengths):
+        """The queues in `lengths` have tasks. Returns the slots that each has used on average."""
+        end, used, self.most = self.now + secs, Counter(), Counter()
+        while self.now < end:
+            while free := self.concurrency - len(self.running):
+                plan = self.weights.plan(free)
+                queue = next(name for name in plan.queues if name in lengths)
+                tasks = self.tasks_of_run(queue)
+                plan.answered(tasks)
+                for _ in range(1 if self.batches[queue] else plan.max_tasks):
+                    heapq.heappush(self.running, (self.now + lengths[queue], queue, lengths[queue]))
+                    for task in tasks:
+                        self.weights.taken(task)
+            self.most |= Counter(queue for _, queue, _ in self.running)
+            self.now, queue, length = heapq.heappop(self.running)
+            used[queue] += length / secs
+            for task in self.tasks_of_run(queue):
+                self.weights.ended(task, length)
+        return used
+
+    def tasks_of_run(self, queue):
+        return [SimpleNamespace(queue=queue, name=queue)] * (self.batches[queue] or 1)
+
+
+@pytest.mark.parametrize("concurrency", [1, 2, 4, 7])
+@pytest.mark.parametrize(("a", "b"), [(1, 1), (0.2, 4), (4, 0.2), (0.004, 0.03)])
+def test_time_is_shared_by_weight_whatever_the_lengths(concurrency, a, b):
+    slots = Slots({"idle": 20, "a": 3, "b": 1}, concurrency)
+    used = slots.work(50 * max(a, b), a=a, b=b)
+    assert used == pytest.approx({"a": 0.75 * concurrency, "b": 0.25 * concurrency}, rel=0.12)
+
+
+def test_long_tasks_never_take_the_slots_of_a_busy_queue():
+    slots = Slots({"long": 1, "short": 1}, 4)
+    slots.work(20, long=5, short=0.04)
+    assert slots.most["long"] == 2
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+def test_an_idle_queue_lends_its_share_and_earns_nothing(concurrency):
+    slots = Slots({"a": 1, "b": 1}, concurrency)
+    assert slots.work(100, a=1)["a"] == pytest.approx(concurrency, rel=0.1)
+    assert slots.work(20, a=1, b=1)["b"] == pytest.approx(concurrency / 2, rel=0.15)
+
+
+def test_a_batch_takes_one_slot():
+    used = Slots({"a": 3, "b": 1}, 4, {"a": 30}).work(30, a=1, b=1)
+    assert used == pytest.approx({"a": 3, "b": 1}, rel=0.1)
