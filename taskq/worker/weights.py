@@ -50,10 +50,10 @@ class _Queue:
         rounds = 1 + (int(HORIZON_SECS / self.typical_secs) if self.typical_secs else 0)
         return round((math.ceil(slots) * rounds - self.load) * self.batch)
 
-    def rank(self, slots: float) -> tuple[bool, bool, float]:
-        """The lowest goes first."""
+    def rank(self, own: float, slots: float) -> tuple[bool, bool, float]:
+        """The lowest goes first. `own`: its slots; `slots`: with those that idle queues lend it."""
         expected = self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
-        return self.lack(slots) <= 0, self.load >= math.floor(slots), expected
+        return self.lack(slots) <= 0, self.load >= math.floor(own), expected
 
 
 class Weights:
@@ -79,10 +79,13 @@ class Weights:
         busy = sum(one.weight for one in queues if not one.is_idle)
         every = sum(one.weight for one in queues)
 
-        def slots(one: _Queue) -> float:
-            return self._concurrency * one.weight / (every if one.is_idle else busy)
+        def own(one: _Queue) -> float:
+            return self._concurrency * one.weight / every
 
-        order = sorted(queues, key=lambda one: one.rank(slots(one)))
+        def slots(one: _Queue) -> float:
+            return own(one) if one.is_idle else self._concurrency * one.weight / busy
+
+        order = sorted(queues, key=lambda one: one.rank(own(one), slots(one)))
         # An idle queue may have tasks again, so the claim must fit all up to the first busy one.
         last = next((index for index, one in enumerate(order) if not one.is_idle), 0)
         likely = order[: last + 1]
