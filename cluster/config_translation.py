@@ -42,6 +42,7 @@ def settings_of(config: Config) -> Settings:
         dead_retention_ms=round(persistence.dead_letter_retention_days * _DAY_MS),
         dead_size_max=persistence.dead_letter_max_bytes,
         dedup_window_ms=round(persistence.dedup_window_secs * 1000),
+        delayed_max=broker.delayed_max or 0,
         suspended_max=broker.suspended_max,
         steps_size_max=broker.steps_max_bytes,
         output_size_max=broker.output_max_bytes,

@@ -435,15 +435,37 @@ class ListQueues(NamedTuple):
     stale: Stale = False
 
 
-@route("PUT /v1/queues/{queue}", "Create a queue")
+Ageing = Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"]
+QueueLease = Annotated[Lease, "length of leases of this queue; nil: that of the broker"]
+Cap = Annotated[int | None, Maybe(Int(0, 1_000_000_000))]
+
+
 @message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class CreateQueue(NamedTuple):
     """Creates a queue. A repeat succeeds; other settings for an existing queue are refused with
     `ALREADY_EXISTS`."""
 
     queue: QueueName
-    ageing_ms: Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"] = 0
-    lease_ms: Annotated[Lease, "length of leases of this queue; nil: that of the broker"] = None
+    ageing_ms: Ageing = 0
+    lease_ms: QueueLease = None
+
+
+@route("PUT /v1/queues/{queue}", "Create a queue, or change its caps")
+@message(0x57, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=4, scope=By.QUEUE, weight=1)
+class PutQueue(NamedTuple):
+    """Creates a queue, or changes its caps (feature level 4). A submit beyond a cap is refused with
+    `QUEUE_FULL`. Another ageing or lease for an existing queue is refused with `ALREADY_EXISTS`."""
+
+    queue: QueueName
+    ageing_ms: Ageing = 0
+    lease_ms: QueueLease = None
+    max_waiting: Annotated[Cap, "most tasks that may wait in it; 0: no cap; nil: unchanged"] = None
+    lane_max_waiting: Annotated[Cap, "the same for each of its lanes"] = None
+
+
+def plainest(command: PutQueue) -> CreateQueue | PutQueue:
+    """A queue without caps is created by the command that every cluster knows."""
+    return CreateQueue(*command[:3]) if command[3:] == (None, None) else command
 
 
 @route("POST /v1/queues/{queue}/pause", "Pause a queue")

@@ -27,6 +27,8 @@ FEATURES = {
     " precedence; tags, kept arguments, and search in the order of time; actions on many tasks,"
     " stopping workers, and counts by task name; rates of lanes; workflows; output, progress and"
     " kept logs",
+    4: "caps of queues and lanes; a bound of their own for delayed tasks; new workflows wait at"
+    " steps_max_bytes",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

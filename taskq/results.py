@@ -311,6 +311,7 @@ class WaitCode(StrEnum):
     RATE_USED = "rate_used"  # as many have started in that limit's period as may
     LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
     KEY_HELD = "key_held"  # an earlier task with its unique key has not ended
+    STEPS_FULL = "steps_full"  # a new workflow waits while others pass `steps_max_bytes`
     SUSPENDED = "suspended"  # a workflow waits for children, a signal or a timer
     RESERVED = (
         "reserved"  # the last room in its lane or limit is kept for a task that was overtaken
@@ -416,6 +417,8 @@ class QueueView(NamedTuple):
     leased: Annotated[Count, "tasks that are running"]
     dead: Annotated[Count, "dead tasks of the queue that are still kept"]
     suspended: Annotated[Count, "workflows among `scheduled` that wait for a result"] = 0
+    max_waiting: Annotated[Count, "most tasks that may wait in the queue; 0: no cap"] = 0
+    lane_max_waiting: Annotated[Count, "the same for each of its lanes"] = 0
 
 
 class QueuePage(NamedTuple):

@@ -79,7 +79,7 @@ def port(default: int, about: str) -> Any:
     return _field(default, about, allowed, ge=0, le=PORT_MAX)
 
 
-def count(default: int, about: str, least: int, most: int, unit: str = "") -> Any:
+def count(default: int | None, about: str, least: int, most: int, unit: str = "") -> Any:
     """A whole number in a range."""
     allowed = f"an integer from {least} to {most}" + (f" ({unit})" if unit else "")
     return _field(default, about, allowed, unit, ge=least, le=most)

@@ -109,14 +109,22 @@ class Broker(Group):
     )
     queue_depth_threshold: Whole = count(
         100_000,
-        "Maximum number of waiting tasks (ready, scheduled or retrying). Further submits are"
-        " refused with QUEUE_FULL.",
+        "Maximum number of waiting tasks (ready, scheduled or retrying), without those that count"
+        " against delayed_max. Further submits are refused with QUEUE_FULL.",
+        1,
+        1_000_000_000,
+    )
+    delayed_max: Whole | None = count(
+        None,
+        "Maximum number of tasks that were scheduled more than 10 minutes ahead. Further submits of"
+        " such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold.",
         1,
         1_000_000_000,
     )
     queue_bytes_threshold: Size = size(
         GIB,
-        "Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL.",
+        "Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL. The"
+        " tasks that count against delayed_max may take as much again.",
         64 * KIB,
         1024 * TIB,
     )
@@ -130,7 +138,8 @@ class Broker(Group):
     steps_max_bytes: Size = size(
         2 * GIB,
         "Maximum total size of the steps and arguments of workflows that have begun and not ended."
-        " Further submits of workflows are refused with QUEUE_FULL.",
+        " Above it, workflows that have not begun wait, and further submits of workflows are"
+        " refused with QUEUE_FULL.",
         64 * KIB,
         1024 * TIB,
     )

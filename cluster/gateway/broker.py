@@ -22,7 +22,7 @@ from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
 from cluster.gateway.settings import Bounds
 from taskq.client.network.link import Link, Listener
 from taskq.client.runtime.shield import shielded
-from taskq.commands import ClaimTask, Nack, Ping, RegisterWorker
+from taskq.commands import ClaimTask, Nack, Ping, PutQueue, RegisterWorker, plainest
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun
 from taskq.messages.output import OutputPage
@@ -95,6 +95,8 @@ class Broker:
                 return await self._large.send(tenant, command, send)
         if type(command) is ClaimTask:
             return await self._claim(caller, command, secs, room)
+        if type(command) is PutQueue:
+            command = plainest(command)
         if type(command) is PauseRun:
             return await self._pause(caller, command, secs)
         if room is None:

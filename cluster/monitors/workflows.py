@@ -16,6 +16,6 @@ def warning(machine: Machine) -> str:
         if used * 100 >= allowed * WARN_PERCENT:
             return (
                 f"workflows use more than {WARN_PERCENT} % of broker.{setting}. At the limit, new"
-                " workflows are refused. Cancel some, or raise the limit"
+                " workflows wait or are refused. Cancel some, or raise the limit"
             )
     return ""

@@ -362,12 +362,10 @@ class App:
         self, hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]
     ) -> Hook:
         """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
-        places = [place_of(known) for known in hooks]
-        is_again = inspect.isfunction(hook) and place_of(hook) in places
-        index = places.index(place_of(hook)) if is_again else len(hooks)
         definition = Registration(hook, {})
-        if is_again and (known := self._defined_hooks.get((id(hooks), index))):
-            definition.replace_hook(known)
+        known = (self._defined_hooks.get((id(hooks), at)) for at in range(len(hooks)))
+        replaced = (at for at, one in enumerate(known) if one and definition.replaces_hook(one))
+        index = next(replaced, len(hooks))
         hooks[index : index + 1] = [called]
         self._defined_hooks[id(hooks), index] = definition
         return hook
@@ -413,7 +411,9 @@ class App:
         made = await on_client_loop(client, client.core.submit_spec(spec))
         return self._handle(AsyncHandle, client, made, arguments.result)
 
-    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
+    def pipeline(
+        self, *, timeout: Duration | None = None, retry_full: bool | None = None
+    ) -> Pipeline:
         """`with app.pipeline():` makes the submits of the app's tasks in the block return at once.
         All are on disk when the block ends; see `Client.pipeline`."""
         refuse_in_workflow("pipeline")
@@ -424,7 +424,7 @@ class App:
         specs: Iterable[TaskSpec],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> list[Handle | TaskqError]:
         """Submits many tasks, made by `Task.spec`, in few frames; for each, in order, its handle or
         what went wrong. `timeout` (default: the app's) is for all of them together; `retry_full`
@@ -439,7 +439,7 @@ class App:
         specs: Iterable[TaskSpec],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> list[AsyncHandle | TaskqError]:
         """`submit_many` for asyncio code."""
         refuse_in_workflow("submit_many_async")
@@ -468,7 +468,9 @@ class App:
 
     # --- working ----------------------------------------------------------------------------------
 
-    def worker(self, queues: str | Sequence[str] = (), **options: Any) -> Worker:
+    def worker(
+        self, queues: str | Sequence[str] | Mapping[str, int] = (), **options: Any
+    ) -> Worker:
         """A worker for the app's tasks; `options` as for `taskq.Worker`. `.run()` starts it."""
         return Worker(None, self, queues, **options)
 

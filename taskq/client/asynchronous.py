@@ -15,7 +15,7 @@ from uuid import UUID
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
-from taskq.client.current_run import current_run, refuse_in_workflow
+from taskq.client.current_run import current_run, refuse_in_workflow, waits_for_room
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
 from taskq.client.features.limits import AsyncLimits
@@ -61,7 +61,6 @@ from taskq.client.worker_session import AsyncWorkerSession
 from taskq.commands import (
     CancelRequested,
     CancelTask,
-    CreateQueue,
     DeleteDead,
     DeleteQueue,
     DescribeTask,
@@ -76,9 +75,11 @@ from taskq.commands import (
     ListWorkers,
     PauseQueue,
     Ping,
+    PutQueue,
     QueryStatus,
     RedriveDead,
     ResumeQueue,
+    plainest,
 )
 from taskq.errors import (
     ConnectionFailed,
@@ -201,7 +202,7 @@ class AsyncClient:
         *,
         name: str = "",
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
         **options: Any,
     ) -> AsyncTaskHandle:
         return await self._submit(make_command(queue, payload, name, options), timeout, retry_full)
@@ -211,19 +212,21 @@ class AsyncClient:
         task: TaskSpec | Mapping[str, Any],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> AsyncTaskHandle:
         """Submits a task that a `TaskSpec` describes; see `submit`."""
         return await self._submit(as_spec(task).command(), timeout, retry_full)
 
     async def _submit(
-        self, command: Submit, timeout: Duration | None, retry_full: bool
+        self, command: Submit, timeout: Duration | None, retry_full: bool | None
     ) -> AsyncTaskHandle:
         refuse_in_workflow("Client.submit")
         with sending([command], self.channel.name) as sent:
             alone = as_request(sent.commands[0])
             try:
-                reply = await self._send_submits(alone, timeout, retry_full=retry_full)
+                reply = await self._send_submits(
+                    alone, timeout, retry_full=waits_for_room(retry_full)
+                )
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
         return AsyncTaskHandle(self, *task_in(reply))
@@ -239,7 +242,7 @@ class AsyncClient:
         tasks: Iterable[TaskSpec | Mapping[str, Any]],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> list[AsyncTaskHandle]:
         """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
         refuse_in_workflow("Client.submit_atomic")
@@ -252,7 +255,8 @@ class AsyncClient:
         with sending(commands, self.channel.name) as sent:
             batch = Enqueue(sent.commands, atomic=True)
             answers = batch_answers(
-                batch, await self._send_submits(batch, timeout, retry_full=retry_full)
+                batch,
+                await self._send_submits(batch, timeout, retry_full=waits_for_room(retry_full)),
             )
         return [AsyncTaskHandle(self, *answer) for answer in answers]
 
@@ -261,7 +265,7 @@ class AsyncClient:
         tasks: Iterable[TaskSpec | Mapping[str, Any]],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> list[AsyncTaskHandle | TaskqError]:
         """Submits many tasks in few requests. Returns, for each task in order, its handle or the
         error that kept it out.
@@ -275,7 +279,10 @@ class AsyncClient:
         with sending(commands, self.channel.name) as sent:
             answers = sent(
                 await submit_all(
-                    sent.commands, self._send_submits, seconds, retry_full=bool(retry_full)
+                    sent.commands,
+                    self._send_submits,
+                    seconds,
+                    retry_full=waits_for_room(retry_full),
                 )
             )
         return [
@@ -379,10 +386,12 @@ class AsyncClient:
         if timeout is not None:
             timeout = seconds_of(timeout, "timeout")
         deadline = math.inf if timeout is None else loop.time() + timeout - spent
+        may_wait = not self.channel.is_full  # a result that is stored needs no place to wait
         while True:
             rest = max(0.0, deadline - loop.time())
             least = RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS
-            wait = min(rest, self.channel.wait_seconds(least, task))
+            wait = min(rest, self.channel.wait_seconds(least, task)) if may_wait else 0.0
+            may_wait = True
             seconds = wait + self.channel.timeout
             if timeout != 0:
                 seconds = min(rest, seconds)
@@ -522,17 +531,22 @@ class AsyncClient:
         *,
         ageing: Duration = 0.0,
         lease: Duration | None = None,
+        max_waiting: int | None = None,
+        lane_max_waiting: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Creates a queue.
+        """Creates a queue, or changes its caps.
 
         `ageing`: an older task comes before a newer one of higher priority if it is older by this
         much for each step of priority between them; 0 switches that off. `lease`: the lease of the
         queue's tasks; without it the broker's. Raises RequestRefused (`ALREADY_EXISTS`) if the
-        queue exists with other settings.
+        queue exists with another ageing or lease.
+
+        `max_waiting`: the most tasks that may wait in the queue; `lane_max_waiting`: in each of its
+        lanes. A further submit raises QueueFull. 0 removes a cap, and None leaves it as it is.
         """
-        lease_ms = field_ms(lease, "lease", CreateQueue)
-        await self.send(CreateQueue(name, duration_ms(ageing, "ageing"), lease_ms), timeout)
+        times = duration_ms(ageing, "ageing"), field_ms(lease, "lease", PutQueue)
+        await self.send(plainest(PutQueue(name, *times, max_waiting, lane_max_waiting)), timeout)
 
     async def pause_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Pauses a queue: workers get none of its tasks. Running tasks continue."""

@@ -16,7 +16,7 @@ from typing import Any, Self
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking_methods import blocking, converting, documented_as, iterating, run_for
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.current_run import current_run, refuse_in_workflow
+from taskq.client.current_run import current_run, refuse_in_workflow, waits_for_room
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -144,7 +144,7 @@ class Client:
         *,
         name: str = "",
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
         **options: Any,
     ) -> TaskHandle:
         return self._submit(make_command(queue, payload, name, options), timeout, retry_full)
@@ -155,11 +155,13 @@ class Client:
         task: TaskSpec | Mapping[str, Any],
         *,
         timeout: Duration | None = None,
-        retry_full: bool = False,
+        retry_full: bool | None = None,
     ) -> TaskHandle:
         return self._submit(as_spec(task).command(), timeout, retry_full)
 
-    def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
+    def _submit(
+        self, command: Submit, timeout: Duration | None, retry_full: bool | None
+    ) -> TaskHandle:
         refuse_in_workflow("Client.submit")
         channel = self.core.channel
         given = None if timeout is None else seconds_of(timeout, "timeout")
@@ -173,12 +175,14 @@ class Client:
         with sending([command], channel.name) as sent:
             alone = as_request(sent.commands[0])
             try:
-                reply = request(channel, alone, seconds, retry_full=bool(retry_full))
+                reply = request(channel, alone, seconds, retry_full=waits_for_room(retry_full))
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
         return TaskHandle(self, *task_in(reply))
 
-    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
+    def pipeline(
+        self, *, timeout: Duration | None = None, retry_full: bool | None = None
+    ) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They
         are sent in batches, in order, and all are on disk when the block ends. If any has failed,
         it raises PipelineFailed.
@@ -187,7 +191,7 @@ class Client:
         task has found any for that long.
         """
         seconds = self.core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
-        return Pipeline(self.core, seconds, retry_full=bool(retry_full))
+        return Pipeline(self.core, seconds, retry_full=waits_for_room(retry_full))
 
     @documented_as(AsyncClient.result)
     def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:

@@ -58,6 +58,11 @@ current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 
 
+def waits_for_room(retry_full: bool | None) -> bool:
+    """Inside a task a submit waits by default: if it failed, the retry would repeat the others."""
+    return current_run.get(None) is not None if retry_full is None else bool(retry_full)
+
+
 def refuse_in_workflow(caller: str) -> None:
     """Raises RuntimeError in the code of a workflow, where `caller` would submit at each wake."""
     if (run := current_workflow.get(None)) is not None:

@@ -107,7 +107,8 @@ class TaskStatus:
 @dataclass(frozen=True, slots=True)
 class QueueStatus:
     """A queue: its settings in seconds (`ageing` 0: off) and the counts of its tasks.
-    `suspended` workflows are among the `scheduled` ones."""
+    `suspended` workflows are among the `scheduled` ones. `max_waiting` and `lane_max_waiting` are
+    its caps (0: none)."""
 
     name: str
     paused: bool
@@ -121,6 +122,8 @@ class QueueStatus:
     leased: int
     dead: int
     suspended: int = 0
+    max_waiting: int = 0
+    lane_max_waiting: int = 0
 
     @property
     def ready(self) -> int:

@@ -18,9 +18,9 @@ class WaitReason:
 
     `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
     running, disk_full, no_leader, blocked, lane_full, lane_rate_used, limit_full, rate_used,
-    limit_closed, key_held, reserved, suspended; a later version may add some. `held_by` names the
-    block, lane, limit or task that holds it back. `text` says the same as a sentence, `words` in a
-    few words. What does not belong to the code is None, 0 or empty.
+    limit_closed, key_held, reserved, steps_full, suspended; a later version may add some. `held_by`
+    names the block, lane, limit or task that holds it back. `text` says the same as a sentence,
+    `words` in a few words. What does not belong to the code is None, 0 or empty.
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which

@@ -74,6 +74,7 @@ class Account:
         self._claimants: set[bytes] = set()
         self._left = dict.fromkeys(_OWNED, 0)  # what is asked for, less what is there
         self._sizes = [0, 0, 0]  # waiting, finished, dead
+        self._delayed = [0, 0]  # tasks and bytes
         self._named = [0] * 9  # tasks by state that the rows of names lack
         self._named_to: bytes | None = b""  # see `TaskNames.counted_to`
         self._tallies = [(one.families, one.tally()) for one in FEATURES if one.tally is not None]
@@ -187,6 +188,9 @@ class Account:
             family = keys.DUE_ELAPSED if task.due_clock == BY_ELAPSED else keys.DUE_WALL
             place = keys.u64(task.due_ms) + keys.u64(task.due_sequence)
             left[family] += hash(family + place + task.id)
+        if task.delayed_size:
+            self._delayed[0] += 1
+            self._delayed[1] += task.delayed_size
         if task.ttl_deadline:
             left[keys.TTL] += hash(keys.TTL + keys.u64(task.ttl_deadline) + task.id)
 
@@ -200,6 +204,8 @@ class Account:
         sizes = [counters.waiting_size, counters.finished_size, counters.dead_size]
         if sizes != self._sizes:
             yield f"waiting, ended and dead tasks take {self._sizes} bytes, but it counts {sizes}"
+        if self._delayed != [counters.delayed, counters.delayed_size]:
+            yield "the counts of delayed tasks do not match its tasks"
         if any(self._named[SCHEDULED:]):
             yield "the counts by task name do not match its tasks"
         if self._leased:

@@ -22,6 +22,7 @@ from taskq.machine.live.queue import (
     create_queue,
     delete_queue,
     pause_queue,
+    put_queue,
     resume_queue,
 )
 from taskq.machine.live.state import CancelWanted, LeaseLost, State
@@ -64,6 +65,7 @@ HANDLERS: dict[type, Handler] = {
     commands.DeregisterWorker: deregister_worker,
     commands.CancelTask: cancel_task,
     commands.CreateQueue: create_queue,
+    commands.PutQueue: put_queue,
     commands.PauseQueue: pause_queue,
     commands.ResumeQueue: resume_queue,
     commands.PurgeQueue: purge_queue,

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 _DAY_MS = 86_400_000
-# Settings that came with feature level 3. Below it they keep their defaults.
-_OF_LEVEL_3 = ("suspended_max", "steps_size_max", "output_size_max")
+# Settings that came with a later feature level. Below it they keep their defaults.
+_SINCE = {"suspended_max": 3, "steps_size_max": 3, "output_size_max": 3, "delayed_max": 4}
 
 
 @dataclass(frozen=True)
@@ -42,6 +42,12 @@ class Settings:
     suspended_max: int = 2_000_000
     steps_size_max: int = 2 * limits.KIB * limits.MIB
     output_size_max: int = limits.KIB * limits.MIB
+    delayed_max: int = 0
+
+    @property
+    def delayed_count_max(self) -> int:
+        """`delayed_max`, or its default."""
+        return self.delayed_max or self.queue_depth_threshold
 
     def as_map(self) -> dict[str, int]:
         """For `Configure`."""
@@ -50,7 +56,7 @@ class Settings:
 
 def configure(state: State, command: Configure) -> Done:
     """Takes over the leader's settings. Names that this version does not know are left alone."""
-    known = [one.name for one in fields(Settings) if state.runs(3) or one.name not in _OF_LEVEL_3]
+    known = [one.name for one in fields(Settings) if state.runs(_SINCE.get(one.name, 1))]
     changed = {name: value for name, value in command.settings.items() if name in known}
     state.settings = replace(state.settings, **changed)
     values = state.settings.as_map()

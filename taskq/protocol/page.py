@@ -66,6 +66,7 @@ _WAIT_MEANINGS = {
     WaitCode.RATE_USED: "`used` runs of that limit started within `period_ms`, and `allowed` may",
     WaitCode.LIMIT_CLOSED: "that limit is closed, with `note`, until `until_wall_ms`",
     WaitCode.KEY_HELD: "task `held_by` has its unique key, and has not ended",
+    WaitCode.STEPS_FULL: "it is a new workflow, and those that have begun pass `steps_max_bytes`",
     WaitCode.RESERVED: "the last slot in `held_by` is kept for another task, until `until_wall_ms`",
 }
 

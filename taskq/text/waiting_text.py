@@ -82,6 +82,8 @@ def _held_text(cause: Cause, until: str) -> str:
             return f"Its limit {by} is closed{note}, and opens {until}."
         case WaitCode.KEY_HELD:
             return f"It is waiting for task {by}, which has the same unique key, to finish."
+        case WaitCode.STEPS_FULL:
+            return "It is waiting until open workflows take less than broker.steps_max_bytes."
         case WaitCode.RESERVED:
             return (
                 f"The last slot in its {by} is reserved for a task that has waited longer; the"

@@ -78,6 +78,7 @@ class FlowActors(Crowd):
             [flow.DeleteLimit(limit), _limit(limit, chance)],
             [flow.CloseLimit(limit, chance.choice((0, 1_500)))],
             [flow.WeighLane(chance.choice(LANES), chance.randint(1, 3))],
+            [commands.PutQueue(chance.choice(QUEUES), 0, None, *chance.choices((0, 0, 3), k=2))],
             [flow.BlockTasks(*block, until)],
             [flow.UnblockTasks(*one) for one in BLOCKS],
             [chance.choice(list(SCHEDULES.values()))],

@@ -67,7 +67,7 @@ class TaskMetrics:
         yield HistogramMetricFamily(name, about, buckets=buckets, sum_value=seconds)
 
     def _sizes(self, stats: Stats) -> Iterator[Metric]:
-        settings = self._replica.machine.settings
+        settings, counters = self._replica.machine.settings, self._replica.machine.state.counters
         rows = (
             ("tq_workers_connected", "Live workers.", stats.workers),
             ("tq_queues", "Queues.", stats.queues),
@@ -78,6 +78,9 @@ class TaskMetrics:
                 self._replica.machine.lasting_queue_count(),
             ),
             ("tq_tasks_pending_limit", "queue_depth_threshold.", settings.queue_depth_threshold),
+            ("tq_tasks_delayed", "Pending tasks that were scheduled far ahead.", counters.delayed),
+            ("tq_tasks_delayed_limit", "delayed_max.", settings.delayed_count_max),
+            ("tq_delayed_bytes", "Their part of tq_waiting_bytes.", counters.delayed_size),
             ("tq_waiting_bytes", "Size of waiting tasks.", stats.waiting_size),
             ("tq_waiting_bytes_limit", "queue_bytes_threshold.", settings.queue_bytes_threshold),
             ("tq_finished_bytes", "Size of finished tasks and their results.", stats.finished_size),

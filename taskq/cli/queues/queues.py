@@ -34,8 +34,9 @@ def queue_rows(
     """A table of queues with their depth by tier."""
     from taskq.cli.terminal.table import table
 
-    # Only a cluster with workflows gets their column.
+    # Only a cluster with workflows or caps gets their columns.
     suspended = ("suspended",) if any(queue.suspended for queue in queues) else ()
+    capped = ("cap", "lane cap") if any(q.max_waiting or q.lane_max_waiting for q in queues) else ()
     counted = ("high", "normal", "low", "scheduled", *suspended, "retrying", "running", "dead")
     rows = [
         (
@@ -54,14 +55,19 @@ def queue_rows(
                     queue.dead,
                 )
             ),
+            *(
+                count_text(cap) if cap else "off"
+                for cap in (queue.max_waiting, queue.lane_max_waiting)
+                if capped
+            ),
             duration_text(queue.lease),
             duration_text(queue.ageing) if queue.ageing else "off",
         )
         for queue in queues
     ]
-    columns = ("queue", "waiting for", *counted, "lease", "ageing")
-    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended)
-    return table(title, columns, rows, numbers=(*counted, "lease", "ageing"), spare=spare)
+    columns = ("queue", "waiting for", *counted, *capped, "lease", "ageing")
+    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended, *capped)
+    return table(title, columns, rows, numbers=columns[2:], spare=spare)
 
 
 def _why(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> str:
@@ -104,13 +110,25 @@ def list_queues(client: Client, as_json: bool) -> None:
     type=DURATION,
     help="Lease duration for the queue's tasks. Default: the broker's setting.",
 )
+@click.option(
+    "--max-waiting",
+    type=click.IntRange(0),
+    metavar="COUNT",
+    help="Maximum number of waiting tasks in the queue. 0 removes the cap.",
+)
+@click.option(
+    "--lane-max-waiting",
+    type=click.IntRange(0),
+    metavar="COUNT",
+    help="The same for each lane of the queue.",
+)
 @pass_client
 def create_queue(
-    client: Client, name: str, ageing: float, lease: float | None, as_json: bool
+    client: Client, name: str, ageing: float, lease: float | None, as_json: bool, **caps: int | None
 ) -> None:
-    """Create a queue with its own settings."""
-    client.create_queue(name, ageing=ageing, lease=lease)
-    _done(as_json, name, "created")
+    """Create a queue with its own settings, or change its caps."""
+    client.create_queue(name, ageing=ageing, lease=lease, **caps)
+    _done(as_json, name, "created" if set(caps.values()) == {None} else "configured")
 
 
 @queues_command.command("pause")

@@ -50,6 +50,7 @@ _REASONS = {
     WaitCode.RATE_USED.value: "rate used",
     WaitCode.LIMIT_CLOSED.value: "closed",
     WaitCode.KEY_HELD.value: "key held",
+    WaitCode.STEPS_FULL.value: "steps full",
     WaitCode.RESERVED.value: "reserved",
 }
 _ROLE_STYLES = {

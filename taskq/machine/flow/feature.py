@@ -43,6 +43,8 @@ def _settle(state: State) -> None:
     if memory.waits.count:
         for task_id in state.ended:
             memory.waits.task_ended(task_id)
+    if state.step_counts.is_used:
+        rules.follow_steps(state)
     if memory.opened or memory.readied:
         state.readied |= memory.readied
         state.opened, memory.opened, memory.readied = memory.opened, {}, set()
@@ -134,7 +136,7 @@ FLOW = Feature(
     cause=questions.what_holds,
     deadlocked=deadlocked,
     lines=Lines(
-        wants=traffic.is_blocked,
+        wants=traffic.must_step_aside,
         enter=traffic.line_up,
         take=traffic.step_out,
         leave=hooks.leave,

@@ -14,9 +14,9 @@ from taskq.machine.store.task import Task
 
 
 def watches_all(state: State) -> bool:
-    """Tasks without terms take turns with lanes, may be blocked, and may wait for others."""
+    """Tasks without terms take turns with lanes, and may be blocked or held, or wait."""
     flow = state.memory(Flow)
-    return bool(flow.bands or flow.blocks or flow.waits.count)
+    return bool(flow.bands or flow.blocks or flow.waits.count or flow.holds_workflows)
 
 
 def submitted(state: State, task: Task) -> None:
@@ -69,7 +69,7 @@ def redrive(state: State, task: Task) -> Refusal | None:
 def concerns(state: State, queue: str) -> bool:
     """See `Lines`."""
     flow = state.memory(Flow)
-    return bool(flow.blocks) or queue in flow.bands
+    return bool(flow.blocks) or flow.holds_workflows or queue in flow.bands
 
 
 def leave(state: State, task: Task) -> None:

@@ -38,6 +38,7 @@ class LineName(NamedTuple):
     name: str
     limits: str
     rate: str = ""  # stored only if there is one
+    is_held: bool = False  # of new workflows that have met `steps_max_bytes`; stored only if true
 
 
 class KindName(NamedTuple):
@@ -47,6 +48,7 @@ class KindName(NamedTuple):
     limits: str
     has_lane: bool
     is_privileged: bool  # it may use what a reservation withholds
+    is_held: bool
 
 
 class Lane:
@@ -96,7 +98,8 @@ class Band:
 
 
 class Named:
-    """The kinds of one task name, in all queues. A block of the name closes its barrier."""
+    """The kinds of one task name, in all queues. A block of the name closes its barrier. Held kinds
+    have one of their own, which `steps_max_bytes` closes, too."""
 
     def __init__(self) -> None:
         self.barrier = Barrier()
@@ -168,6 +171,7 @@ class Line:
         self.is_blocked = False  # by a block that names its lane
         self.tasks = 0  # that have not ended
         self.ready = 0
+        self.woken = 0  # as `Queue.woken`
         self.running = 0
         # Place and id of the first ready tasks: at least of one, if there is one.
         self.front: list[bytes] = []
@@ -187,10 +191,11 @@ class Line:
         """Its record."""
         first = self.front[:1]
         name: Any = self.name
-        if self.rate is None:
-            name = name[:-1]
-        if self.is_marked:
-            more = (self.overtaken, self.missed, self.lapses, self.reserved_until)
+        if not self.kind.name.is_held:
+            name = name[: -2 if self.rate is None else -1]
+        if self.is_marked or self.woken:
+            more = [self.overtaken, self.missed, self.lapses, self.reserved_until]
+            more += [self.woken] if self.woken else []
             return pack(name, self.tasks, self.ready, self.running, first, *more)
         return pack(name, self.tasks, self.ready, self.running, first)
 
@@ -198,7 +203,9 @@ class Line:
         """Takes over the fields of its record."""
         self.tasks, self.ready, self.running, self.front = fields[1:5]
         if len(fields) > 5:
-            self.overtaken, self.missed, self.lapses, self.reserved_until = fields[5:]
+            self.overtaken, self.missed, self.lapses, self.reserved_until = fields[5:9]
+        if len(fields) > 9:
+            self.woken = fields[9]
 
     def push(self, place: bytes, task_id: bytes, front_max: int) -> None:
         """A task became ready."""

@@ -53,6 +53,8 @@ class Flow:
         self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
         self.task_names: dict[str, Named] = {}
+        self.held_names: dict[str, Named] = {}  # the same for held kinds
+        self.holds_workflows = view.get(records.HOLDS) is not None
         self.lanes: dict[str, dict[str, Lane]] = {}  # by name and queue
         self.lane_names: list[tuple[str, str]] = []  # queue and name of each, sorted
         self.idle: list[tuple[int, str, int, str]] = []  # kept until, queue, priority, lane; sorted
@@ -164,8 +166,16 @@ class Flow:
             del self.limits[limit.name]
 
     def follow_name(self, name: str) -> None:
-        """A task name that has kinds may have been blocked or unblocked."""
-        self._set("", self.task_names[name].barrier, (name, "") not in self.blocks)
+        """A task name may have been blocked or unblocked, or its new workflows held or let go."""
+        is_open = (name, "") not in self.blocks
+        if name in self.task_names:
+            self._set("", self.task_names[name].barrier, is_open)
+        if name in self.held_names:
+            self._set("", self.held_names[name].barrier, is_open and not self.holds_workflows)
+
+    def kinds_named(self, name: str) -> list[Named]:
+        """Those of a task name, held or not."""
+        return [names[name] for names in (self.task_names, self.held_names) if name in names]
 
     def blocks_lane(self, name: str, lane: str) -> bool:
         """Whether a block that names a lane holds back tasks of this name and lane."""
@@ -282,13 +292,14 @@ class Flow:
         return None if queues is None else queues.get(queue)
 
     def _enter_kind(self, band: Band, line: LineName, is_privileged: bool) -> Kind:
-        name = KindName(line.name, line.limits, bool(line.lane), is_privileged)
+        name = KindName(line.name, line.limits, bool(line.lane), is_privileged, line.is_held)
         kind = band.kinds.get(name)
         if kind is None:
             limits = [self.limit(one) for one in limit_names(name.limits)]
-            named = self.task_names.get(name.name)
+            names = self.held_names if name.is_held else self.task_names
+            named = names.get(name.name)
             if named is None:
-                named = self.task_names[name.name] = Named()
+                named = names[name.name] = Named()
                 self.follow_name(name.name)
             kind = band.kinds[name] = Kind(band, name, named, limits)
             for limit in limits:
@@ -303,7 +314,7 @@ class Flow:
         del band.kinds[kind.name]
         kind.barrier.remove(kind)
         if not kind.barrier.gates:
-            del self.task_names[kind.name.name]
+            del (self.held_names if kind.name.is_held else self.task_names)[kind.name.name]
         kind.gate.leave()
         for limit in kind.limits:
             limit.kind_count -= 1

@@ -12,6 +12,7 @@ from taskq.machine.flow.line import Lane, Line
 from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.rates import PLENTY, Rate
 from taskq.machine.flow.submits.unique import holder_before
+from taskq.machine.flow.traffic import is_held
 from taskq.machine.live.feature import Limit
 from taskq.machine.live.state import State
 from taskq.machine.store.task import READY, Task, shown
@@ -32,6 +33,7 @@ from taskq.text.waiting_text import block_words
 
 # Lines of a queue that are looked at for its oldest task.
 _LINES_SEEN = 200
+_STEPS_FULL = Cause(WaitCode.STEPS_FULL.value)
 
 
 def what_holds(state: State, task: Task) -> Cause | None:
@@ -43,6 +45,8 @@ def what_holds(state: State, task: Task) -> Cause | None:
         cause = _of_line(state, state.memory(Flow).lines[task.line])
     else:
         cause = _of_block(state, task.name, "")
+    if cause is None and is_held(state, task):
+        cause = _STEPS_FULL
     return cause and cause._replace(queue=task.queue)
 
 
@@ -61,6 +65,8 @@ def fronts_of(state: State, queue: str) -> list[bytes]:
 
 def _of_line(state: State, line: Line) -> Cause | None:
     cause = _of_block(state, line.name.name, line.name.lane)
+    if line.name.is_held and state.memory(Flow).holds_workflows:
+        return cause or _STEPS_FULL
     for limit in line.kind.limits:
         cause = cause or _of_limit(state, limit)
     if cause is None and 0 < line.concurrency <= line.lane.running:
@@ -224,7 +230,6 @@ def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> Bloc
 def _held_count(state: State, name: str, lane: str) -> int:
     """Ready tasks in the lines that a block holds back."""
     if not lane:
-        named = state.memory(Flow).task_names.get(name)
-        return 0 if named is None else named.ready
+        return sum(named.ready for named in state.memory(Flow).kinds_named(name))
     lines = (line for one in state.memory(Flow).lanes.get(lane, {}).values() for line in one.lines)
     return sum(line.ready for line in lines if name in ("", line.name.name))

@@ -12,8 +12,9 @@ from taskq.machine.flow.limit import RunLimit
 from taskq.machine.flow.memory import NUMBER_BITS, Flow
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.rates import LaneRate, Rate
-from taskq.machine.flow.records import BLOCK, WEIGHT, key_of
+from taskq.machine.flow.records import BLOCK, HOLDS, WEIGHT, key_of
 from taskq.machine.flow.reservations import ask_in_rate, start_anew
+from taskq.machine.flow.traffic import let_go
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
@@ -45,6 +46,8 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
         limit.number = flow.records.next_number()
         flow.records.add(limit.key, limit.encode)
         insort(flow.limit_names, limit.name)
+    if state.runs(4) and not (limit.rate and command.rate and limit.period_ms == command.period_ms):
+        limit.since_token = state.token
     limit.rate, limit.period_ms = command.rate, command.period_ms
     limit.concurrency = command.concurrency
     _changed(state, limit)
@@ -102,6 +105,7 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
             if not command.waits:
                 waits.remove(token, task_id)
         elif command.waits and lease and awaited and awaited.state < COMPLETED:
+            let_go(state, awaited)
             own = state.leases.task_of(lease).line
             waits.add(token, task_id, own, awaited.line if own else 0)
     return Done()
@@ -206,9 +210,29 @@ def _follow_block(state: State, name: str, lane: str) -> None:
             line.rerank()
             if line.is_blocked:
                 start_anew(flow, line)
-    named = None if lane else flow.task_names.get(name)
-    if named is not None:
-        flow.follow_name(name)
+    if not lane:
+        _follow_name(flow, name)
+
+
+def follow_steps(state: State) -> None:
+    """After each entry: new workflows are held while those that have begun pass `steps_max_bytes`.
+    Signals to the new ones do not count, because only their start can free that room."""
+    flow, counts = state.memory(Flow), state.step_counts
+    holds = counts.live_size - counts.early_size >= state.settings.steps_size_max and state.runs(4)
+    if holds == flow.holds_workflows:
+        return
+    flow.holds_workflows, state.watches_all = holds, True
+    if holds:
+        flow.records.add(HOLDS, pack)
+    else:
+        flow.records.remove(HOLDS)
+    for name in list(flow.held_names):
+        _follow_name(flow, name)
+
+
+def _follow_name(flow: Flow, name: str) -> None:
+    flow.follow_name(name)
+    for named in flow.kinds_named(name):
         for line in [] if named.barrier.is_open else list(named.reserved):
             start_anew(flow, line)
 

@@ -16,29 +16,31 @@ from taskq.machine.flow.shares import START_UNITS, Share
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.store.task import Task
+from taskq.machine.store.task import BEGUN, READY, Task
 from taskq.terms import NO_TERMS
 
 # Kinds of a ranking that `startable_count` looks at.
 _KINDS_SEEN = 16
 
 
-def line_name(task: Task) -> Any:
+def line_name(task: Task, is_held: bool = False) -> Any:
     """The line in which a task waits, as a plain tuple. That finds a `LineName` in a dictionary,
     and is made in a fraction of the time."""
     terms = task.terms or NO_TERMS
     lane, concurrency, rate = terms.lane, terms.lane_concurrency, terms.lane_rate
-    return task.queue, task.priority, lane, concurrency, task.name, terms.limits, rate
+    return task.queue, task.priority, lane, concurrency, task.name, terms.limits, rate, is_held
 
 
-def join_line(state: State, task: Task) -> None:
-    """The task belongs to a line from now on, until it ends. The caller saves it."""
+def join_line(state: State, task: Task, is_held: bool = False) -> None:
+    """The task belongs to a line from now on, in place of any other. The caller saves it."""
     flow = state.memory(Flow)
-    name = line_name(task)
+    name = line_name(task, is_held)
     line = flow.named.get(name)
     if line is None:
         line = flow.add_line(LineName(*name), state.token, state.elapsed, keeps_sums=state.runs(3))
     line.tasks += 1
+    if task.line:
+        quit_line(state, task)
     task.line = line.number
     flow.records.changed[line.key] = line.encode
 
@@ -55,16 +57,44 @@ def quit_line(state: State, task: Task) -> None:
 
 
 def is_blocked(state: State, task: Task) -> bool:
-    """Whether a task that is in no line is blocked by its name."""
+    """Whether a task is blocked by its name."""
     return (task.name, "") in state.memory(Flow).blocks
+
+
+def must_step_aside(state: State, task: Task) -> bool:
+    """See `Lines.wants`."""
+    return is_blocked(state, task) or is_held(state, task)
+
+
+def is_held(state: State, task: Task) -> bool:
+    """Whether a task is a new workflow that has to wait for room under `steps_max_bytes`."""
+    flow = state.memory(Flow)
+    if not flow.holds_workflows or task.id in flow.waits.for_task:
+        return False
+    return state.steps.can_wait(state, task)
+
+
+def let_go(state: State, task: Task) -> None:
+    """Work that has begun needs a task, so that is no longer held. Saves it."""
+    if task.line and state.memory(Flow).lines[task.line].name.is_held and task.state == READY:
+        step_out(state, task).rerank()
+        _line_up(state, task, False)
+        state.tasks.save(task)
+        state.readied.add(task.queue)
 
 
 def line_up(state: State, task: Task) -> None:
     """A ready task takes its place in its line."""
-    if not task.line:
-        join_line(state, task)
+    _line_up(state, task, is_held(state, task))
+
+
+def _line_up(state: State, task: Task, held: bool) -> None:
     flow = state.memory(Flow)
+    if not task.line or flow.lines[task.line].name.is_held != held:
+        join_line(state, task, held)
     line = flow.lines[task.line]
+    if task.steps & BEGUN and state.runs(4):
+        line.woken += 1
     state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
     line.rerank()
@@ -75,6 +105,8 @@ def step_out(state: State, task: Task) -> Line:
     """A task of a line is no longer ready. The caller reranks the line."""
     flow = state.memory(Flow)
     line = flow.lines[task.line]
+    if line.woken and task.steps & BEGUN:
+        line.woken -= 1
     state.tasks.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
     flow.records.changed[line.key] = line.encode

@@ -66,7 +66,7 @@ class Tally(Protocol):
 class Lines(NamedTuple):
     """Keeps ready tasks in lines beside their queue (`Task.line`). One feature fills it in."""
 
-    # Whether a ready task without a line must get one.
+    # Whether a ready task must go into a line that claims pass.
     wants: Callable[[State, Task], bool]
     # A ready task takes its place in its line, is taken from it by a claim, or leaves it otherwise.
     enter: Callable[[State, Task], None]
@@ -104,6 +104,8 @@ class Steps(NamedTuple):
     cancel: Callable[[State, Task], None]
     # Whether tasks with the name and queue of a new task have had steps.
     is_workflow: Callable[[State, Task], bool]
+    # Whether a task is such a workflow, has not begun, and no other workflow needs it.
+    can_wait: Callable[[State, Task], bool]
 
 
 class Told(NamedTuple):
@@ -144,6 +146,8 @@ class Feature(NamedTuple):
     scope_rules: dict[type, Callable[[State, Any, Limit], Refusal | None]]
     # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
     memory: Callable[[View], object]
+    # The first byte of each kind of key that it writes. No two features share one.
+    families: tuple[bytes, ...]
     # Question with `wait_ms` -> what must come up in `State.written` or `State.ended` before it has
     # an answer. Empty if it has one now.
     awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
@@ -157,8 +161,7 @@ class Feature(NamedTuple):
     advance: Callable[[State, int], int] | None = None
     # Called after the commands of each entry. `state.ended` has the tasks that ended in it.
     settle: Callable[[State], None] | None = None
-    # The first bytes of its keys, and what checks their records.
-    families: tuple[bytes, ...] = ()
+    # What checks the records of its families.
     tally: Callable[[], Tally] | None = None
 
     # It hears of the moves of tasks whose terms control the flow. While this is true it hears of

@@ -12,9 +12,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
-from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, ResumeQueue
+from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, PutQueue, ResumeQueue
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN, WEBHOOK_QUEUE
 from taskq.machine.live.ready import ReadyWindow, Rooms
 from taskq.machine.live.spare_queues import SpareQueues
 from taskq.machine.records import keys
@@ -40,6 +40,7 @@ class Queue:
     __slots__ = (
         *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
         *("is_changed", "name", "paused", "suspended", "window", "_ready_high", "_ready_low"),
+        *("lane_max_waiting", "max_waiting", "woken"),
     )
 
     def __init__(
@@ -57,16 +58,20 @@ class Queue:
         self._spare = spare
         self.ageing_ms = 0
         self.lease_ms = 0  # 0: the broker's
+        self.max_waiting = self.lane_max_waiting = 0  # 0: no cap
         self.paused = False
         self.by_state = tasks = StateCounts()
         self._ready_high = self._ready_low = 0  # ready tasks of these tiers
         self.failed = 0
         self.suspended = 0  # of the scheduled tasks
+        # Ready workflows that have begun. It may lack those that were ready before feature level 4.
+        self.woken = 0
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
             self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *later = unpack(record)
-            self.suspended = later[0] if later else 0
+            later += [0] * (4 - len(later))
+            self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = later
             self._ready_high, _, self._ready_low = counts[:3]
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
@@ -84,7 +89,9 @@ class Queue:
 
     def encode(self) -> bytes:
         """The queue's record."""
-        later = [self.suspended] if self.suspended else []
+        later = [self.suspended, self.woken, self.max_waiting, self.lane_max_waiting]
+        while later and not later[-1]:
+            later.pop()
         return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low, *later)
 
     @property
@@ -100,12 +107,19 @@ class Queue:
         return self.by_state.ready
 
     @property
+    def waiting(self) -> int:
+        """Tasks that count against its cap. Workflows that are suspended or woken do not, or they
+        could take the room that their own children need."""
+        return self.by_state.waiting - self.suspended - self.woken
+
+    @property
     def is_spare(self) -> bool:
         """Whether it may give way to a new one; see `spare_queues.py`."""
         tasks = self.by_state
         if tasks.waiting or tasks.leased or tasks.dead:
             return False
-        return not (self.paused or self.ageing_ms or self.lease_ms)
+        has_cap = self.max_waiting or self.lane_max_waiting
+        return not (has_cap or self.paused or self.ageing_ms or self.lease_ms)
 
     @property
     def leased(self) -> int:
@@ -220,7 +234,7 @@ def ensure_queue(state: State, name: str) -> Queue | Refusal:
     return queues.make(name)
 
 
-def create_queue(state: State, command: CreateQueue) -> Done | Refusal:
+def create_queue(state: State, command: CreateQueue | PutQueue) -> Done | Refusal:
     """Makes a queue with its settings; the same again is fine."""
     lease_ms = command.lease_ms or 0
     queue = state.queues.find(command.queue)
@@ -236,6 +250,24 @@ def create_queue(state: State, command: CreateQueue) -> Done | Refusal:
             f"lease_ms={queue.lease_ms or None}, which cannot be changed"
         )
         return refuse(ErrorCode.ALREADY_EXISTS, text)
+    return Done()
+
+
+def put_queue(state: State, command: PutQueue) -> Done | Refusal:
+    """Makes a queue, or changes its caps. Tasks that wait beyond a new cap stay."""
+    if command.queue == WEBHOOK_QUEUE:
+        return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
+    if command.ageing_ms or command.lease_ms or state.queues.find(command.queue) is None:
+        made = create_queue(state, command)
+        if isinstance(made, Refusal):
+            return made
+    queue = state.queues.by_name[command.queue]
+    if command.max_waiting is not None:
+        queue.max_waiting = command.max_waiting
+    if command.lane_max_waiting is not None:
+        queue.lane_max_waiting = command.lane_max_waiting
+    queue.touch()
+    state.queues.spare.add(queue)
     return Done()
 
 

@@ -340,7 +340,7 @@ def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
-        counts = *queue.counts, queue.suspended
+        counts = *queue.counts, queue.suspended, queue.max_waiting, queue.lane_max_waiting
         views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)

@@ -116,12 +116,13 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
             claim.plain = False  # those of this queue may be longer or shorter
         while len(claim.leases) < count_max and expired_max and aside_max:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
-            if has_lines and task is not None and state.lines.wants(state, task):
-                _set_aside(state, task)
-                aside_max -= 1
-                continue
             if has_lines:
-                task = _in_turn(state, queue, task)
+                if task is None or not state.lines.wants(state, task):
+                    task = _in_turn(state, queue, task)
+                if task is not None and state.lines.wants(state, task):
+                    _set_aside(state, task)
+                    aside_max -= 1
+                    continue
             if task is None:
                 break
             if 0 < task.ttl_deadline <= state.elapsed:
@@ -152,7 +153,7 @@ def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | 
 
 
 def _set_aside(state: State, task: Task) -> None:
-    """A task that was ready before it was blocked goes into a line, where no claim meets it."""
+    """A task that was ready before it was blocked or held goes into a line that claims pass."""
     leave_ready(state, task)
     state.lines.enter(state, task)
     state.tasks.save(task)

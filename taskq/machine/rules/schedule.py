@@ -3,6 +3,9 @@
     s <due> <seq>  cluster time (delays, retries)      w <due> <seq>  wall time (run-at)
 
 `Advance` promotes what is due. A task starts early only if an operator orders it (`end_wait`).
+
+From feature level 4 on, a task that is scheduled far ahead counts as *delayed* until it is ready.
+Such tasks have bounds of their own (`submit.py`).
 """
 
 from __future__ import annotations
@@ -12,9 +15,23 @@ from taskq.machine.live.ready import make_ready
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HEADS_AT_ONCE, NO_DUE, Task
+from taskq.machine.store.task import (
+    BEGUN,
+    BY_ELAPSED,
+    BY_WALL,
+    HEADS_AT_ONCE,
+    NO_DUE,
+    SCHEDULED,
+    Task,
+)
 
 _FAMILY = {BY_ELAPSED: keys.DUE_ELAPSED, BY_WALL: keys.DUE_WALL}
+_FAR_MS = 600_000
+
+
+def is_far(state: State, delay_ms: int, at_wall_ms: int | None) -> bool:
+    """Whether a task with this delay or date counts as delayed."""
+    return (delay_ms if at_wall_ms is None else at_wall_ms - state.wall) > _FAR_MS and state.runs(4)
 
 
 def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> None:
@@ -32,6 +49,15 @@ def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
     state.sequence += 1
     task.due_clock, task.due_ms, task.due_sequence = clock, due_ms, state.sequence
     state.indices[_FAMILY[clock]].add(due_ms, keys.u64(task.due_sequence), task.id)
+    is_delayed = is_far(state, due_ms - state.elapsed, due_ms if clock == BY_WALL else None)
+    is_counted = is_delayed and task.state == SCHEDULED and not task.steps & BEGUN
+    _count_delayed(state, task, task.size if is_counted else 0)
+
+
+def _count_delayed(state: State, task: Task, size: int) -> None:
+    state.counters.delayed += bool(size) - bool(task.delayed_size)
+    state.counters.delayed_size += size - task.delayed_size
+    task.delayed_size = size
 
 
 def leave_schedule(state: State, task: Task) -> None:
@@ -48,6 +74,7 @@ def _remove_due(state: State, task: Task) -> None:
 def _forget_due(state: State, task: Task) -> None:
     state.view.delete(keys.waiting_prefix(task.queue) + task.id)
     task.due_clock, task.due_ms, task.due_sequence = NO_DUE, 0, 0
+    _count_delayed(state, task, 0)
 
 
 def promote(state: State, limit: int) -> int:

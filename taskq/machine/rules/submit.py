@@ -11,7 +11,7 @@ from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.ready import make_ready
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
-from taskq.machine.rules.schedule import wait_until
+from taskq.machine.rules.schedule import is_far, wait_until
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Task
 from taskq.results import BatchReply, Submitted
@@ -46,7 +46,8 @@ def submit(state: State, draft: Draft) -> Refusal | None:
     task = draft.task
     if state.tasks.knows(task.id):
         return None
-    refusal = why_invalid(state, draft) or why_full(state, 1, task.size)
+    refusal = why_invalid(state, draft) or why_capped(state, task.queue, 1)
+    refusal = refusal or why_full(state, 1, task.size, is_delayed(state, draft))
     if refusal is None and state.step_counts.is_used:
         refusal = why_held_back(state, task)
     if refusal is not None:
@@ -120,19 +121,49 @@ def why_held_back(state: State, task: Task) -> Refusal | None:
     return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS) if is_workflow else None
 
 
-def why_full(state: State, count: int, size: int) -> Refusal | None:
+def is_delayed(state: State, draft: Draft) -> bool:
+    """Whether a new task will count as delayed."""
+    terms = draft.task.terms
+    delay_ms = draft.delay_ms or (0 if terms is None else terms.debounce_ms)
+    return is_far(state, delay_ms, draft.run_at_wall_ms)
+
+
+def why_capped(state: State, name: str, count: int) -> Refusal | None:
+    """Why `count` more tasks do not fit under the cap of a queue. Schedules store the text."""
+    queue = state.queues.find(name)
+    if queue is None or not queue.max_waiting or queue.waiting + count <= queue.max_waiting:
+        return None
+    text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
+    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+
+
+def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:
     """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts.
-    Workflows that have begun do not count: they have limits of their own."""
-    settings, steps = state.settings, state.step_counts
-    excess = state.counters.by_state.waiting - steps.begun + count - settings.queue_depth_threshold
+    Delayed tasks and workflows that have begun are each counted apart."""
+    if delayed:
+        return _why_no_delayed(state, count, size)
+    settings, steps, counters = state.settings, state.step_counts, state.counters
+    waiting = counters.by_state.waiting - steps.begun - counters.delayed
+    excess = waiting + count - settings.queue_depth_threshold
     if excess > 0 and excess > _waiting_deliveries(state):
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    waiting_size = state.counters.waiting_size - steps.begun_size
+    waiting_size = counters.waiting_size - steps.begun_size - counters.delayed_size
     if waiting_size + size > settings.queue_bytes_threshold:
         text = f"{waiting_size} bytes are waiting (queue_bytes_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     return None
+
+
+def _why_no_delayed(state: State, count: int, size: int) -> Refusal | None:
+    settings, counters = state.settings, state.counters
+    if counters.delayed + count > settings.delayed_count_max:
+        text = f"at most {settings.delayed_count_max} tasks may be delayed for long (delayed_max)"
+    elif counters.delayed_size + size > settings.queue_bytes_threshold:
+        text = f"delayed tasks take {counters.delayed_size} bytes (queue_bytes_threshold)"
+    else:
+        return None
+    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
 
 
 def _waiting_deliveries(state: State) -> int:

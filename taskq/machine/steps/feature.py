@@ -98,5 +98,6 @@ STEPS = Feature(
         removed=hooks.removed,
         cancel=waking.store_cancel,
         is_workflow=hooks.is_workflow,
+        can_wait=hooks.can_wait,
     ),
 )

@@ -16,6 +16,7 @@ from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
     DEAD,
+    EARLY,
     READY,
     SCHEDULED,
     SUSPENDED,
@@ -39,6 +40,9 @@ def moved(state: State, task: Task, origin: int, to: int) -> None:
         sign = (to in WAITING_STATES) - (origin in WAITING_STATES)
         counts.begun += sign
         counts.begun_size += sign * task.size
+        if READY in (origin, to) and state.runs(4):
+            queue = state.queues.of(task)
+            queue.woken = max(0, queue.woken + (1 if to == READY else -1))
     if task.steps & SUSPENDED:
         sign = 1 if to == SCHEDULED else -1
         counts.suspended += sign
@@ -103,3 +107,12 @@ def why_no_redrive(state: State, task: Task) -> Refusal | None:
 def is_workflow(state: State, task: Task) -> bool:
     """See `Steps`."""
     return state.view.get(workflow_key(task.queue, task.name)) is not None
+
+
+def can_wait(state: State, task: Task) -> bool:
+    """See `Steps`. A parent that is dead may be redriven, and then needs its children."""
+    head = state.memory(Workflows).read_head(task.id) if task.steps else None
+    if (head is not None and head.phase != EARLY) or not is_workflow(state, task):
+        return False
+    parent = state.tasks.load(task.parent) if task.parent else None
+    return parent is None or parent.state == COMPLETED

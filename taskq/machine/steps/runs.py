@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.flow.submits.room import why_no_children
 from taskq.machine.live.state import State
 from taskq.machine.records.record import pack
 from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
 from taskq.machine.rules.outcome import end_lease, repeated, stale
-from taskq.machine.rules.submit import why_full
 from taskq.machine.steps.children import add_child, redrive_child
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -30,7 +30,7 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.steps.waking import is_reached, store_cancel, suspend
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, Task
+from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, OPEN, Task
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
@@ -177,8 +177,7 @@ def why_no_workflow(task: Task) -> Refusal | None:
 
 def _why_refused(state: State, task: Task, wanted: _Wanted, count: int) -> Refusal | None:
     refusal = why_no_workflow(task) or _why_invalid(wanted, count) or _why_too_large(wanted)
-    # Producers are refused one task earlier, so children get the room that becomes free.
-    return refusal or (why_full(state, 0, 0) if wanted.children else None)
+    return refusal or why_no_children(state, [child.task for child in wanted.children])
 
 
 def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
@@ -230,6 +229,7 @@ def begin(state: State, task: Task) -> Head:
     if task.steps & BEGUN:
         return head
     task.steps |= BEGUN
+    memory.set_phase(state, head, OPEN)
     task.ttl_left = NO_TTL
     key, counts = workflow_key(task.queue, task.name), state.step_counts
     if key not in memory.names and counts.names < NAME_COUNT_MAX:

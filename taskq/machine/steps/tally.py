@@ -25,7 +25,16 @@ from taskq.machine.steps.records import (
     timer_rest,
 )
 from taskq.machine.store.counters import StepCounts
-from taskq.machine.store.task import BEGUN, CANCEL_STORED, SUSPENDED, WAITING_STATES, Task, phase_of
+from taskq.machine.store.task import (
+    BEGUN,
+    CANCEL_STORED,
+    EARLY,
+    OPEN,
+    SUSPENDED,
+    WAITING_STATES,
+    Task,
+    phase_of,
+)
 
 
 class StepTally:
@@ -63,7 +72,7 @@ class StepTally:
             family = CHORE if head.has_chore else ERASURE
             left["the pending work on steps does not match its tasks"] += hash(family + head.id)
         if head.phase != ERASED:
-            told = head.id, head.phase, head.cancel > 0
+            told = head.id, OPEN if head.phase == EARLY else head.phase, head.cancel > 0
             left["the heads of steps do not match their tasks"] -= hash(told)
 
     def _take_step(self, task_id: bytes, position: bytes, step: Stored) -> None:

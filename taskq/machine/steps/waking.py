@@ -19,6 +19,7 @@ from taskq.machine.store.task import (
     BY_WALL,
     CANCEL_STORED,
     COMPLETED,
+    EARLY,
     LEASED,
     NO_DUE,
     RETRYING,
@@ -37,6 +38,8 @@ def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
     """A task that neither runs nor is ready any more is suspended. The caller saves it."""
     state.tell("suspended", task)
     task.steps |= SUSPENDED
+    if pause_ms and state.runs(4):
+        task.place = b""  # it waits for room, so it must not come back before those that make room
     wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
 
 
@@ -89,6 +92,8 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
     is_first = head is None
     head = memory.head_of(state, task)
     if is_first:
+        if state.runs(4):
+            head.phase = EARLY
         save_task(state, task)
     memory.add(state, head, step)
     head.told += 1

@@ -14,6 +14,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.state_counts import StateCounts
+from taskq.machine.store.task import BURIED, EARLY, FINISHED, OPEN
 
 # Cumulative counts, in the order of the record; append only.
 TOTALS = (
@@ -27,13 +28,17 @@ class Counters:
 
     __slots__ = (
         *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
-        *("dead_size", "waiting_size_max", "_bucket", "_last_ms", *TOTALS),
+        *("dead_size", "waiting_size_max", "delayed", "delayed_size", "_bucket", "_last_ms"),
+        *TOTALS,
     )
 
     by_state: StateCounts
     durations: list[int]
     duration_sum_ms: int
     waiting_size: int
+    # Waiting tasks that count as delayed (`rules/schedule.py`), and their part of `waiting_size`.
+    delayed: int
+    delayed_size: int
     # No waiting task is larger. Not part of the state: `apply` never depends on it.
     waiting_size_max: int
     finished_size: int
@@ -55,7 +60,7 @@ class Counters:
 
     def __init__(self, record: bytes | None) -> None:
         self.by_state = StateCounts()
-        self._last_ms = self._bucket = 0
+        self._last_ms = self._bucket = self.delayed = self.delayed_size = 0
         if record is None:
             self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
             self.duration_sum_ms = self.waiting_size = self.finished_size = self.dead_size = 0
@@ -65,7 +70,8 @@ class Counters:
             states, self.durations, self.duration_sum_ms = fields[:3]
             for state, count in enumerate(states):
                 self.by_state.add(state, count)
-            self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:]
+            self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:7]
+            self.delayed, self.delayed_size = fields[7:] or [0, 0]
         self.waiting_size_max = self.waiting_size  # their heads are not read
         for position, name in enumerate(TOTALS):
             setattr(self, name, totals[position] if position < len(totals) else 0)
@@ -79,7 +85,8 @@ class Counters:
         """Writes the record."""
         totals = [getattr(self, name) for name in TOTALS]
         sizes = (self.waiting_size, self.finished_size, self.dead_size)
-        record = pack(self.states, self.durations, self.duration_sum_ms, *sizes, totals)
+        delayed = [self.delayed, self.delayed_size] if self.delayed else []
+        record = pack(self.states, self.durations, self.duration_sum_ms, *sizes, totals, *delayed)
         view.put(keys.COUNTERS, record)
 
     def add_waiting(self, growth: int, size: int) -> None:
@@ -111,11 +118,12 @@ class StepCounts:
 
     `begun`: waiting tasks that have put a step or waited, `suspended` ones among them. The last
     three sizes are bytes of steps, by the state of their task. `names`: names of workflows.
+    `early_size`: the part of `open_size` that is `EARLY`.
     """
 
     __slots__ = (
         *("begun", "begun_size", "suspended", "names", "open_size", "finished_size", "dead_size"),
-        *("steps", "suspensions", "signals", "lows", "is_used", "is_changed"),
+        *("steps", "suspensions", "signals", "lows", "early_size", "is_used", "is_changed"),
     )
 
     def __init__(self, record: bytes | None) -> None:
@@ -128,6 +136,7 @@ class StepCounts:
         self.open_size: int = present[4]
         self.finished_size: int = present[5]
         self.dead_size: int = present[6]
+        self.early_size: int = present[7] if len(present) > 7 else 0
         self.steps: int = totals[0]
         self.suspensions: int = totals[1]
         self.signals: int = totals[2]
@@ -139,6 +148,7 @@ class StepCounts:
     def present(self) -> list[int]:
         """The counts of what the state has now."""
         sizes = [self.open_size, self.finished_size, self.dead_size]
+        sizes += [self.early_size] if self.early_size else []
         return [self.begun, self.begun_size, self.suspended, self.names, *sizes]
 
     @property
@@ -147,12 +157,14 @@ class StepCounts:
         return self.open_size + self.begun_size
 
     def add_size(self, phase: int, size: int) -> None:
-        """Counts bytes of steps: 0 as open, 1 as finished, 2 as dead, others not at all."""
-        if phase == 0:
+        """Counts bytes of steps. Those of a task that was deleted count nowhere."""
+        if phase == EARLY:
+            self.early_size += size
+        if phase in (OPEN, EARLY):
             self.open_size += size
-        elif phase == 1:
+        elif phase == FINISHED:
             self.finished_size += size
-        elif phase == 2:
+        elif phase == BURIED:
             self.dead_size += size
 
     def totals(self) -> dict[str, int]:

@@ -64,6 +64,7 @@ CANCEL_STORED: Final = 8
 OPEN: Final = 0
 FINISHED: Final = 1
 BURIED: Final = 2
+EARLY: Final = 4  # as OPEN, for the signals of a workflow that may yet be held (feature level 4)
 
 # Which clock `due_ms` belongs to.
 NO_DUE: Final = 0
@@ -100,7 +101,7 @@ class Task:
         *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
         *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
         *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
-        *("steps", "parent", "has_output"),
+        *("steps", "parent", "has_output", "delayed_size"),
     )
 
     state: int
@@ -145,6 +146,7 @@ class Task:
     steps: int  # bits, see `HAS_STEPS`; 0: `steps/` has no records of it
     parent: bytes  # empty unless it is a child
     has_output: bool  # whether `output/` has records of it
+    delayed_size: int  # its size if it counts as delayed (`rules/schedule.py`), else 0
 
     def __init__(self, task_id: bytes) -> None:
         """In no state, with default options. Compiled code need not test attributes set here."""
@@ -160,7 +162,7 @@ class Task:
         self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
         self.submitted_wall = self.started_wall = self.started_ms = 0
-        self.ended_wall = self.ended_ms = self.moved_wall = self.steps = 0
+        self.ended_wall = self.ended_ms = self.moved_wall = self.steps = self.delayed_size = 0
 
     @property
     def size(self) -> int:
@@ -201,11 +203,12 @@ class Task:
         ))
         # fmt: on
         count = 5 if self.steps or self.parent else 3 if self.moved_wall else 2
-        if self.has_output:
-            count = 6
+        if self.has_output or self.delayed_size:
+            count = 7 if self.delayed_size else 6
         if count > 2 or self.terms is not None or self.line:
             terms = stored_terms(self.terms)
             more = [self.line, terms, self.moved_wall, self.steps, self.parent, self.has_output]
+            more.append(self.delayed_size)
             record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(more[:count])
         return record
 
@@ -221,6 +224,7 @@ class Task:
             if len(later) > 1:
                 task.steps, task.parent = later[1], later[2]
                 task.has_output = len(later) > 3 and later[3]
+                task.delayed_size = later[4] if len(later) > 4 else 0
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,

@@ -142,6 +142,17 @@ async def test_output_stops_growing(tmp_path: Path) -> None:
         assert await anext(handle.stream()) == Gap()
 
 
+@acts("broker.delayed_max")
+async def test_reminders_leave_room_for_urgent_tasks(tmp_path: Path) -> None:
+    given = {"broker.delayed_max": 2, "broker.queue_depth_threshold": 1}
+    async with running(tmp_path, given) as node:
+        for _ in range(2):
+            await node.client.submit("reminders", delay=30 * 86_400)
+        with pytest.raises(QueueFull, match="delayed_max"):
+            await node.client.submit("reminders", delay=30 * 86_400)
+        await node.client.submit("urgent")
+
+
 @acts("broker.suspended_max", "broker.steps_max_bytes")
 @pytest.mark.parametrize(("key", "value"), [("suspended_max", 1), ("steps_max_bytes", "64KiB")])
 async def test_a_workflow_too_many_is_refused(tmp_path: Path, key: str, value: object) -> None:

@@ -615,7 +615,7 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: The queues of taskq in taskq are nearly full
-              description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
       - eval_time: 6m
         alertname: TaskqQueuesRunOut
         exp_alerts:
@@ -668,4 +668,25 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq}
             exp_annotations:
               summary: The queues of taskq in taskq are nearly full
-              description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+  - name: delayed tasks count against their own limit
+    interval: 15s
+    input_series:
+      - series: tq_tasks_pending{namespace="taskq",pod="taskq-0"}
+        values: 700x8 900x32
+      - series: tq_tasks_delayed{namespace="taskq",pod="taskq-0"}
+        values: 700x8 900x32
+      - series: tq_tasks_delayed_limit{namespace="taskq",pod="taskq-0"}
+        values: 1000x40
+      - series: tq_tasks_pending_limit{namespace="taskq",pod="taskq-0"}
+        values: 100x40
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TaskqNearlyFull
+      - eval_time: 8m
+        alertname: TaskqNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq}
+            exp_annotations:
+              summary: The queues of taskq in taskq are nearly full
+              description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.

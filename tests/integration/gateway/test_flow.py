@@ -166,3 +166,14 @@ def test_maps_count_once_and_come_in_pages(ask: Door) -> None:
     assert first.json()["pairs"][0]["value_base64"] == "/w=="
     assert ask.client.get(first.links["next"]["url"]).json()["pairs"][0]["value"] == 2
     assert ask("DELETE maps/m")["deleted"] == 2
+
+
+def test_a_queue_gets_caps_like_its_other_settings(ask: Door) -> None:
+    ask("PUT queues/capped", 204, lease=5)
+    ask("PUT queues/capped", 204, lane_max_waiting=1)
+    before = ask.metric("tq_tasks_delayed")
+    ask("POST queues/capped/tasks", 201, lane="acme", delay=86_400)
+    assert "lane_max_waiting" in ask("POST queues/capped/tasks", 429, lane="acme")["detail"]
+    assert ask.metric("tq_tasks_delayed") == before + 1
+    (queue,) = [one for one in ask("GET queues")["queues"] if one["name"] == "capped"]
+    assert (queue["lease"], queue["max_waiting"], queue["lane_max_waiting"]) == (5, 0, 1)

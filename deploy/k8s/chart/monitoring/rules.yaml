@@ -193,14 +193,16 @@ spec:
               `kubectl -n {{ $labels.namespace }} exec service/taskq-peers -- taskq workers`.
         - alert: TaskqNearlyFull
           expr: >-
-            last_over_time(max by (namespace) (tq_waiting_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
-            or last_over_time(max by (namespace) (tq_tasks_pending / tq_tasks_pending_limit)[2m:15s]) > 0.8
+            last_over_time(max by (namespace) ((tq_waiting_bytes - tq_delayed_bytes or tq_waiting_bytes) / tq_waiting_bytes_limit)[2m:15s]) > 0.8
+            or last_over_time(max by (namespace) ((tq_tasks_pending - tq_tasks_delayed or tq_tasks_pending) / tq_tasks_pending_limit)[2m:15s]) > 0.8
+            or last_over_time(max by (namespace) (tq_tasks_delayed / tq_tasks_delayed_limit)[2m:15s]) > 0.8
+            or last_over_time(max by (namespace) (tq_delayed_bytes / tq_waiting_bytes_limit)[2m:15s]) > 0.8
           for: 5m
           labels:
             severity: warning
           annotations:
             summary: The queues of taskq in {{ $labels.namespace }} are nearly full
-            description: At broker.queue_depth_threshold or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+            description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
         - alert: TaskqWorkflowsNearlyFull
           expr: >-
             last_over_time(max by (namespace) (tq_workflows_waiting / tq_workflows_waiting_limit)[2m:15s]) > 0.8

@@ -136,7 +136,7 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     new = draft.task
     assert new.terms is not None
     growth = new.payload_size + new.head_size - task.payload_size - task.head_size
-    if growth > 0 and (refusal := why_full(state, 0, growth)) is not None:
+    if growth > 0 and (refusal := why_full(state, 0, growth, task.delayed_size > 0)) is not None:
         return refusal
     clock, due = _due_of_both(state, hold, task, new.terms)
     _take_on_terms(state, new, task, new.terms.notify or (task.terms or NO_TERMS).notify)

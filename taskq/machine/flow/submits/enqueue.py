@@ -17,6 +17,7 @@ from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits import debounce, repeats
 from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
 from taskq.machine.flow.submits.joined import joined_by, keep_joined
+from taskq.machine.flow.submits.room import why_no_room, why_no_room_for_all
 from taskq.machine.flow.submits.unique import (
     Hold,
     find_hold,
@@ -36,7 +37,6 @@ from taskq.machine.rules.submit import (
     RETRY_AFTER_MS,
     add_task,
     count_submitted,
-    why_full,
     why_held_back,
     why_invalid,
 )
@@ -114,8 +114,10 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
         return _child_meets(terms, hold)
     if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
         return answer
-    # The parent of a child has asked for room.
-    refusal = None if new.parent else why_full(state, 1, new.size) or why_held_back(state, new)
+    refusal = None
+    if not new.parent:  # the parent of a child has asked for room
+        replaced = newest_waiting(state, hold) if hold and terms.on_conflict == REPLACE else None
+        refusal = why_no_room(state, draft, replaced) or why_held_back(state, new)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
     refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
     queue = refusal or ensure_queue(state, new.queue)
@@ -184,7 +186,7 @@ def _why_not_all(
     taken: dict[bytes, bytes] = {}
     lines: list[LineName] = []
     queues: set[str] = set()
-    count = size = 0
+    drafts: list[Draft] = []
     for position, (draft, written) in enumerate(tasks):
         new = draft.task
         if new.id and state.tasks.knows(new.id):
@@ -209,14 +211,13 @@ def _why_not_all(
             return refusal
         lines += _new_lines(state, new, terms)
         queues.update((new.queue, WEBHOOK_QUEUE) if terms.notify else (new.queue,))
-        count, size = count + 1, size + new.size
+        drafts.append(draft)
     known = state.queues.by_name
     if len(known) + sum(name not in known for name in queues) > QUEUE_COUNT_MAX:
         lasting = {name for name, queue in known.items() if not queue.is_spare}
         if len(lasting | queues) > QUEUE_COUNT_MAX:
             return refuse(ErrorCode.TOO_MANY_QUEUES, f"the limit is {QUEUE_COUNT_MAX} queues")
-    full = why_full(state, count, size) if count else None
-    return full or _why_no_lines(state, sorted(set(lines)))
+    return why_no_room_for_all(state, drafts) or _why_no_lines(state, sorted(set(lines)))
 
 
 def _is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:

@@ -143,6 +143,7 @@ ROWS = {
     "CancelTask lane": lambda w: c.CancelTask(w.take("in lane")),
     "CancelTask limit": lambda w: c.CancelTask(w.take("in queue")),
     "CreateQueue": lambda w: c.CreateQueue(w.new_name()),
+    "PutQueue": lambda w: c.PutQueue("lanes", lane_max_waiting=10**6),
     "PauseQueue": lambda w: c.PauseQueue("lanes"),
     "ResumeQueue": lambda w: c.ResumeQueue("lanes"),
     "PurgeQueue": lambda w: c.PurgeQueue("ready", 2),

@@ -174,6 +174,7 @@ DENIED = [
     (claim(1, THEIRS, worker=OUR_WORKER, wait_ms=0), THEIRS),
     (claim(1, OURS, THEIRS, worker=OUR_WORKER), THEIRS),
     (commands.CreateQueue(THEIRS), THEIRS),
+    (commands.PutQueue(THEIRS, max_waiting=1), THEIRS),
     (commands.PauseQueue(THEIRS), THEIRS),
     (commands.ResumeQueue(THEIRS), THEIRS),
     (commands.PurgeQueue(THEIRS), THEIRS),

@@ -9,7 +9,7 @@ import { count, duration, figure, least, moment, short } from "../parts/words.js
 const HOLDING = {
   blocked: "Blocked", lane_full: "Lane concurrency reached", limit_full: "Concurrency limit reached",
   rate_used: "Rate limit reached", lane_rate_used: "Lane rate reached", limit_closed: "The limit is closed",
-  reserved: "A slot is reserved for a task that has waited longer",
+  reserved: "A slot is reserved for a task that has waited longer", steps_full: "No room for new workflows",
 };
 const NOTE = { name: "note", label: "Note" };
 const number = (name, label, value, min = 0, step = 1) => ({ name, label, value, min, step, type: "number", required: true });

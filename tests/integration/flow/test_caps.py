@@ -1,0 +1,82 @@
+"""A task that submits into a capped queue, on a real node with a real worker."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from taskq import App, QueueFull
+from taskq.cli.main import run
+from tests.integration.gateway.rest_node import rest_node
+
+JOBS = """
+import taskq
+
+app = taskq.App(timeout=60)
+hasty = taskq.App(timeout=0.9)
+
+@app.task
+def item(): pass
+
+def later(queue):
+    return item.options(queue=queue, delay=0.3)
+
+@app.task(max_retries=0)
+def loop():
+    return len([later("loop").submit() for _ in range(3)])
+
+@app.task(max_retries=0)
+async def awaited():
+    return len([await later("awaited").submit_async() for _ in range(3)])
+
+@app.task(max_retries=0)
+def many():
+    made = app.submit_many([later("many").spec() for _ in range(3)])
+    return sum(isinstance(one, taskq.Handle) for one in made)
+
+@app.task(max_retries=0)
+def piped():
+    with app.pipeline():
+        return len([later("piped").submit() for _ in range(3)])
+
+@app.workflow(max_retries=0)
+def stepped():
+    return taskq.step("send", lambda: len([later("stepped").submit() for _ in range(3)]))
+
+@app.task(max_retries=0)
+def in_vain():
+    spec = later("unserved").spec()
+    answers = app.submit_many([spec], retry_full=False) + hasty.submit_many([spec])
+    return [type(one).__name__ for one in answers]
+"""
+WAYS = ["loop", "awaited", "many", "piped", "stepped"]
+
+
+def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
+    (tmp_path / "jobs.py").write_text(JOBS)
+    with rest_node(tmp_path) as (node, _):
+        monkeypatch.setenv("TASKQ_URL", f"taskq://{node.served['broker']}")
+        for name in [*WAYS, "unserved"]:
+            assert run(["queues", "create", name, "--max-waiting", "2"]) == 0
+        capsys.readouterr()
+        assert run(["queues", "list", "--json"]) == 0
+        assert {one["max_waiting"] for one in json.loads(capsys.readouterr().out)["queues"]} == {2}
+        command = [
+            Path(sys.executable).with_name("taskq"),
+            "worker",
+            "jobs:app",
+            "--executor",
+            "thread",
+        ]
+        command += ["--concurrency", "8", "--queues", ",".join(["default", *WAYS])]
+        with App() as app, subprocess.Popen(command, cwd=tmp_path) as worker:
+            try:
+                app.client.submit_many([{"queue": "unserved"}] * 2)
+                with pytest.raises(QueueFull, match=r"queue unserved .* \(max_waiting\)"):
+                    app.client.submit("unserved")
+                handles = [app.submit(f"jobs.{name}") for name in [*WAYS, "in_vain"]]
+                assert [one.result(timeout=50) for one in handles] == [3] * 5 + [["QueueFull"] * 2]
+            finally:
+                worker.terminate()
