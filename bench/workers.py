@@ -3,7 +3,8 @@
 Ours: `taskq worker` against a cluster of three nodes, synced to disk. Theirs (with `--theirs`, the
 folder of an environment that has `celery[redis]`, `rq` and `dramatiq[redis]`, and with
 `redis-server` on the path): the same against one Redis that keeps nothing on disk. With
-`--before`, also the worker and the nodes of an earlier commit.
+`--before`, also the worker and the nodes of an earlier commit. Ours also runs plain tasks beside a
+few with a lane, tasks in 20 lanes, and tasks under a limit that is never full.
 
 Every system gets all its tasks into its queue, then its worker is started; the rate is
 over the time from the first tenth done to all done, so that starting does not count. Systems take
@@ -39,7 +40,7 @@ from chaos.ports import free_port
 TIMEOUT_SECS = 180.0
 LOOK_SECS = 0.02
 # Slower systems get this many times fewer tasks, so that all runs take about as long.
-FEWER = {"taskq_lanes": 10, "celery": 10, "rq": 20, "dramatiq": 3}
+FEWER = {"celery": 10, "rq": 20, "dramatiq": 3}
 
 OURS = """
 import taskq
@@ -53,12 +54,23 @@ def fill(count):
         for start in range(0, count, 1000):
             app.submit_many(noop.spec() for _ in range(min(1000, count - start)))
 """
-# A worker claims no task with a lane ahead, so each slot waits for the cluster after each run.
 IN_LANES = (
     OURS.replace("keep_result=False", 'keep_result=False, lane="tenant"')
     .replace("noop():", "noop(tenant):")
     .replace("spec() for _", "spec(n % 20) for n")
 )
+UNDER_LIMIT = OURS.replace("keep_result=False", 'keep_result=False, limits=["api"]').replace(
+    "with app:", 'with app:\n        app.limits.put("api", rate="1000000/s", concurrency=10_000)'
+)
+# One task in a thousand has a lane.
+BESIDE_LANES = (
+    OURS.replace("spec() for _", "spec() if n else other.spec(start) for n")
+    + """
+@app.task(keep_result=False, lane="tenant")
+def other(tenant): pass
+"""
+)
+VARIANTS = {"taskq_beside": BESIDE_LANES, "taskq_lanes": IN_LANES, "taskq_limit": UNDER_LIMIT}
 CELERY = """
 import os, celery
 app = celery.Celery(broker=os.environ["REDIS"])
@@ -172,7 +184,7 @@ def main(
     session = {
         "executor": executor,
         "workers": [row for row in rows if not row["worker"].startswith("taskq_")],
-        "lanes": [row for row in rows if row["worker"].startswith("taskq_lanes")],
+        "lanes": [row for row in rows if row["worker"] in VARIANTS],
         "before": next((row for row in rows if row["worker"] == "taskq_before"), None),
     }
     finish("workers", session, keep=keep)
@@ -192,9 +204,9 @@ def _systems(concurrency: int, executor: str, theirs: Path | None) -> list[Syste
     ours = ["-m", "taskq.cli", "worker", "work_taskq:app", f"--concurrency={slots}"]
     ours += [f"--executor={executor}", "--log-level=warning"]
     systems = [System("taskq", OURS, Path(sys.executable), ours, ROOT)]
-    for name, more in (("taskq_lanes", []), ("taskq_lanes_ahead", ["--prefetch=512"])):
+    for name, source in VARIANTS.items():
         words = [word.replace("work_taskq", f"work_{name}") for word in ours]
-        systems.append(System(name, IN_LANES, Path(sys.executable), words + more, ROOT))
+        systems.append(System(name, source, Path(sys.executable), words, ROOT))
     if theirs is not None:
         python = theirs / "bin" / "python"
         celery = ["-m", "celery", "-A", "work_celery", "worker", "-c", slots, "-l", "ERROR"]
@@ -308,13 +320,12 @@ def _cpu_secs(pids: list[int]) -> float:
 
 def _show(found: dict[str, list[Measured]], versions: dict[str, str]) -> list[dict[str, Any]]:
     table = Table(title="No-op tasks, median of the runs")
-    columns = ("worker", "tasks/s", "least", "most", "worker CPU", "broker CPU", "of the best else")
+    columns = ("worker", "tasks/s", "least", "most", "worker CPU", "broker CPU", "of taskq")
     for name in columns:
         table.add_column(name, justify="left" if name == "worker" else "right")
     rates = {name: median(run.rate for run in runs) for name, runs in found.items()}
-    rows = []
+    rows, plain = [], rates.get("taskq")
     for name, runs in found.items():
-        best = max((rate for other, rate in rates.items() if other != name), default=0.0)
         row = {
             "worker": name,
             "version": versions[name],
@@ -327,7 +338,7 @@ def _show(found: dict[str, list[Measured]], versions: dict[str, str]) -> list[di
         rows.append(row)
         cells = [f"{row[key]:,.0f}" for key in ("rate", "rate_min", "rate_max")]
         cells += [f"{row[key]:,.0f} us" for key in ("worker_us", "broker_us")]
-        table.add_row(name, *cells, f"{rates[name] / best:.2f} x" if best else "")
+        table.add_row(name, *cells, f"{rates[name] / plain:.2f} x" if plain else "")
     Console(stderr=True).print(table)
     return rows
 

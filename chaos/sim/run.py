@@ -30,7 +30,7 @@ MUST_HAPPEN = (
     *("members changed", "fault: members"),
     *("fault: stop", "maps compared", "orders compared", "complete ok", "stale status ok"),
     *("keys met", "rate used up", "concurrency used up", "lane used up", "due times checked"),
-    *("lane rate used up", "BlockTasks ok", "PauseRun ok", "RedriveDead ok"),
+    *("lane rate used up", "BlockTasks ok", "PauseRun ok", "ReturnTasks ok", "RedriveDead ok"),
     *("AddToKey ok", "SetKey ok"),
     *("workflows completed", "workflows dead", "workflows cancelled", "workflow runs lost"),
     *("Restart ok", "RedriveFrom ok"),

@@ -103,7 +103,7 @@ class Rules(NamedTuple):
     batch: int = 0
     # How long the first task of a batch waits for others.
     batch_wait_ms: int = 0
-    # The task's queue if it has a lane or limits: nothing is claimed ahead there.
+    # The task's queue if it has a lane or limits: workers claim less far ahead there.
     metered_in: str = ""
     types: Types = Types(None)
     hooks: ProcessHooks = ProcessHooks(Hooks())

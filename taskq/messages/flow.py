@@ -53,6 +53,7 @@ from taskq.results import (
     Token,
     WallMs,
     Word,
+    WorkerId,
 )
 
 LimitName = Annotated[str, NAME, "name of the limit"]
@@ -172,6 +173,23 @@ class NoteWait(NamedTuple):
     task_id: TaskId
     tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1), "the waiting runs"]
     waits: Annotated[Flag, "false: they no longer wait"] = True
+
+
+@message(
+    0x7E,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Done,
+    since=4,
+    scope=By.WORKER,
+    weight=count_of("tokens"),
+)
+class ReturnTasks(NamedTuple):
+    """Gives back tasks that a worker has claimed and never started. Unlike after Nack, their claims
+    no longer count against any rate. Tokens that the worker does not hold are ignored."""
+
+    worker_id: WorkerId
+    tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX), "the tasks' tokens"]
 
 
 # --- limits --------------------------------------------------------------------------------------

@@ -1,37 +1,104 @@
-"""Keeps a worker from claiming tasks with a lane or limits ahead.
+"""Decides how far a worker claims ahead where tasks have lanes or limits ("metered" tasks).
 
-The cluster counts a claim as the start of a run, and charges a lane until the outcome. If such
-tasks waited in a worker, they could start in a burst above their rate, or while their limit is
-closed, or before the task of a tenant whose turn it is. A claim cannot choose its tasks, so then
-nothing is claimed ahead.
+The cluster counts a claim as the start of a run. If such tasks waited in a worker, they could start
+in a burst above their rate, or while their limit is closed, or before the task of a tenant whose
+turn it is. So they are claimed ahead only while runs are shorter than a request to the cluster, and
+each must start within a moment. If one does not, the worker returns all tasks that wait, and the
+cluster takes their starts back.
+
+A cluster below feature level 4 cannot do that. A claim cannot choose its tasks, so there a worker
+that expects metered tasks claims nothing ahead.
 """
 
 from __future__ import annotations
 
 import math
+import time
 
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
 from taskq.results import ClaimedTask
-from taskq.worker.executors.pace import Pace
+from taskq.worker.executors.executor import Deadline
+from taskq.worker.executors.pace import AHEAD_MAX, Pace
 
-# A worker expects more such tasks for so long after the last one. Long, because a surprise costs:
-# a task that is given back has used a start of its rate.
+# A worker expects more metered tasks for so long after the last one.
 MEMORY_SECS = 600.0
+# How long a metered task may wait in a worker. Other tasks beside them only delay a lane's turn.
+METERED_WAIT_SECS = 0.025
+PLAIN_WAIT_SECS = 0.2
+# The window of tasks that are claimed ahead grows while runs are shorter than this on average. A
+# lane is charged for the time that its tasks wait, which would hide the length of longer runs.
+SHORT_SECS = 0.001
+WINDOW_MAX = 256
+# After so many short runs the window opens, and after so many plain tasks it no longer applies.
+STREAK = 64
+
+
+def is_metered(task: ClaimedTask) -> bool:
+    """Whether a claimed task has a lane or limits."""
+    return LANE_HEADER in task.headers or LIMITS_HEADER in task.headers
 
 
 class Metering:
-    """Restrains `pace`. `expected`: the app defines such tasks for the worker's queues. A worker
+    """Restrains `pace`. `expected`: the app defines metered tasks for the worker's queues. A worker
     with a fixed `prefetch` is left alone."""
 
     def __init__(self, pace: Pace, *, expected: bool) -> None:
+        # Whether metered tasks may come, and whether the cluster knows `ReturnTasks`.
+        self.is_expected = expected and not pace.is_fixed
+        self.can_return = False
+        # Grows whenever all waiting tasks are returned; see `Deadline`.
+        self._round = 1
         self._pace = pace
-        self._until = math.inf if expected else -math.inf
-        pace.is_metered = expected
+        self._until = math.inf if self.is_expected else -math.inf
+        self._window: float = -STREAK
+        self._plain_count = STREAK  # since the last metered task
+        # The tasks of this round by token: if one ends after this time, the window is too wide.
+        self._prompt_until: dict[int, float] = {}
+        self._restrain()
 
-    def must_start(self, task: ClaimedTask, now: float) -> bool:
-        """Takes note of a claimed task. True if it must start now or be given back."""
-        metered = LANE_HEADER in task.headers or LIMITS_HEADER in task.headers
-        if metered:
-            self._until = max(self._until, now + MEMORY_SECS)
-        self._pace.is_metered = now < self._until
-        return metered and not self._pace.is_fixed
+    def claimed(self, tasks: list[ClaimedTask]) -> None:
+        """Takes note of the answer to a claim."""
+        now = time.monotonic()
+        self._plain_count += len(tasks)
+        if any(map(is_metered, tasks)) and not self._pace.is_fixed:
+            self._until, self._plain_count = max(self._until, now + MEMORY_SECS), 0
+        self.is_expected = now < self._until
+        self._restrain()
+
+    def deadline(self, task: ClaimedTask) -> Deadline | None:
+        """By when a task must start. None if none is metered, or nothing is claimed ahead."""
+        if not (self.is_expected and self._pace.ahead_max):
+            return None
+        now, secs = time.monotonic(), METERED_WAIT_SECS if is_metered(task) else PLAIN_WAIT_SECS
+        self._prompt_until[task.token] = now + secs / 2
+        return self._round, now + secs
+
+    def is_of_round(self, token: int) -> bool:
+        """Whether a task has a deadline of the current round."""
+        return token in self._prompt_until
+
+    def ended(self, token: int, secs: float) -> None:
+        """A run took so long; 0 if it never started."""
+        prompt_until = self._prompt_until.pop(token, math.inf)
+        if secs and self.is_expected:
+            step = (1 if time.monotonic() < prompt_until else -0.5) - secs / SHORT_SECS
+            self._window = max(-STREAK, min(self._window + step, WINDOW_MAX))
+
+    def end_round(self) -> None:
+        """All waiting tasks are about to be returned."""
+        self._round += 1
+        self._prompt_until.clear()
+        self.close_window()
+
+    def close_window(self) -> None:
+        """Nothing is claimed ahead until short runs have ended."""
+        self._window, self._plain_count = min(self._window, 0), 0
+        self._restrain()
+
+    def _restrain(self) -> None:
+        if self.is_expected and not self.can_return:
+            self._pace.ahead_max = 0
+        elif self.is_expected and self._plain_count < STREAK:
+            self._pace.ahead_max = max(0, int(self._window))
+        else:
+            self._pace.ahead_max = AHEAD_MAX

@@ -8,6 +8,7 @@ from collections import Counter
 
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Report
+from taskq.client.leases.link import Unstarted
 from taskq.commands import Nack, TaskResult
 from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.failure import first_line
@@ -83,6 +84,8 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
     task_id, token = report.task_id, report.token
     if isinstance(report, Nack):
         return None  # without heartbeats the task goes back by itself
+    if isinstance(report, Unstarted):
+        return Nack(task_id, token)
     if isinstance(report, PauseRun):
         _log.warning("The limit %s was not closed: %s", report.limit, error)
         return Nack(task_id, token, report.pause_ms)

@@ -27,17 +27,18 @@ from typing import Any
 from uuid import UUID
 
 from taskq.client import AsyncClient
-from taskq.client.leases.contact import FAILURES
+from taskq.client.leases.contact import FAILURES, is_temporary
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.held import Holding, Phase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
-from taskq.client.leases.link import SessionLink, WorkerLink
+from taskq.client.leases.link import SessionLink, Unstarted, WorkerLink
 from taskq.commands import Nack, Ping, TaskResult
 from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
+from taskq.messages.flow import ReturnTasks
 from taskq.messages.steps import PutSteps, StepsStored
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import ClaimedTask
@@ -53,7 +54,7 @@ from taskq.worker.executors.usage import Usage
 from taskq.worker.functions.workload import Work
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay
-from taskq.worker.metering import Metering
+from taskq.worker.metering import Metering, is_metered
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
@@ -65,9 +66,10 @@ _log = logging.getLogger("taskq.worker")
 # How long the last requests of a worker that ends may take; of one that ends quickly.
 CLOSE_SECS = 5.0
 QUICK_CLOSE_SECS = 1.5
-# A task that was claimed ahead and has waited here for so long is given back: runs turned out long,
-# and other workers may be free.
-PREFETCH_TIMEOUT_SECS = 1.0
+# How often a worker looks for tasks that have waited in it for too long.
+LOOK_SECS = 0.1
+# How often it asks a cluster below feature level 4 whether that has changed.
+LEVEL_SECS = 60.0
 # A worker that reaches no broker says so after this long.
 REACH_SECS = 0.5
 # RunStopped is raised so long before the time limit of a run: this part of the limit, at most so
@@ -87,8 +89,8 @@ class Worker:
       such as `{"mails": 3, "reports": 1}`, they share the slots instead.
     - `concurrency`: how many tasks run at a time.
     - `prefetch`: how many tasks it claims beyond those that can run now. By default it claims
-      ahead only while runs are short, and have neither lanes nor limits. Such a task waits here
-      while another worker may be free, and its time limit runs.
+      ahead only while runs are short. Such a task waits here while another worker may be free,
+      and its time limit runs.
     - `executor`: "process", "thread" or "coroutine". "auto" means "coroutine" if all functions are
       coroutine functions, else "process".
     - `name`: shown in lists; by default the host and the process id.
@@ -151,7 +153,7 @@ class Worker:
         self._inactivity_secs = max_inactivity
         self._lease_secs = lease
         self._off_loop: OffLoop | None = None
-        pace = Pace(concurrency, prefetch)
+        self._pace = pace = Pace(concurrency, prefetch)
         self._metering = Metering(pace, expected=bool(work.load.metered_queues & set(self.queues)))
         self._executor = make_executor(
             work, executor, concurrency, pace, cancel_grace, renewal, self._replay
@@ -165,6 +167,7 @@ class Worker:
         self._schedules = work.load.schedules() if link is None else None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting: asyncio.Task[None] | None = None
+        self._probing: asyncio.Task[None] | None = None
         self._ending = asyncio.Event()
         self._error: TaskqError | None = None  # why it ends, unless it was asked to
         self._was_told_to_stop = False  # by `stop`
@@ -326,6 +329,10 @@ class Worker:
     def _take(self, tasks: list[ClaimedTask]) -> None:
         now = self._now()
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
+        metering = self._metering
+        metering.claimed(tasks)
+        if metering.is_expected and self._probing is None and self._given_link is None:
+            self._probing = self._keeper.spawn(self._probe())
         for claimed in tasks:
             if (task := self._workload.accept(claimed, cluster_id)) is None:
                 known = self._workload.names, self._workload.encryption
@@ -335,7 +342,7 @@ class Worker:
                 self._keeper.held[task.token].task = task
             if self._weights:
                 self._weights.taken(task)
-            if self._metering.must_start(task, now) and not self._executor.claimable():
+            if metering.is_expected and not self._may_keep(task):
                 self.run_given_back(task.token)
                 continue
             limit_ms = task.timeout_ms
@@ -343,11 +350,29 @@ class Worker:
             if limit_ms is not None:
                 deadline_wall = time.time() + limit_ms / 1000
                 self._set_limit(task.token, limit_ms / 1000)
-            self._executor.run(Run(task, now, deadline_wall))
+            self._executor.run(Run(task, now, deadline_wall, metering.deadline(task)))
+
+    def _may_keep(self, task: ClaimedTask) -> bool:
+        """Whether a claimed task may stay in a worker that expects lanes or limits."""
+        if self._batch_of(task.name):
+            if is_metered(task):
+                self._metering.close_window()  # a batch has no deadline
+        elif self._metering.can_return and self._keeper.is_releasing:
+            return False  # its limit may be closed, or it would overtake the returned tasks
+        return bool(self._pace.ahead_max or not is_metered(task) or self._executor.claimable())
+
+    async def _probe(self) -> None:
+        """Tries `ReturnTasks` until the cluster knows it. A worker key cannot read the level."""
+        while not self._metering.can_return:
+            try:
+                await self._link.request(ReturnTasks(self._worker_id, []))
+                self._metering.can_return = True
+            except FAILURES as error:
+                await asyncio.sleep(REACH_SECS if is_temporary(error) else LEVEL_SECS)
 
     def _batch_of(self, name: str) -> int:
         """The size of a task's batches; 0 if it runs alone."""
-        found = self._workload.find(name)
+        found = self._workload.find(name) if isinstance(self._executor, Batches) else None
         return found.rules.batch if found else 0
 
     def _set_limit(self, token: int, limit_secs: float) -> None:
@@ -358,18 +383,23 @@ class Worker:
 
     def _left(self, token: int, secs: float = 0.0) -> None:
         """A task has left the executor, after a run of `secs` or without one."""
-        if self._weights and (holding := self._keeper.held.get(token)):
-            self._weights.ended(holding.task, secs)
+        if holding := self._keeper.held.get(token):
+            self._metering.ended(token, 0.0 if self._batch_of(holding.task.name) else secs)
+            if self._weights:
+                self._weights.ended(holding.task, secs)
         if self._limits and (limit := self._limits.pop(token, None)):
             limit.cancel()
 
     async def _release_prefetched(self) -> None:
         while True:
-            await asyncio.sleep(PREFETCH_TIMEOUT_SECS / 10)
+            await asyncio.sleep(LOOK_SECS)
             self._keeper.withdraw_if_full()
-            since = self._executor.waiting_since()
-            if since is not None and self._now() - since > PREFETCH_TIMEOUT_SECS:
-                self._executor.give_back()
+            if not self._pace.is_fixed and self._executor.has_overdue():
+                self._give_back_all()
+
+    def _give_back_all(self) -> None:
+        self._metering.end_round()
+        self._executor.give_back()
 
     def _stop_run(self, task: ClaimedTask, is_lost: bool) -> None:
         if is_lost:
@@ -413,6 +443,8 @@ class Worker:
             self._keeper.report(Nack(holding.task.task_id, token), stored)
         else:
             self._keeper.report(report_of(holding.task, ended, secs), stored)
+            if ended.limit and self._metering.can_return:
+                self._give_back_all()
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
         instead = answered(self.counts, holding, report, answer)
@@ -429,10 +461,15 @@ class Worker:
         ).start()
 
     def run_given_back(self, token: int) -> None:
-        """See `Runs`."""
+        """See `Runs`. If one task was late, those behind it go back, too."""
+        if self._metering.is_of_round(token):
+            self._give_back_all()
+        self._release(token, Unstarted if self._metering.can_return else Nack)
+
+    def _release(self, token: int, how: type[Nack | Unstarted]) -> None:
         self._left(token)
         if (holding := self._keeper.held.get(token)) is not None:
-            self._keeper.report(Nack(holding.task.task_id, token), self.output.end(token))
+            self._keeper.report(how(holding.task.task_id, token), self.output.end(token))
 
     def room_made(self) -> None:
         """See `Runs`."""
@@ -481,7 +518,7 @@ class Worker:
     async def _shut_down(self) -> None:
         keeper, running = self._keeper, self._keeper.held.unfinished_count
         keeper.claim_from()
-        self._executor.give_back()
+        self._give_back_all()
         await keeper.until(
             lambda: self._is_hurried or not (running() or self.output.has_ended_runs),
             self._drain_secs,
@@ -496,7 +533,7 @@ class Worker:
         if isinstance(self._error, WorkerLost):
             return
         for holding in keeper.held.unfinished():
-            self.run_given_back(holding.task.token)
+            self._release(holding.task.token, Nack)
         close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
 

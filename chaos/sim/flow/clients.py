@@ -136,6 +136,10 @@ class FlowActors(Crowd):
                 outcomes = [commands.TaskResult(task.task_id, task.token, True) for task in tasks]
                 await caller.attempt(commands.TaskResults(outcomes))
                 continue
+            if tasks and chance.random() < 0.15:
+                await asyncio.sleep(chance.uniform(0, 0.3))
+                await caller.attempt(flow.ReturnTasks(worker_id, [task.token for task in tasks]))
+                continue
             for task in tasks:
                 if self._stopping:
                     await caller.attempt(commands.Ack(task.task_id, task.token))

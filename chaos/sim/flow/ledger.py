@@ -128,7 +128,7 @@ class Ledger:
         # An older lease that is valid after this entry was valid at this start.
         is_valid = self._machine.is_valid
         self._leases = {older: one for older, one in self._leases.items() if is_valid(older)}
-        self._starts.start(task, list(self._leases.values()), now)
+        self._starts.start(task, token, list(self._leases.values()), now)
         self._leases[token], self._last_token, task.has_run = task, token, True
 
     def _find_runs(self, now: int, wall: int) -> None:

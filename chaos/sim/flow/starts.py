@@ -14,6 +14,7 @@ from taskq.messages.flow import (
     DeleteLimit,
     PauseRun,
     PutLimit,
+    ReturnTasks,
     UnblockTasks,
 )
 from taskq.text.rate import parse_rate
@@ -25,8 +26,9 @@ class Starts:
     def __init__(self, world: World) -> None:
         self._world = world
         self._limits: dict[str, PutLimit] = {}
-        self._started: dict[str, list[int]] = defaultdict(list)
-        self._started_in_lane: dict[tuple[str, str, str], list[int]] = defaultdict(list)
+        # Times by token.
+        self._started: dict[str, dict[int, int]] = defaultdict(dict)
+        self._started_in_lane: dict[tuple[str, str, str], dict[int, int]] = defaultdict(dict)
         self._closed_until: dict[str, int] = defaultdict(int)
         self._paused_by: set[int] = set()  # tokens: a repeat closes nothing
         self._blocks: dict[tuple[str, str], int] = {}  # name and lane -> wall time of its end
@@ -47,19 +49,23 @@ class Starts:
                 self._limits[name] = command
             case DeleteLimit(name):
                 del self._limits[name]
-                self._started[name], self._closed_until[name] = [], 0
+                self._started[name], self._closed_until[name] = {}, 0
             case CloseLimit(name, pause_ms):
                 self._closed_until[name] = now + pause_ms
             case PauseRun(_, token, name, pause_ms) if token not in self._paused_by:
                 self._paused_by.add(token)
                 if name in self._limits:
                     self._closed_until[name] = max(self._closed_until[name], now + pause_ms)
+            case ReturnTasks(_, tokens):
+                for started in (*self._started.values(), *self._started_in_lane.values()):
+                    for token in tokens:
+                        started.pop(token, None)
             case BlockTasks(name, lane, until):
                 self._blocks[name, lane] = until
             case UnblockTasks(name, lane):
                 self._blocks.pop((name, lane), None)
 
-    def start(self, task: Known, running: Sequence[Known], now: int) -> None:
+    def start(self, task: Known, token: int, running: Sequence[Known], now: int) -> None:
         """A run starts while those of `running` have valid leases."""
         self._world.counts["starts checked"] += 1
         for name, lane in self._blocks:
@@ -69,22 +75,23 @@ class Starts:
         self._at_most("lane", task.lane, in_lane + 1, int(task.terms.get("lane_concurrency", 0)))
         if rate := task.terms.get("lane_rate"):
             started = self._started_in_lane[task.queue, task.lane, rate]
-            self._count_start("lane rate", task.lane, started, now, parse_rate(rate))
+            started[token] = now
+            self._check_rate("lane rate", task.lane, started, now, parse_rate(rate))
         for name in filter(self._limits.__contains__, task.limits):
             limit = self._limits[name]
             if now < self._closed_until[name]:
                 self._world.violate(f"pause: {task.id.hex()} starts while {name} is closed")
             others = sum(name in one.limits for one in running)
             self._at_most("concurrency", name, others + 1, limit.concurrency)
-            self._count_start("rate", name, self._started[name], now, (limit.rate, limit.period_ms))
+            self._started[name][token] = now
+            self._check_rate("rate", name, self._started[name], now, (limit.rate, limit.period_ms))
 
-    def _count_start(
-        self, rule: str, name: str, started: list[int], now: int, rate: tuple[int, int]
+    def _check_rate(
+        self, rule: str, name: str, started: dict[int, int], now: int, rate: tuple[int, int]
     ) -> None:
         """The fullest windows are those that end with a start."""
         allowed, period_ms = rate
-        started.append(now)
-        self._at_most(rule, name, sum(now - period_ms <= then for then in started), allowed)
+        self._at_most(rule, name, sum(now - period_ms <= then for then in started.values()), allowed)
 
     def _at_most(self, rule: str, name: str, count: int, allowed: int) -> None:
         self._world.counts[f"{rule} used up"] += count == allowed

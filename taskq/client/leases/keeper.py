@@ -192,9 +192,14 @@ class Keeper:
         else:
             self._holder.dismissed()
 
+    @property
+    def is_releasing(self) -> bool:
+        """Whether the cluster has yet to confirm the pause of a limit, or the return of a task."""
+        return self._reports.barrier_count > 0
+
     def _room(self) -> int:
         is_behind = self.held.sending_count >= REPORTS_AHEAD_MAX
-        if is_behind or self._reports.pause_count or self._is_dismissed:
+        if is_behind or self.is_releasing or self._is_dismissed:
             return 0
         return self._holder.room()
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from taskq.client.calls.batch import state_of, states_in
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult, TaskResults
 from taskq.errors import QueueFull, TaskqError
-from taskq.messages.flow import PauseRun, RetryAfter
+from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
 from taskq.messages.steps import Restart, Wait
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
@@ -20,8 +20,16 @@ CLAIM_TIMEOUT_SECS = 500.0
 # How long a workflow is suspended if the cluster has no room for its children.
 FULL_PAUSE_MS = 1_000
 
+
+class Unstarted(NamedTuple):
+    """A task for `ReturnTasks`. It is released together with others of its kind only."""
+
+    task_id: bytes
+    token: int
+
+
 # Ends a lease without an outcome.
-Release = Nack | PauseRun | Wait | Restart
+Release = Nack | PauseRun | Wait | Restart | Unstarted
 
 
 def without_children(wait: Wait) -> Wait:
@@ -151,6 +159,9 @@ class SessionLink:
         return state_of((await self._client.send(failure)).state)
 
     async def release(self, releases: Sequence[Release]) -> list[TaskState]:
+        if tokens := [one.token for one in releases if isinstance(one, Unstarted)]:
+            await self._client.send(ReturnTasks(self.session.worker_id, tokens))
+            return [TaskState.READY] * len(tokens)
         return [await self._release(release) for release in releases]
 
     async def _release(self, release: Release) -> TaskState:

@@ -1,7 +1,7 @@
 """Sends outcomes and releases until the cluster has answered each.
 
 One frame of outcomes is under way at a time. What ends meanwhile goes into the next one, so load
-makes frames larger. The other reports have no batch on the wire, and are sent at once. A token
+makes frames larger. The other reports are sent at once, unstarted tasks together. A token
 stays in the heartbeats until its report is answered.
 """
 
@@ -17,7 +17,7 @@ from taskq.client.calls.batch import outcome_batches
 from taskq.client.leases.contact import FAILURES, Contact, is_temporary
 from taskq.client.leases.held import Held, Phase
 from taskq.client.leases.holder import Answer, Holder, Report
-from taskq.client.leases.link import Release, WorkerLink
+from taskq.client.leases.link import Release, Unstarted, WorkerLink
 from taskq.commands import TaskResult
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.limits import BATCH_COUNT_MAX
@@ -40,8 +40,8 @@ class Reports:
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         name: str,
     ) -> None:
-        # How many of them close a limit. A claim must not overtake those.
-        self.pause_count = 0
+        # How many of them close a limit or return a task. No other task may overtake those.
+        self.barrier_count = 0
         self._link = link
         self._holder = holder
         self._held = held
@@ -50,12 +50,18 @@ class Reports:
         self._spawn = spawn
         self._name = name
         self._outcomes: deque[TaskResult] = deque()
+        self._unstarted: list[Unstarted] = []
         self._has_outcomes = asyncio.Event()
 
     def put(self, report: Report, after: asyncio.Future[None] | None = None) -> None:
         """Sends the report of a held task, once `after` is done."""
-        if not isinstance(report, TaskResult):
-            self.pause_count += isinstance(report, PauseRun)
+        if isinstance(report, Unstarted):
+            self.barrier_count += 1
+            self._unstarted.append(report)
+            if len(self._unstarted) % BATCH_COUNT_MAX == 1:
+                self._spawn(self._send_unstarted())
+        elif not isinstance(report, TaskResult):
+            self.barrier_count += isinstance(report, PauseRun)
             self._spawn(self._send_alone(report, after))
         elif after is None:
             self._outcomes.append(report)
@@ -105,7 +111,19 @@ class Reports:
         except FAILURES as error:
             answer = error
         await self._take_answers([report], [answer])
-        self.pause_count -= isinstance(report, PauseRun)
+        self.barrier_count -= isinstance(report, PauseRun)
+
+    async def _send_unstarted(self) -> None:
+        batch = self._unstarted[:BATCH_COUNT_MAX]
+        del self._unstarted[:BATCH_COUNT_MAX]
+        answer: Any = TaskState.READY
+        try:
+            await self._link.release(batch)
+            self._contact.answered()
+        except FAILURES as error:
+            answer = error
+        await self._take_answers(batch, [answer] * len(batch))
+        self.barrier_count -= len(batch)
 
     async def _take_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
         """Tells the holder of final answers. After a pause, sends the other reports again."""

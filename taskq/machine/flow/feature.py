@@ -93,6 +93,7 @@ FLOW = Feature(
         flow.Enqueue: enqueue,
         flow.PauseRun: rules.pause_run,
         flow.RetryAfter: retry_after,
+        flow.ReturnTasks: rules.return_tasks,
         flow.NoteWait: rules.note_wait,
         flow.PutLimit: rules.put_limit,
         flow.DeleteLimit: rules.delete_limit,

@@ -20,6 +20,8 @@ class RunLimit(Rate):
         self.concurrency = 0
         self.closed_until = 0
         self.note = ""
+        # Runs with this token or a lower one may not be among the starts that it has counted.
+        self.since_token = 0
         # The rest is not stored.
         self.running = 0
         self.ready = 0
@@ -34,12 +36,14 @@ class RunLimit(Rate):
     def encode(self) -> bytes:
         """Its record."""
         rule = (self.number, self.rate, self.period_ms, self.concurrency)
-        return pack(*rule, self.closed_until, self.note, self.times, self.counts)
+        since = [self.since_token] if self.since_token else []
+        return pack(*rule, self.closed_until, self.note, self.times, self.counts, *since)
 
     def decode(self, fields: list[Any]) -> None:
         """Takes over the fields of its record."""
         self.number, self.rate, self.period_ms, self.concurrency = fields[:4]
-        self.closed_until, self.note, self.times, self.counts = fields[4:]
+        self.closed_until, self.note, self.times, self.counts = fields[4:8]
+        self.since_token = fields[8] if len(fields) > 8 else 0
         self.started = sum(self.counts)
 
     def room(self) -> int:

@@ -15,6 +15,7 @@ The tasks of a lane that have the same `lane_rate` share a `LaneRate`:
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Any, Final
 
 from taskq.machine.flow.ranking import OUT
@@ -77,6 +78,15 @@ class Rate:
             self.times.append(now)
             self.counts.append(1)
         self.started += 1
+
+    def take_back(self, started: int, now: int) -> None:
+        """A start that was counted at the time `started` has not happened."""
+        slot = bisect_left(self.times, started)
+        if started + self.period_ms >= now and slot < len(self.times):
+            self.started -= 1
+            self.counts[slot] -= 1
+            if not self.counts[slot]:
+                del self.times[slot], self.counts[slot]
 
     def catch_up(self, now: int) -> None:
         """Forgets starts that have left the period."""

@@ -28,6 +28,7 @@ from taskq.messages.flow import (
     NoteWait,
     PauseRun,
     PutLimit,
+    ReturnTasks,
     UnblockTasks,
     WeighLane,
 )
@@ -91,6 +92,21 @@ def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
     is_held = bool(task.line) and limit in state.memory(Flow).lines[task.line].kind.limits
     release_run(state, task, lease, 0 if is_held else command.pause_ms)
     return OutcomeReply(task.outcome_state)
+
+
+def return_tasks(state: State, command: ReturnTasks) -> Done:
+    """Releases tasks that never started, and takes their starts back."""
+    for token in command.tokens:
+        lease = state.leases.by_token.get(token)
+        if lease is None or lease.worker_id != command.worker_id:
+            continue
+        task = state.leases.task_of(lease)
+        for rate in state.memory(Flow).lines[task.line].rates() if task.line else []:
+            if rate.rate and not (isinstance(rate, RunLimit) and token <= rate.since_token):
+                rate.take_back(lease.claim.started_ms, state.elapsed)
+                _changed(state, rate)
+        release_run(state, task, lease, 0)
+    return Done()
 
 
 def note_wait(state: State, command: NoteWait) -> Done | Refusal:

@@ -69,7 +69,7 @@ class Batches:
         self._by_token: dict[int, _Batch] = {}
         # How many tasks for batches have come since the last other task.
         self._streak = 0
-        self.waiting_since = executor.waiting_since
+        self.has_overdue = executor.has_overdue
         self.kill = executor.kill
         self.close = executor.close
         self.child_pids = executor.child_pids

@@ -40,7 +40,7 @@ from taskq.functions.target import Target, WorkerError
 from taskq.protocol.revive import revive
 from taskq.registry import MESSAGE_OF
 from taskq.worker.executors import pipe
-from taskq.worker.executors.executor import CANCELLED
+from taskq.worker.executors.executor import CANCELLED, StartCheck
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.executors.signals import STOP_SIGNALS, warn_of_handlers
 from taskq.worker.functions.workload import Workload, load_workload
@@ -210,6 +210,7 @@ class PoolChild:
         # The listener fills the line and empties it on recall; a ticket says that there may be one.
         self._line: deque[list[Any]] = deque()
         self._tickets: SimpleQueue[bool] = SimpleQueue()
+        self._check = StartCheck()
         self._is_closed = False
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
@@ -233,6 +234,9 @@ class PoolChild:
                 fields = self._line.popleft()
             except IndexError:
                 continue  # it was called back
+            if not self._check.allows(fields.pop()):
+                self._parent.send([pipe.ENDED, fields[0], None, False, *CANCELLED])
+                continue
             self._run_one(fields)
             with contextlib.suppress(OSError, ValueError):  # the outcome is sent: go on
                 stdout.flush()
@@ -275,6 +279,8 @@ class PoolChild:
         if os.getpid() != self._process:
             os._exit(0)  # the function has forked; the outcome is the parent's
         self._signals.take_back()
+        if ended.limit:
+            self._check.end_round()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
 
     def _run(

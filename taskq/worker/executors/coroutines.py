@@ -123,10 +123,9 @@ class Coroutines:
         fewest = min(self._line.claimable(), plain.claimable())
         return max(0, fewest - min(self._line.held, plain.held))
 
-    def waiting_since(self) -> float | None:
+    def has_overdue(self) -> bool:
         """See `Executor`."""
-        found = (self._line.waiting_since(), self._threads.line.waiting_since())
-        return min((since for since in found if since is not None), default=None)
+        return self._line.has_overdue() or self._threads.line.has_overdue()
 
     def give_back(self) -> None:
         """See `Executor`."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import os
+import time
 from typing import Any, NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
@@ -25,6 +26,36 @@ CANCELLED = Ended(ok=False, error=CANCELLED_REASON)
 CANCELLED_IN_LINE = Ended(ok=False, error="cancelled before it was started")
 
 
+# A task that was claimed ahead and has waited here for so long is given back: runs turned out long,
+# and other workers may be free.
+PREFETCH_TIMEOUT_SECS = 1.0
+
+# The round in which a task was claimed, and the last moment for its start by `time.monotonic`,
+# which all processes share. A round ends when the worker gives back all tasks that wait.
+Deadline = tuple[int, float]
+
+
+class StartCheck:
+    """Decides right before a run whether it may still start. After a task that was late or has
+    closed a limit, no other of that round does: the worker's loop would hear of it too late."""
+
+    def __init__(self) -> None:
+        self._round = self._ended_round = 0
+
+    def allows(self, start_by: Deadline | None) -> bool:
+        """Whether a task may start now."""
+        if start_by is None:
+            return True
+        self._round, latest = start_by
+        if time.monotonic() > latest:
+            self.end_round()
+        return self._round > self._ended_round
+
+    def end_round(self) -> None:
+        """No further task of the current round starts."""
+        self._ended_round = max(self._ended_round, self._round)
+
+
 class Run(NamedTuple):
     """A task to run."""
 
@@ -33,6 +64,14 @@ class Run(NamedTuple):
     arrived: float
     # When its time is over, by the wall clock; None without a limit.
     deadline_wall: float | None
+    # See `taskq/worker/metering.py`.
+    start_by: Deadline | None = None
+
+    def is_overdue(self, now: float) -> bool:
+        """Whether it has waited for too long; `now` is of the loop's clock."""
+        if self.start_by is not None:
+            return time.monotonic() > self.start_by[1]
+        return now - self.arrived > PREFETCH_TIMEOUT_SECS
 
     def context(
         self, extend: Extend | None, waits: Waits | None = None, host: Host | None = None
@@ -92,8 +131,8 @@ class Executor(Protocol):
     def claimable(self) -> int:
         """How many more tasks it wants to have."""
 
-    def waiting_since(self) -> float | None:
-        """When the first task that still waits arrived, if it is to go to others after a while."""
+    def has_overdue(self) -> bool:
+        """Whether the first task that still waits has waited for too long."""
 
     def give_back(self) -> None:
         """Gives back what waits."""

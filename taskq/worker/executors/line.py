@@ -18,6 +18,7 @@ from taskq.worker.executors.executor import (
     CANCELLED_IN_LINE,
     Run,
     Runs,
+    StartCheck,
     extender,
     host_of,
 )
@@ -46,6 +47,8 @@ class Line:
         self._waiting: deque[Run] = deque()
         self._running: dict[int, TaskContext] = {}
         self._ended: deque[tuple[TaskContext, Ended, float]] = deque()
+        self._late: deque[int] = deque()  # tokens
+        self._check = StartCheck()
         self._told = False
         self._progress_at = self._loop.time()
 
@@ -59,16 +62,16 @@ class Line:
     @property
     def held(self) -> int:
         """How many have not ended."""
-        return len(self._waiting) + len(self._running)
+        return len(self._waiting) + len(self._running) + len(self._late)
 
     def claimable(self) -> int:
         """See `Executor`."""
         return self._pace.claimable(self.held, self._loop.time() - self._progress_at)
 
-    def waiting_since(self) -> float | None:
+    def has_overdue(self) -> bool:
         """See `Executor`."""
         with self._lock:
-            return None if self._pace.is_fixed or not self._waiting else self._waiting[0].arrived
+            return bool(self._waiting) and self._waiting[0].is_overdue(self._loop.time())
 
     def give_back(self) -> None:
         """See `Executor`."""
@@ -109,6 +112,9 @@ class Line:
     def take(self) -> tuple[Run, TaskContext] | None:
         """The next task, which runs from now on."""
         with self._lock:
+            while self._waiting and not self._check.allows(self._waiting[0].start_by):
+                self._late.append(self._waiting.popleft().task.token)
+                self._tell_soon()
             if not self._waiting:
                 return None
             run = self._waiting.popleft()
@@ -120,7 +126,13 @@ class Line:
     def done(self, context: TaskContext, ended: Ended, secs: float) -> None:
         """A run has ended; the worker's loop hears of it, of many at once under load."""
         self._waits.ended(context.token)
+        if ended.limit:
+            with self._lock:
+                self._check.end_round()
         self._ended.append((context, ended, secs))
+        self._tell_soon()
+
+    def _tell_soon(self) -> None:
         if not self._told:
             self._told = True
             try:
@@ -136,3 +148,5 @@ class Line:
             del self._running[context.token]
             self._pace.ended(context.name, secs)
             self._runs.run_ended(context.token, ended, secs)
+        while self._late:
+            self._runs.run_given_back(self._late.popleft())

@@ -25,8 +25,8 @@ class Pace:
         self._prefetch = prefetch
         self._by_name: dict[str, float] = {}
         self._typical = float("inf")
-        # Set while tasks come that must start as soon as they are claimed.
-        self.is_metered = False
+        # Lowered while tasks come that must start as soon as they are claimed.
+        self.ahead_max = AHEAD_MAX
 
     def ended(self, name: str, secs: float) -> None:
         """A run of a task of this name took so long."""
@@ -50,10 +50,10 @@ class Pace:
         stalled = held >= self._concurrency and silent_secs > HORIZON_SECS
         if self._prefetch is not None:
             ahead = self._prefetch
-        elif stalled or self.is_metered:
+        elif stalled:
             ahead = 0
         else:
-            ahead = min(AHEAD_MAX, int(self._concurrency * HORIZON_SECS / self._typical))
+            ahead = min(self.ahead_max, int(self._concurrency * HORIZON_SECS / self._typical))
         return max(0, self._concurrency + ahead - held)
 
     @property

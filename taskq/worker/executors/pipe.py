@@ -1,7 +1,8 @@
 """What the worker and its pool processes say to each other: msgpack arrays, one after the other.
 
     parent -> child   [LOAD, module, name, script, log levels]      first, once
-                      [RUN, token, task id, queue, name, attempt, headers, payload, deadline]
+                      [RUN, token, task id, queue, name, attempt, headers, payload, deadline,
+                       retries left, start by]
                       [CANCEL, token, reason]                the run that goes on should stop
                       [STOP, token]                          raise RunStopped in it
                       [STUCK, token, stuck]                  whether its wait for a task can end
@@ -12,7 +13,8 @@
     child -> parent   [READY, reports] or [BROKEN, text]     the answer to LOAD. `reports`: it tells
                                                              Sentry of failed runs by itself
                       [ENDED, token, secs, stopped, ...]     then the fields of Ended. `stopped`:
-                                                             RunStopped was raised in the run
+                                                             RunStopped was raised in the run.
+                                                             `secs` is None if it was late to start
                       [BACK, tokens]                         the answer to RECALL
                       [EXTEND, token, lease ms or None]
                       [WAITS, token, begins]                 begins or ends to wait for a task

@@ -42,7 +42,7 @@ _ROOT = str(Path(__file__).parents[3])
 class Owner(Protocol):
     """Hears what a process says."""
 
-    def ended(self, process: PoolProcess, run: Run, secs: float, ended: Ended) -> None: ...
+    def ended(self, process: PoolProcess, run: Run, secs: float | None, ended: Ended) -> None: ...
     def waits(self, process: PoolProcess, token: int, begins: bool) -> None: ...
     def logged(self, fields: dict[str, Any]) -> None: ...
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
@@ -147,6 +147,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 task.payload,
                 run.deadline_wall,
                 task.retries_left,
+                run.start_by,
             ]
         )
 

@@ -135,9 +135,9 @@ class ProcessPool:
         claimable = self._pace.claimable(self._held, self._loop.time() - self._progress_at)
         return max(0, claimable - missing) if self._processes else 0
 
-    def waiting_since(self) -> float | None:
+    def has_overdue(self) -> bool:
         """See `Executor`."""
-        return None if self._pace.is_fixed or not self._line else self._line[0].arrived
+        return bool(self._line) and self._line[0].is_overdue(self._loop.time())
 
     def give_back(self) -> None:
         """See `Executor`: what waits here at once, what was sent ahead when it comes back."""
@@ -272,17 +272,22 @@ class ProcessPool:
 
     # --- what the processes say -----------------------------------------------------------------
 
-    def ended(self, process: PoolProcess, run: Run, secs: float, ended: Ended) -> None:
-        """A run has its outcome; the next in its line has begun."""
+    def ended(self, process: PoolProcess, run: Run, secs: float | None, ended: Ended) -> None:
+        """A run has its outcome, or no `secs` if it was late; the next in its line has begun."""
         token = run.task.token
         self._progress_at = process.since
-        self._pace.ended(run.task.name, secs)
         self._stopped(token)
         self._unwanted.discard(token)
         if process.line and (first := process.line[0].task.token) in self._unwanted:
             self._unwanted.discard(first)
             self.stop(first)
-        self._end(token, ended, secs)
+        if secs is None:
+            process.taken -= 1
+            self._held -= 1
+            self._runs.run_given_back(token)
+        else:
+            self._pace.ended(run.task.name, secs)
+            self._end(token, ended, secs)
         memory_max = self._renewal.memory_max
         if memory_max is not None and resident_size(process.pid) > memory_max:
             process.spent = True

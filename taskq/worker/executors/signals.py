@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import logging
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
+
+from taskq.warning import warn_once
 
 # Signals that let the worker drain. SIGHUP: its terminal was closed.
 STOP_SIGNALS = [
@@ -25,18 +26,13 @@ def warn_of_handlers() -> None:
         handler = getattr(handler, "func", handler)  # of a partial
         module = getattr(handler, "__module__", None) or ""
         if callable(handler) and module.partition(".")[0] not in ("taskq", "asyncio", "_signal"):
-            _warn_once(number.name, getattr(handler, "__qualname__", type(handler).__name__))
-
-
-@functools.cache
-def _warn_once(name: str, handler: str) -> None:
-    logging.getLogger("taskq.worker").warning(
-        "The %s handler %s will not be called, because the worker handles that signal. Clean up in"
-        " @app.on_process_stop; in a task, catch taskq.RunStopped, which is raised after"
-        " --graceful-shutdown-timeout.",
-        name,
-        handler,
-    )
+            name = getattr(handler, "__qualname__", type(handler).__name__)
+            warn_once(
+                logging.getLogger("taskq.worker"),
+                f"The {number.name} handler {name} will not be called, because the worker handles"
+                " that signal. Clean up in @app.on_process_stop; in a task, catch"
+                " taskq.RunStopped, which is raised after --graceful-shutdown-timeout.",
+            )
 
 
 @contextlib.contextmanager

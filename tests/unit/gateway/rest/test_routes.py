@@ -29,6 +29,7 @@ LEFT_OUT = {
     commands.Withdraw: "a client hangs up instead",
     commands.SubmitTasks: "`tasks` in the body of a submit",
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
+    flow.ReturnTasks: "only workers that claim ahead send it",
     flow.NoteWait: "only clients inside a worker's run send it",
     **dict.fromkeys(
         (

@@ -131,6 +131,7 @@ ROWS = {
     "PauseRun": lambda w: flow.PauseRun(
         *w.lease(w.new_name(), {"limits": w.one("limit")}), w.one("limit"), 1
     ),
+    "ReturnTasks": lambda w: flow.ReturnTasks(WORKER, [w.lease("extra", {"limits": "all"})[1]]),
     "NoteWait": lambda w: flow.NoteWait(
         w.one("in lane"), [w.lease("extra", {"lane": w.new_name()})[1]]
     ),
