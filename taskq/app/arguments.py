@@ -13,7 +13,7 @@ from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.functions.encryption import Encrypted
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, Shape, kind_of
-from taskq.typed.signature import Call, Types, is_plain
+from taskq.typed.signature import Call, Types
 from taskq.typed.untyped import UNTYPED
 from taskq.workflows.values import Form, form_of_task
 
@@ -124,7 +124,7 @@ class Arguments:
         call = self._types.shape(self.codec.key_types)
         for index, value in enumerate(args if len(args) < len(places) else ()):
             is_bare = places[index].annotation is Parameter.empty
-            if is_bare and call.converts_later(index) and not is_plain(value):
+            if is_bare and call.converts_later(index) and self.codec.flaw(value, ""):
                 name, kind = places[index].name, kind_of(value)
                 self.warn_once(
                     name, f"argument {name} is {kind}, but has no annotation{self._hint()}"

@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from taskq.typed.models import is_model
+from taskq.typed.models import model_shape
 
 _SETS = (set, frozenset)
 _ROWS = (list, tuple, deque)
@@ -54,7 +54,7 @@ def _walk(data: Any, values: Sequence[Any], rank: Callable[[Any], tuple[int, str
     if not isinstance(data, list | tuple | dict):
         return data
     values = [_root(value) for value in values if not isinstance(value, _SCALARS)]
-    if any(is_model(type(value)) for value in values):
+    if any(model_shape(type(value)) for value in values):
         rank = _by_number
     if isinstance(data, dict):
         tables = [_members_by_key(value, data) for value in values]
@@ -129,7 +129,7 @@ def _fields(value: Any) -> dict[str, Any]:
         return {written: getattr(value, name, None) for written, name in names}
     if dataclasses.is_dataclass(kind):
         found = {one.name: getattr(value, one.name, None) for one in dataclasses.fields(kind)}
-    elif is_model(kind) and hasattr(kind, "model_fields"):
+    elif model_shape(kind) and hasattr(kind, "model_fields"):
         found = dict(value)
     else:
         return {}

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import functools
 import logging
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -29,6 +28,7 @@ from taskq.errors import TaskqError
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
+from taskq.warning import warn_once
 
 if TYPE_CHECKING:
     from taskq.functions.encryption import Key
@@ -156,7 +156,7 @@ class TaskContext:
         Nodes before version 0.4.0 do not tell the retries, so with them only such errors count.
         """
         if self.retries_left is None and self._host is not None:
-            _warn_of_old_nodes()
+            warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
         return self.retries_left == 0
 
     @property
@@ -326,11 +326,6 @@ class TaskContext:
         if self._extend is None:
             raise TaskqError("the task is not running in a worker, so it has no lease to extend")
         return self._extend(self.token, lease_ms)
-
-
-@functools.cache
-def _warn_of_old_nodes() -> None:
-    _log.warning("is_last_try does not count retries until the nodes run taskq 0.4.0 or newer.")
 
 
 def _granted(lease_ms: int) -> timedelta:

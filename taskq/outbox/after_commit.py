@@ -15,13 +15,14 @@ import time
 from collections import Counter, deque
 from contextlib import suppress
 from contextvars import Context
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 
 from taskq.client import Client
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.errors import TaskqError
 from taskq.outbox.delivery import Delivery
 from taskq.outbox.table import BATCH_COUNT, POSTGRESQL, Inserted, Row, State, Table
+from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -102,12 +103,8 @@ class Added:
 
 def leave_to_relay(error: Exception) -> None:
     """The rows could not be read back. After `SET LOCAL search_path`, that is so at each commit."""
-    _warn_once(str(error).partition("\n")[0])
-
-
-@lru_cache(maxsize=16)
-def _warn_once(reason: str) -> None:
-    _log.warning("The new rows of the outbox are left to the relay: %s", reason)
+    reason = str(error).partition("\n")[0]
+    warn_once(_log, f"The new rows of the outbox are left to the relay: {reason}")
 
 
 def _is_rare(subject: str) -> bool:

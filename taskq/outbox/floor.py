@@ -17,10 +17,10 @@ from __future__ import annotations
 
 import logging
 import time
-from functools import cache
 
 from taskq.outbox.database import Database
 from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, State
+from taskq.warning import warn_once
 
 # Between two moves; longer if moving would take more than this share of the time.
 _MOVE_SECS, _MOVE_SHARE = 0.5, 0.05
@@ -127,7 +127,11 @@ class Floor:
         """The next values of `_drawn` and `_writers`."""
         ((sequence, file, drawn),) = self._table.run(_SEQUENCE) or [(None, None, 0)]
         if drawn is None:
-            _warn_of_privilege()
+            warn_once(
+                logging.getLogger("taskq.outbox"),
+                "The relay slows down while a dump or another long transaction is open. To prevent"
+                f" that, grant its role USAGE on the sequence {NAME}_id_seq.",
+            )
             drawn = 0
         if file != self._sequence_file or drawn < self._drawn:
             self._sequence_file = file
@@ -162,12 +166,3 @@ class Floor:
         waiting = self._table.tally(State.WAITING, self._new)
         refused = self._table.tally(State.REFUSED, self._new)
         return waiting[0] + refused[0], waiting[1] + refused[1]
-
-
-@cache
-def _warn_of_privilege() -> None:
-    logging.getLogger("taskq.outbox").warning(
-        "The relay slows down while a dump or another long transaction is open. To prevent that,"
-        " grant its role USAGE on the sequence %s_id_seq.",
-        NAME,
-    )

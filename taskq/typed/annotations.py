@@ -14,11 +14,11 @@ from typing import Any, get_args, get_origin
 
 from taskq.typed.containers import Either, Many, Nullable, Row, Table
 from taskq.typed.declarations import declared_annotations
-from taskq.typed.models import is_model, model
-from taskq.typed.records import Attrs, Dataclass, KeyedDict, NamedRow, RecordShape
+from taskq.typed.models import model_shape
+from taskq.typed.records import Dataclass, KeyedDict, NamedRow, RecordShape
 from taskq.typed.scalars import Base64, Choice, Derived, Plain, Scalar, enumeration, textual
 from taskq.typed.shape import Shape
-from taskq.typed.untyped import UNTYPED, Unresolved
+from taskq.typed.untyped import UNTYPED, Unresolved, Untyped
 
 # What is annotated -> what the function gets.
 _COLLECTIONS: dict[type, type] = {
@@ -82,7 +82,7 @@ class Shapes:
             return self._alias(kind, members)
         if not isinstance(kind, type):
             return UNTYPED
-        if is_model(kind):
+        if model := model_shape(kind):
             return model(kind, annotation)
         return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
 
@@ -117,13 +117,14 @@ class Shapes:
     def _alias(self, alias: Any, members: list[Shape]) -> Shape:
         key = (alias, *members)
         if key not in self._named:
-            self._named[key] = itself = _Itself()
+            self._named[key] = itself = Shape()  # stands for it in its own definition
             variables = dict(zip(alias.__type_params__, members, strict=False))
             try:
                 value = evaluate(alias.__value__, _names_of(alias))
             except NameError as error:
                 value = Unresolved(str(error))
-            self._named[key] = itself.shape = self.of(value, variables)
+            self._named[key] = shape = self.of(value, variables)
+            vars(itself).update(owns=shape.owns, write=shape.write, read=shape.read)
         return self._named[key]
 
     def _record(self, kind: type, members: list[Shape]) -> Shape:
@@ -141,26 +142,11 @@ class Shapes:
                 for variable, given in zip(parameters, get_args(base), strict=False):
                     variables.setdefault(variable, self.of(given, variables))
         annotations, fields = _fields_of(kind), {}
-        for name in record.names():
+        for name in record.names:
             shape = self.of(annotations.get(name, Any), variables)
             fields[name] = Nullable(shape) if getattr(kind, name, ...) is None else shape
         record.define(fields)
         return record
-
-
-class _Itself(Shape):
-    """An alias inside its own definition."""
-
-    shape: Shape
-
-    def owns(self, value: Any) -> bool:
-        return self.shape.owns(value)
-
-    def write(self, value: Any) -> Any:
-        return self.shape.write(value)
-
-    def read(self, data: Any) -> Any:
-        return self.shape.read(data)
 
 
 def _empty_record(kind: Any) -> RecordShape | None:
@@ -173,10 +159,10 @@ def _empty_record(kind: Any) -> RecordShape | None:
         }
         return KeyedDict(kind, kind.__required_keys__ - optional)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return NamedRow(kind)
+        return NamedRow(kind, kind._fields)
     if hasattr(kind, "__attrs_attrs__"):
-        return Attrs(kind)
-    return Dataclass(kind) if dataclasses.is_dataclass(kind) else None
+        return Dataclass(kind, kind.__attrs_attrs__)
+    return Dataclass(kind, dataclasses.fields(kind)) if dataclasses.is_dataclass(kind) else None
 
 
 def _is_exception(kind: Any) -> bool:
@@ -200,6 +186,20 @@ def _names_of(thing: Any) -> dict[str, Any]:
     return getattr(sys.modules.get(thing.__module__), "__dict__", {})
 
 
-def shapes_by_class(key_types: tuple[type, ...]) -> Callable[[Any], Shape]:
-    """New Shapes for each class: threads must not see each other's unfinished ones."""
-    return functools.cache(lambda kind: Shapes(key_types).of(kind))
+class ByClass(Untyped):
+    """The function is in another program. Each value is written as if its class were annotated."""
+
+    _shape_of: Callable[[Any], Shape]
+
+    def __init__(self, key_types: tuple[type, ...]) -> None:
+        self._key_types = key_types
+        # New Shapes for each class: threads must not see each other's unfinished ones.
+        self._shape_of = functools.cache(lambda kind: Shapes(key_types).of(kind))
+
+    def write(self, value: Any) -> Any:
+        if isinstance(value, set | frozenset):
+            return sorted(self.write(list(value)), key=repr)
+        return super().write(value)
+
+    def _write_object(self, value: Any) -> Any:
+        return self._shape_of(type(value)).write(value)

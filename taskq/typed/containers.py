@@ -9,19 +9,18 @@ from typing import Any
 
 from taskq.primitives.exact import exact
 from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
-from taskq.typed.shape import Changed, Mismatch, Shape, at, kind_of
+from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of
 from taskq.typed.untyped import Untyped
 
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
 
 
-class Many(Shape):
+class Many(ClassShape):
     """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
 
     def __init__(self, kind: type, member: Shape) -> None:
-        self.title = kind.__name__
+        super().__init__(kind)
         self.converts = kind is not list or member.converts
-        self._kind = kind
         self._member = member
 
     def owns(self, value: Any) -> bool:
@@ -120,7 +119,12 @@ class Table(Shape):
     def _write_key(self, key: Any) -> Any:
         if self._keeps_keys:
             return key
-        data = self._key.write(self._as_key(key))
+        try:
+            data = self._key.write(key)
+        except Mismatch as mismatch:
+            if isinstance(mismatch, Changed) or not isinstance(key, str):
+                raise
+            data = self._key.write(self._read_key(exact(key)))  # JSON text, such as "7" for an int
         if isinstance(data, self._key_types) and not isinstance(data, bool):
             return data
         text = json.dumps(data, default=repr)
@@ -129,17 +133,6 @@ class Table(Shape):
                 f"is {kind_of(key)}, and would arrive as a string", "use keys of one type"
             )
         return text
-
-    def _as_key(self, key: Any) -> Any:
-        """A key that is given as JSON text, such as "7" for an int, is read first."""
-        try:
-            self._key.write(key)
-        except Changed:
-            raise
-        except Mismatch:
-            if isinstance(key, str):
-                return self._read_key(exact(key))
-        return key
 
     def _read_key(self, data: Any) -> Any:
         try:
@@ -197,7 +190,7 @@ class Either(Shape):
         # The outcome with each member that writes the value, but does not bring it back equal.
         inexact: list[tuple[Any, Difference | None]] = []
         mismatches: list[Mismatch] = []
-        for member in (*owners, *(one for one in self._members if one not in owners)):
+        for member in dict.fromkeys(owners + self._members):
             try:
                 data = member.write(value)
                 if data is value and isinstance(value, (*COLLECTIONS, Mapping)):
@@ -227,7 +220,7 @@ class Either(Shape):
         is_dict = isinstance(data, dict)
         likely = [member for member in self._members if is_dict and member.keys == data.keys()]
         mismatches = []
-        for member in (*likely, *(one for one in self._members if one not in likely)):
+        for member in dict.fromkeys(likely + self._members):
             try:
                 return member.read(data)
             except Mismatch as mismatch:

@@ -104,8 +104,8 @@ def _called_by(function: Function) -> Function | None:
     called: list[Function] = [
         one
         for one in wrapper.known.values()
-        if one is not function
-        if inspect.isfunction(one) or (callable(one) and _is_wrapper_object(one))
+        if one is not function and callable(one)
+        if inspect.isfunction(one) or inspect.getattr_static(one, "__wrapped__", None) is not None
         if any(wrapper.forwards(call) for call in wrapper.calls_of(one))
     ]
     if len(called) > 1:
@@ -116,10 +116,6 @@ def _called_by(function: Function) -> Function | None:
 def _is_async_to_sync(function: Function) -> bool:
     """asgiref's adapter passes everything on, though its source does not show that."""
     return (type(function).__module__, type(function).__name__) == ("asgiref.sync", "AsyncToSync")
-
-
-def _is_wrapper_object(one: object) -> bool:
-    return inspect.getattr_static(one, "__wrapped__", None) is not None
 
 
 def _tells(annotation: Any) -> bool:

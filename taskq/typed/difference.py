@@ -7,7 +7,6 @@ it, and it is true for two named tuples of different classes.
 from __future__ import annotations
 
 import dataclasses
-import functools
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
@@ -18,6 +17,7 @@ from typing import Any, NamedTuple
 
 from taskq.primitives.exact import exact
 from taskq.typed.shape import Changed, kind_of, log
+from taskq.warning import warn_once
 
 PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
 _COLLECTIONS = (list, tuple, deque, Set)
@@ -71,21 +71,14 @@ def judge(found: list[Difference], *, is_stable: bool = True) -> None:
         if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:
             problem = f"is {one.sent}, which its class cannot write"
             raise Changed(problem, "use None or a finite number", one.place)
-        if one.change is Change.CLASS:
+        if one.change is Change.CLASS or (one.change is Change.VALUE and not is_stable):
             raise one.error()
-    changed = next((one for one in found if one.change is Change.VALUE), None)
-    if changed and not is_stable:
-        raise changed.error()
     for one in found:
         if one.change is not Change.FORM:
-            _warn_once(one.field or (type(one.sent), ""), one.change)
-
-
-@functools.lru_cache(maxsize=1024)
-def _warn_once(field: tuple[type, str], change: Change) -> None:
-    what = "is left out" if change is Change.LEFT_OUT else "changes"
-    advice = "If the receiver needs its value, pass that separately."
-    log.warning(f"{field[0].__name__}{field[1]} {what} when it is serialized. {advice}")
+            kind, name = one.field or (type(one.sent), "")
+            what = "is left out" if one.change is Change.LEFT_OUT else "changes"
+            advice = "If the receiver needs its value, pass that separately."
+            warn_once(log, f"{kind.__name__}{name} {what} when it is serialized. {advice}")
 
 
 def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
@@ -93,17 +86,23 @@ def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
     if sent is came:
         return
     names = field_names(sent)
+    are_dicts = isinstance(sent, Mapping) and isinstance(came, Mapping)
+    are_collections = isinstance(sent, _COLLECTIONS) and isinstance(came, _COLLECTIONS)
     if _is_record(sent) and _is_record(came) and _title(type(sent)) != _title(type(came)):
         yield Difference(Change.CLASS, sent, came, place)
     elif names is not None and _is_record(came):
         yield from _of_records(sent, came, names, place)
-    elif isinstance(sent, Mapping) and isinstance(came, Mapping) and len(sent) == len(came):
+    elif (are_dicts or are_collections) and len(sent) != len(came):
+        yield Difference(Change.VALUE, sent, came, place)
+    elif are_dicts:
         is_same = sent.keys() == came.keys()
         for key, other in zip(sent, sent if is_same else came, strict=True):
             if not is_same:
                 yield from differences(key, other, f"{place} has a key that")
             yield from differences(sent[key], came[other], f"{place}[{key!r:.60}]")
-    elif isinstance(sent, _COLLECTIONS) and isinstance(came, _COLLECTIONS):
+    elif type(sent) is type(came) is list and _is_shuffled(sent, came):
+        yield Difference(Change.ORDER, sent, came, place)
+    elif are_collections:
         yield from _of_collections(sent, came, place)
     elif not is_equal(sent, came):
         yield Difference(_change_of(sent, came), sent, came, place)
@@ -114,8 +113,6 @@ def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
 def _change_of(sent: Any, came: Any) -> Change:
     if isinstance(sent, Enum) and isinstance(came, Enum):
         return Change.CLASS if type(sent) is not type(came) else Change.VALUE
-    if isinstance(sent, Mapping) and isinstance(came, Mapping):
-        return Change.VALUE
     is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
     is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})
     is_form = is_text or (is_converted and sent is not None and came is not None)
@@ -180,14 +177,7 @@ def _part(record: Any, name: str) -> Any:
 
 
 def _of_collections(sent: Any, came: Any, place: str) -> Iterator[Difference]:
-    is_same_kind = any(isinstance(sent, one) and isinstance(came, one) for one in _COLLECTIONS)
-    if len(sent) != len(came):
-        yield Difference(Change.VALUE, sent, came, place)
-        return
-    if type(sent) is type(came) is list and _is_shuffled(sent, came):
-        yield Difference(Change.ORDER, sent, came, place)
-        return
-    if not is_same_kind:
+    if not any(isinstance(sent, one) and isinstance(came, one) for one in _COLLECTIONS):
         yield Difference(Change.FORM, sent, came, place)
     elif isinstance(sent, Set):
         sent, came = sent - came, came - sent

@@ -7,13 +7,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
-from typing import Any, TypeGuard
+from typing import Any
 
-from taskq.typed.annotations import shapes_by_class
+from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
 from taskq.typed.difference import Change, differences, fields_of
 from taskq.typed.shape import Shape
-from taskq.typed.untyped import ByClass
 
 # A result that its annotation would turn into a wrong value is stored as `[PLAIN_MARK, data]`.
 PLAIN_MARK = "taskq:plain"
@@ -21,10 +20,6 @@ PLAIN_MARK = "taskq:plain"
 
 class Anything(ByClass):
     """Writes whatever has a form as plain data, without asking how it will arrive."""
-
-    def __init__(self, key_types: tuple[type, ...]) -> None:
-        super().__init__(shapes_by_class(key_types))
-        self._key_types = key_types
 
     def write(self, value: Any) -> Any:
         if isinstance(value, Mapping):
@@ -38,8 +33,7 @@ class Anything(ByClass):
 
     def _write_object(self, value: Any) -> Any:
         if isinstance(value, COLLECTIONS):
-            members = self.write(list(value))
-            return sorted(members, key=repr) if isinstance(value, set | frozenset) else members
+            return self.write(list(value))
         if hasattr(value, "tolist"):  # an array or a number of NumPy
             return self.write(value.tolist())
         try:
@@ -69,11 +63,7 @@ def misreads(shape: Shape, value: Any, data: Any) -> bool:
         ours, theirs = type(one.sent), type(one.came)
         is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
         is_harmless = is_related or one.came is None or one.place in stamps
-        if one.change in (Change.VALUE, Change.CLASS) and not is_harmless:
+        is_decoded = (ours, theirs) == (str, bytes)  # text that is valid base64 by chance
+        if is_decoded or (one.change in (Change.VALUE, Change.CLASS) and not is_harmless):
             return True
     return False
-
-
-def is_marked_plain(data: Any) -> TypeGuard[list[Any]]:
-    """Whether the data of a result must not be converted by its annotation."""
-    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK

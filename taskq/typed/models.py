@@ -6,52 +6,33 @@ Neither library is imported unless the program uses it.
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib
 import inspect
 import json
 import sys
+from collections.abc import Callable
 from typing import Any
 
-from taskq.typed.difference import Difference, differences, is_equal, judge
+from taskq.typed.difference import differences, is_equal, judge
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Changed, Mismatch, Shape, as_base, unreadable
+from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, unreadable
 
 
-def is_model(kind: type) -> bool:
-    """Whether a class belongs to one of the two libraries."""
-    return _is_struct(kind) or _is_pydantic(kind)
-
-
-def model(kind: type, annotation: Any) -> Shape:
-    """The shape of such a class. `annotation` is the class with its type arguments, if any."""
-    if _is_struct(kind):
-        return _Struct(kind, annotation)
-    is_table = getattr(kind, "model_config", {}).get("table")
-    return (_TableRow if is_table else _Pydantic)(kind, annotation)
-
-
-def _is_struct(kind: type) -> bool:
-    return "msgspec" in sys.modules and hasattr(kind, "__struct_fields__")
-
-
-def _is_pydantic(kind: type) -> bool:
+def model_shape(kind: type) -> Callable[[type, Any], Shape] | None:
+    """If a class belongs to one of the two libraries: what makes its shape, given the class without
+    and with its type arguments."""
+    if "msgspec" in sys.modules and hasattr(kind, "__struct_fields__"):
+        return _Struct
     marks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
-    return "pydantic" in sys.modules and any(hasattr(kind, mark) for mark in marks)
+    if "pydantic" in sys.modules and any(hasattr(kind, mark) for mark in marks):
+        return _TableRow if getattr(kind, "model_config", {}).get("table") else _Pydantic
+    return None
 
 
-class _Model(Shape):
-    def __init__(self, kind: type) -> None:
-        self.title = kind.__name__
-        self._kind = kind
-
-    def owns(self, value: Any) -> bool:
-        return type(value) is self._kind
-
+class _Model(ClassShape):
     def write(self, value: Any) -> Any:
         if not self.owns(value):
-            if isinstance(value, self._kind):
-                raise as_base(value, self.title)
+            self._refuse_subclass(value)
             # Not every class has objects of its own: an AwareDatetime is a datetime.
             form = textual(type(value))
             value = self.read(form.write(value) if form else value)
@@ -73,78 +54,9 @@ class _Model(Shape):
         return self._load(text)
 
     def _dump(self, value: Any) -> Any:
-        """The data of a value, checked by reading it and comparing the two."""
-        raise NotImplementedError
-
-    def _judge(self, found: list[Difference], data: Any, came: Any, **form: Any) -> None:
-        again = self.unchecked(came, **form) if found else data
-        if again != data:  # a second trip shows a validator that changes what became plain data
-            found = [*found, *differences(came, self.read(again))]
-        judge(found, is_stable=again == data)
-
-    def _load(self, text: str) -> Any:
-        raise NotImplementedError
-
-
-class _Struct(_Model):
-    def __init__(self, kind: Any, annotation: Any) -> None:
-        super().__init__(kind)
-        self.keys = frozenset(kind.__struct_encode_fields__)
-        self._msgspec = importlib.import_module("msgspec")
-        self._annotation = annotation
-
-    @functools.cached_property
-    def _decoder(self) -> Any:
-        try:
-            return self._msgspec.json.Decoder(self._annotation)
-        except (TypeError, NameError) as error:
-            raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
-
-    def unchecked(self, value: Any) -> Any:
-        return json.loads(self._msgspec.json.encode(value))
-
-    def _dump(self, value: Any) -> Any:
-        data = self.unchecked(value)
-        came = self.read(data)
-        self._judge(list(differences(value, came)), data, came)
-        return data
-
-    def _load(self, text: str) -> Any:
-        try:
-            return self._decoder.decode(text)
-        except self._msgspec.DecodeError as error:
-            raise Mismatch(f"is not a valid {self.title}: {error}") from None
-
-
-class _Pydantic(_Model):
-    def __init__(self, kind: type, annotation: Any) -> None:
-        super().__init__(kind)
-        fields = getattr(kind, "model_fields", {})
-        self.keys = frozenset(field.alias or name for name, field in fields.items())
-        self._pydantic = importlib.import_module("pydantic")
-        self._adapter = self._pydantic.TypeAdapter(annotation)
-        knows_names = "by_name" in inspect.signature(self._adapter.validate_json).parameters
-        self._options = {"by_name": True} if knows_names else {}
-        # `Page(...)` is a value for the annotation `Page[Order]`.
-        self._generic = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
-
-    def owns(self, value: Any) -> bool:
-        return type(value) in (self._kind, self._generic)
-
-    def unchecked(self, value: Any, **form: Any) -> Any:
-        options = {"mode": "json", "round_trip": True, "warnings": False}
-        return self._adapter.dump_python(value, **options, **form)
-
-    def _dump(self, value: Any) -> Any:
-        # The first form that comes back equal. If possible, fields that were not set stay so. An
-        # alias may be for writing only. Unique keys depend on this choice, so it must not change.
-        forms: list[dict[str, Any]] = [{"by_alias": True}, {"by_alias": False}]
-        if _is_patch(value):
-            forms.insert(0, {"by_alias": True, "exclude_unset": True})
-        if defaults := _unset_tuples(value):
-            forms.append({"by_alias": True, "exclude": defaults})
+        """The data of a value, in the first form that comes back equal, or else in the best."""
         inexact, mismatches = [], []
-        for form in forms:
+        for form in self._forms(value):
             data = self.unchecked(value, **form)
             try:
                 came = self.read(data)
@@ -160,8 +72,69 @@ class _Pydantic(_Model):
             if not inexact:
                 raise mismatches[0]
             found, form, data, came = min(reversed(inexact), key=lambda one: len(one[0]))
-        self._judge(found, data, came, **form)
+        again = self.unchecked(came, **form) if found else data
+        if again != data:  # a second trip shows a validator that changes what became plain data
+            found = [*found, *differences(came, self.read(again))]
+        judge(found, is_stable=again == data)
         return data
+
+    def _forms(self, value: Any) -> list[dict[str, Any]]:
+        """The options of `unchecked` to try."""
+        return [{}]
+
+    def _load(self, text: str) -> Any:
+        raise NotImplementedError
+
+
+class _Struct(_Model):
+    def __init__(self, kind: Any, annotation: Any) -> None:
+        super().__init__(kind)
+        self.keys = frozenset(kind.__struct_encode_fields__)
+        self._msgspec = importlib.import_module("msgspec")
+        self._annotation = annotation
+
+    def unchecked(self, value: Any) -> Any:
+        return json.loads(self._msgspec.json.encode(value))
+
+    def _load(self, text: str) -> Any:
+        try:
+            return self._msgspec.json.decode(text, type=self._annotation)
+        except self._msgspec.DecodeError as error:
+            raise Mismatch(f"is not a valid {self.title}: {error}") from None
+        except (TypeError, NameError) as error:
+            raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
+
+
+class _Pydantic(_Model):
+    def __init__(self, kind: type, annotation: Any) -> None:
+        super().__init__(kind)
+        fields = getattr(kind, "model_fields", {})
+        self.keys = frozenset(field.alias or name for name, field in fields.items())
+        # A default is not validated: `tags: list[str] = ()` arrives equal only if it is left out.
+        self._tuples = {name for name, one in fields.items() if isinstance(one.default, tuple)}
+        self._pydantic = importlib.import_module("pydantic")
+        self._adapter = self._pydantic.TypeAdapter(annotation)
+        knows_names = "by_name" in inspect.signature(self._adapter.validate_json).parameters
+        self._options = {"by_name": True} if knows_names else {}
+        # `Page(...)` is a value for the annotation `Page[Order]`.
+        self._generic = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
+
+    def owns(self, value: Any) -> bool:
+        return type(value) in (self._kind, self._generic)
+
+    def unchecked(self, value: Any, **form: Any) -> Any:
+        options = {"mode": "json", "round_trip": True, "warnings": False}
+        return self._adapter.dump_python(value, **options, **form)
+
+    def _forms(self, value: Any) -> list[dict[str, Any]]:
+        # If possible, fields that were not set stay so. An alias may be for writing only. Unique
+        # keys depend on this order, so it must not change.
+        forms: list[dict[str, Any]] = [{"by_alias": True}, {"by_alias": False}]
+        if _is_patch(value):
+            forms.insert(0, {"by_alias": True, "exclude_unset": True})
+        if self._tuples and (defaults := self._tuples - value.model_fields_set):
+            forms.append({"by_alias": True, "exclude": defaults})
+        return forms
 
     def _load(self, text: str) -> Any:
         try:
@@ -198,16 +171,6 @@ class _TableRow(_Pydantic):
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
         return row
-
-
-def _unset_tuples(value: Any) -> set[str]:
-    """The fields that have a tuple as their fixed default. pydantic does not validate a default, so
-    that of `tags: list[str] = ()` arrives equal only if it is left out."""
-    return {
-        name
-        for name, field in getattr(type(value), "model_fields", {}).items()
-        if isinstance(field.default, tuple) and name not in value.model_fields_set
-    }
 
 
 def _is_patch(value: Any) -> bool:

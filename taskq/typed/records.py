@@ -6,36 +6,30 @@ Fields that a reader does not know are no error: the writer may be a newer versi
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+import inspect
+from collections.abc import Iterable, Mapping, Sequence
 from types import MemberDescriptorType
 from typing import Any
 
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
-from taskq.typed.shape import Changed, Mismatch, Shape, as_base, at, kind_of, unreadable
+from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
 
-class RecordShape(Shape):
+class RecordShape(ClassShape):
     """A class with fields. `define` follows later, as a field may be of the class itself."""
 
-    def __init__(self, kind: Any) -> None:
-        self.title = kind.__name__
-        self._kind = kind
+    def __init__(self, kind: Any, names: Iterable[str]) -> None:
+        super().__init__(kind)
+        self.names = list(names)
         self._fields: Mapping[str, Shape] = {}
-
-    def names(self) -> list[str]:
-        """The fields that travel."""
-        raise NotImplementedError
 
     def define(self, fields: Mapping[str, Shape]) -> None:
         """Sets the shapes of the fields."""
         self._fields = fields
         self.keys = frozenset(fields)
-
-    def owns(self, value: Any) -> bool:
-        return type(value) is self._kind
 
     def unchecked(self, value: Any) -> Any:
         return {name: getattr(value, name) for name in self._fields if hasattr(value, name)}
@@ -79,36 +73,32 @@ class RecordShape(Shape):
 
 
 class Dataclass(RecordShape):
-    """It travels as a dict."""
+    """A dataclass, or a class of attrs. It travels as a dict."""
 
-    def __init__(self, kind: Any) -> None:
-        super().__init__(kind)
-        # By field: its name in `__init__`, or None if that does not take it.
-        self._parameters = self._parameters_of(kind)
+    def __init__(self, kind: Any, fields: Sequence[Any]) -> None:
+        super().__init__(kind, (one.name for one in fields))
+        # The name in `__init__` of each field that it takes. attrs leaves out leading underscores.
+        omitted = "_" if hasattr(kind, "__attrs_attrs__") else ""
+        self._parameters = {
+            one.name: getattr(one, "alias", one.name.lstrip(omitted)) for one in fields if one.init
+        }
         # What `__init__` takes and an object does not keep, and of that what it needs.
         others = [
             one
             for name, one in declared_signature(kind).parameters.items()
-            if name not in self._parameters.values() and name not in self._parameters
+            if name not in self._parameters.values() and name not in self.names
             if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
         ]
         self._has_init_vars = bool(others)
         self._lost = [one.name for one in others if one.default is one.empty]
-        self._is_passive = _is_passive(kind)
-
-    def _parameters_of(self, kind: Any) -> dict[str, str | None]:
-        return {one.name: one.name if one.init else None for one in dataclasses.fields(kind)}
-
-    def names(self) -> list[str]:
-        return list(self._parameters)
+        self._is_passive = _is_passive(kind, self.names)
 
     def write(self, value: Any) -> Any:
         if self._lost:
             problem = f"is required by {self.title}, but is not a field; give it a default"
             raise Mismatch(problem, f".{self._lost[0]}")
         if not (self.owns(value) or self._is_twin(type(value))):
-            if isinstance(value, self._kind):
-                raise as_base(value, self.title)
+            self._refuse_subclass(value)
             if isinstance(value, dict) and (unknown := value.keys() - self._fields.keys()):
                 raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
             value = self.read(all_exact(value))
@@ -116,67 +106,39 @@ class Dataclass(RecordShape):
         if not self._is_passive:
             compared = field_names(value) or ()
             made = self._check(value, data, {name: data[name] for name in compared if name in data})
-            if self._has_init_vars:
-                left_out = [
-                    Difference(Change.LEFT_OUT, one, None, "", (self._kind, f".{name}"))
-                    for name, one in getattr(value, "__dict__", {}).items()
-                    if name not in data and not is_equal(one, getattr(made, name, None))
-                ]
-                judge(left_out)
+            for name, one in getattr(value, "__dict__", {}).items() if self._has_init_vars else ():
+                if name not in data and not is_equal(one, getattr(made, name, None)):
+                    judge([Difference(Change.LEFT_OUT, one, None, "", (self._kind, f".{name}"))])
         return data
 
     def _is_twin(self, kind: type) -> bool:
         """Whether it is the same class defined again: by a notebook, or in an imported script."""
         same_name = dataclasses.is_dataclass(kind) and kind.__qualname__ == self._kind.__qualname__
-        return same_name and [field.name for field in dataclasses.fields(kind)] == self.names()
+        return same_name and [field.name for field in dataclasses.fields(kind)] == self.names
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, dict):
             raise self.other(data)
         fields = self._read_fields(data)
-        made = self._make(
-            {key: one for name, one in fields.items() if (key := self._parameters[name])}
-        )
+        taken = {key: fields.pop(name) for name, key in self._parameters.items() if name in fields}
+        made = self._make(taken)
         for name, value in fields.items():
-            if self._parameters[name] is None:
-                object.__setattr__(made, name, value)  # it may be frozen
+            object.__setattr__(made, name, value)  # it may be frozen
         return made
 
 
-def _is_passive(kind: Any) -> bool:
-    """Whether it is a dataclass that only stores what it is given."""
-    if not dataclasses.is_dataclass(kind) or hasattr(kind, "__post_init__"):
-        return False
-    owners = [vars(owner) for owner in kind.__mro__[:-1]]  # type: ignore[union-attr]
-    methods = [
-        own[name]
-        for own in owners
-        for name in ("__init__", "__new__", "__setattr__")
-        if name in own
-    ]
-    attributes = [own.get(one.name) for own in owners for one in dataclasses.fields(kind)]
+def _is_passive(kind: Any, names: list[str]) -> bool:
+    """Whether a class only stores what it is given, so that its objects need not be read back."""
+    methods = (kind.__new__, kind.__init__, kind.__setattr__)
     # The methods that `dataclass` writes have no file.
-    files = {getattr(getattr(one, "__code__", None), "co_filename", "") for one in methods}
-    return files == {"<string>"} and not any(
-        hasattr(one, "__set__") and not isinstance(one, MemberDescriptorType) for one in attributes
-    )
-
-
-class Attrs(Dataclass):
-    """A class of the library attrs. It travels as a dict."""
-
-    def _parameters_of(self, kind: Any) -> dict[str, str | None]:
-        return {
-            one.name: getattr(one, "alias", one.name.lstrip("_")) if one.init else None
-            for one in kind.__attrs_attrs__
-        }
+    files = {one.__code__.co_filename for one in methods if hasattr(one, "__code__")}
+    attributes = {type(inspect.getattr_static(kind, name, None)) for name in names}
+    has_setter = any(hasattr(one, "__set__") for one in attributes - {MemberDescriptorType})
+    return files == {"<string>"} and not has_setter and not hasattr(kind, "__post_init__")
 
 
 class NamedRow(RecordShape):
     """A named tuple. It travels as a list, like any tuple."""
-
-    def names(self) -> list[str]:
-        return list(self._kind._fields)
 
     def write(self, value: Any) -> Any:
         if not isinstance(value, list | tuple) or len(value) > len(self._fields):
@@ -184,13 +146,12 @@ class NamedRow(RecordShape):
         if hasattr(value, "_fields") and type(value).__qualname__ != self._kind.__qualname__:
             problem = f"is {kind_of(value)}, but would arrive as {self.title}"
             raise Changed(problem, f"name {type(value).__name__} in the annotation")
-        row = (
-            value if self.owns(value) else self._make(dict(zip(self._fields, value, strict=False)))
-        )
-        fields = self._write_fields(row)
+        if not self.owns(value):
+            value = self._make(dict(zip(self._fields, value, strict=False)))
+        fields = self._write_fields(value)
         data = list(fields.values())
         if "_fields" not in vars(self._kind):  # a subclass, which may have its own `__new__`
-            self._check(row, data, fields)
+            self._check(value, data, fields)
         return data
 
     def read(self, data: Any) -> Any:
@@ -203,11 +164,8 @@ class KeyedDict(RecordShape):
     """A TypedDict that must have the keys `required`. Keys that it does not name are kept."""
 
     def __init__(self, kind: Any, required: frozenset[str]) -> None:
-        super().__init__(kind)
+        super().__init__(kind, declared_annotations(kind))
         self._required = required
-
-    def names(self) -> list[str]:
-        return list(declared_annotations(self._kind))
 
     def define(self, fields: Mapping[str, Shape]) -> None:
         super().define(fields)

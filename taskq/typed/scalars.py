@@ -14,7 +14,7 @@ from uuid import UUID
 
 from taskq.primitives.exact import exact
 from taskq.typed.difference import differences, judge
-from taskq.typed.shape import Mismatch, Shape, kind_of
+from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of
 
 # ISO 8601, without months and years, which have no fixed length.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
@@ -54,10 +54,8 @@ class Derived(Plain):
         self._kind = kind
 
     def read(self, data: Any) -> Any:
-        if data is None:
-            return None
         try:
-            made = self._kind(super().read(data))
+            made = None if data is None else self._kind(super().read(data))
         except (TypeError, ValueError):
             return data
         return made if made == data else data
@@ -66,7 +64,7 @@ class Derived(Plain):
         return None if value is None else exact(super().read(value))
 
 
-class Scalar(Shape):
+class Scalar(ClassShape):
     """A class whose values `show` turns into data of one of the types `forms`, and `parse` back."""
 
     def __init__(
@@ -76,8 +74,7 @@ class Scalar(Shape):
         parse: Callable[[Any], Any],
         forms: tuple[type, ...] = (str,),
     ) -> None:
-        self.title = kind.__name__
-        self._kind = kind
+        super().__init__(kind)
         self._show = show
         self._parse = parse
         self._forms = forms

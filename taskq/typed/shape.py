@@ -75,6 +75,22 @@ class Shape:
         return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
 
 
+class ClassShape(Shape):
+    """The objects of one class."""
+
+    def __init__(self, kind: Any) -> None:
+        self.title = kind.__name__
+        self._kind = kind
+
+    def owns(self, value: Any) -> bool:
+        return type(value) is self._kind
+
+    def _refuse_subclass(self, value: Any) -> None:
+        if isinstance(value, self._kind):
+            problem = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
+            raise Changed(problem, f"name {type(value).__name__} in the annotation")
+
+
 def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
     """Converts a part of a value. A Mismatch learns the place of that part."""
     try:
@@ -86,10 +102,12 @@ def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
         raise
 
 
-def as_base(value: Any, base: str) -> Changed:
-    """The error for an object of a subclass."""
-    problem = f"is {kind_of(value)}, but would arrive as its base class {base}"
-    return Changed(problem, f"name {type(value).__name__} in the annotation")
+def whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
+    """`at` for a value that is not part of another."""
+    try:
+        return at(place, convert, value)
+    except RecursionError:
+        raise Mismatch("is nested too deeply, or contains itself", place) from None
 
 
 def unreadable(title: str, error: Exception) -> Changed:

@@ -12,20 +12,21 @@ import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter, Signature
-from types import NoneType
 from typing import Any
 
-from taskq.typed.annotations import Shapes, evaluate, shapes_by_class
+from taskq.typed.annotations import ByClass, Shapes, evaluate
 from taskq.typed.containers import Nullable
 from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.misfits import PLAIN_MARK, Anything, is_marked_plain, misreads
+from taskq.typed.misfits import PLAIN_MARK, Anything, misreads
 from taskq.typed.scalars import Derived
-from taskq.typed.shape import Changed, Mismatch, Shape, at, log
-from taskq.typed.untyped import UNTYPED, ByClass
+from taskq.typed.shape import Changed, Mismatch, Shape, log, whole
+from taskq.typed.untyped import UNTYPED, Unresolved
+from taskq.warning import warn_once
 
 Call = tuple[list[Any], dict[str, Any]]
 # (place, shape, value) to the converted value.
 Convert = Callable[[str, Shape, Any], Any]
+_PLAIN_ONLY = Unresolved("")
 
 
 class Types:
@@ -53,17 +54,14 @@ class Types:
 
     def shape(self, key_types: tuple[type, ...]) -> CallShape:
         """The shapes for a codec; see `Shapes`."""
-        found = self._by_codec.get(key_types)
-        if found is None:
-            found = self._by_codec[key_types] = self._make(key_types)
-        return found
+        if key_types not in self._by_codec:
+            self._by_codec[key_types] = self._make(key_types)
+        return self._by_codec[key_types]
 
     def _make(self, key_types: tuple[type, ...]) -> CallShape:
         title = getattr(self._function, "__qualname__", "")
-        anything = Anything(key_types)
         if self._function is None or self.signature is None:
-            by_class = ByClass(shapes_by_class(key_types))
-            return CallShape(title, [], by_class, UNTYPED, anything, strict=False)
+            return CallShape(title, key_types, other=ByClass(key_types))
         # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
         signature = callee_of(self._function).signature
         function = _definition_of(self._function)
@@ -82,52 +80,35 @@ class Types:
                 shape = shape.member() or UNTYPED
             return Nullable(shape) if default is None else shape
 
-        is_hidden = innermost(self._function) is not inspect.unwrap(self._function)
-        parameters = []
-        for one in signature.parameters.values():
-            shape = shape_of(one.annotation, one.default)
-            is_binding = shape is UNTYPED or not (is_hidden or isinstance(shape, Derived))
-            parameters.append((one, shape if is_binding else _Hint(shape)))
-        result = shape_of(signature.return_annotation)
-        return CallShape(title, parameters, UNTYPED, result, anything, strict=self._strict)
-
-
-class _Hint(Shape):
-    """A shape that converts what fits, and refuses nothing: that of a subclass of str or int, or of
-    a function below a wrapper that does not claim its signature, and so may take other values."""
-
-    def __init__(self, shape: Shape) -> None:
-        self.converts = shape.converts
-        self._shape = shape
-
-    def write(self, value: Any) -> Any:
-        return self._shape.write(value)
-
-    def read(self, data: Any) -> Any:
-        try:
-            return self._shape.read(data)
-        except Mismatch:
-            return data
+        return CallShape(
+            title,
+            key_types,
+            [(one, shape_of(one.annotation, one.default)) for one in signature.parameters.values()],
+            shape_of(signature.return_annotation),
+            strict=self._strict,
+            is_hidden=innermost(self._function) is not inspect.unwrap(self._function),
+        )
 
 
 class CallShape:
-    """Converts calls and results. `other` is for arguments that no parameter takes, and
-    `anything` for results that do not fit."""
+    """Converts calls and results. `other` is for arguments that no parameter takes. A function
+    `is_hidden` below a wrapper that does not claim its signature, and so may take other values."""
 
     def __init__(
         self,
         title: str,
-        parameters: Sequence[tuple[Parameter, Shape]],
-        other: Shape,
-        result: Shape,
-        anything: Shape,
+        key_types: tuple[type, ...],
+        parameters: Sequence[tuple[Parameter, Shape]] = (),
+        result: Shape = UNTYPED,
         *,
-        strict: bool,
+        other: Shape = UNTYPED,
+        strict: bool = False,
+        is_hidden: bool = False,
     ) -> None:
         self._title = title
         self._strict = strict
-        self._anything = anything
-        self._warned: set[object] = set()
+        self._is_hidden = is_hidden
+        self._anything = Anything(key_types)
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
         self._rest, self._rest_named = ("args", other), other
@@ -159,23 +140,25 @@ class CallShape:
     def write(self, place: str, shape: Shape, value: Any) -> Any:
         """The data of an argument. Raises Mismatch."""
         try:
-            return _whole(place, shape.write, value)
+            return whole(place, shape.write, value)
         except Mismatch as mismatch:
-            is_lenient = not (shape.converts or self._strict) and is_plain(value)
-            if isinstance(mismatch, Changed) or not (is_lenient or isinstance(shape, _Hint)):
+            is_hint = self._is_hint(shape)
+            if isinstance(mismatch, Changed) or ((shape.converts or self._strict) and not is_hint):
                 raise
             try:
-                data = _whole(place, UNTYPED.write, value)
+                data = whole(place, (UNTYPED if is_hint else _PLAIN_ONLY).write, value)
             except Mismatch:
                 raise mismatch from None
             self.warn_once(shape, f"argument {mismatch}; it is sent as it is")
             return data
 
+    def _is_hint(self, shape: Shape) -> bool:
+        """Whether an annotation converts what fits, and refuses nothing."""
+        return self._is_hidden or isinstance(shape, Derived)
+
     def warn_once(self, subject: object, text: str) -> None:
         """Logs the first warning about `subject` of this function."""
-        if subject not in self._warned:
-            self._warned.add(subject)
-            log.warning(f"{self._title}: {text}.")
+        warn_once(log, f"{self._title}: {text}.", (self, subject))
 
     def converts_later(self, index: int) -> bool:
         """Whether a positional parameter behind this one has an annotation that converts."""
@@ -186,18 +169,23 @@ class CallShape:
         return self.each(self._read, args, kwargs) if self._reads else (args, kwargs)
 
     def _read(self, place: str, shape: Shape, data: Any) -> Any:
-        return _whole(place, shape.read, data) if shape.converts or self._strict else data
+        try:
+            return whole(place, shape.read, data) if shape.converts or self._strict else data
+        except Mismatch:
+            if self._is_hint(shape):
+                return data
+            raise
 
     def write_result(self, value: Any, flaw: Callable[[Any, str], str]) -> Any:
         """The data of a result. `flaw` is that of the codec. Raises Mismatch, or what the result's
         class raises, only if it cannot be written at all."""
         try:
-            data = _whole("the result", self.result.write, value)
+            data = whole("the result", self.result.write, value)
             if not (problem := flaw(data, "the result")):
                 return data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             problem = _problem_of_result(error)
-        data = _whole("the result", self._anything.write, value)
+        data = whole("the result", self._anything.write, value)
         if left := flaw(data, ""):
             place, _, problem = left.partition(" ")
             raise Mismatch(problem, f"the result{place}")
@@ -207,11 +195,11 @@ class CallShape:
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
         may have made it."""
-        if is_marked_plain(data):
+        if type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK:
             self.warn_once("a read", "the annotation would change the result; it is plain data")
             return data[1]
         try:
-            return _whole("the result", self.result.read, data) if self.result.converts else data
+            return whole("the result", self.result.read, data) if self.result.converts else data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             self.warn_once("a read", f"{_problem_of_result(error)}; it is returned as it is")
             return data
@@ -220,27 +208,6 @@ class CallShape:
 def _problem_of_result(error: Exception) -> str:
     is_ours = isinstance(error, Mismatch)
     return str(error) if is_ours else f"the class of the result raises {type(error).__name__}"
-
-
-def _whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
-    try:
-        return at(place, convert, value)
-    except RecursionError:
-        raise Mismatch("is nested too deeply, or contains itself", place) from None
-
-
-def is_plain(value: Any) -> bool:
-    """Whether a value consists of nothing but text, numbers, bytes, lists, tuples and dicts."""
-    left, seen = [value], set()
-    while left:
-        one = left.pop()
-        if isinstance(one, list | tuple | dict):
-            if id(one) not in seen:
-                seen.add(id(one))
-                left.extend(one.values() if isinstance(one, dict) else one)
-        elif not isinstance(one, NoneType | str | int | float | bytes):
-            return False
-    return True
 
 
 def _definition_of(function: Any) -> Any:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
 from taskq.primitives.exact import exact
 from taskq.typed.difference import field_names
-from taskq.typed.models import is_model
+from taskq.typed.models import model_shape
 from taskq.typed.scalars import textual
 from taskq.typed.shape import Mismatch, Shape, at, kind_of
 
@@ -37,7 +36,7 @@ class Untyped(Shape):
             return shape.write(value)
         if isinstance(value, str | int | float):
             return exact(value)
-        if field_names(value) is not None or is_model(type(value)):
+        if field_names(value) is not None or model_shape(type(value)):
             raise Mismatch(
                 f"is {kind_of(value)}, which is serialized only if an annotation names it"
             )
@@ -64,18 +63,6 @@ class Unresolved(Untyped):
             f"is {kind_of(value)}, but its annotation cannot be evaluated ({self._reason}); define "
             "or import the type at the top of the module, outside of `if TYPE_CHECKING`"
         )
-
-
-class ByClass(Untyped):
-    """The function is in another program. Each value is written as if its class were annotated."""
-
-    def __init__(self, shape_of: Callable[[Any], Shape]) -> None:
-        self._shape_of = shape_of
-
-    def _write_object(self, value: Any) -> Any:
-        if isinstance(value, set | frozenset):
-            return sorted(self.write(list(value)), key=repr)
-        return self._shape_of(type(value)).write(value)
 
 
 UNTYPED = Untyped()

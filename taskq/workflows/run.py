@@ -204,8 +204,9 @@ class Run:
         packed = stored.value
         if self.encryption or form.encryption or (packed and packed[0] == _MARKED):
             packed = self.clear_value(stored, form)
+        must_fit = stored.kind not in (CHILD, UNTYPED_STEP)
         try:
-            return form.read(packed, stored.number, self.history.scalars)
+            return form.read(packed, stored.number, self.history.scalars, must_fit=must_fit)
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None
@@ -339,6 +340,8 @@ class Run:
         """Adds a result that is stored before any further step runs."""
         self.pending.add_result(result)
         self.has_urgent = True
+        if self.context.retries_left == 0 and self.context.attempt > 1:
+            self.context.retries_left = 1  # a result gives them back; the reply tells how many
 
     # --- halting ----------------------------------------------------------------------------------
 

@@ -16,8 +16,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
-# Every module that lies directly in taskq/, but for the facade and its command.
-SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py"}
+# Every module that lies directly in taskq/, but for the facade, its command and its warnings.
+SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py", "taskq/warning.py"}
 CORE_FOLDERS = tuple(
     f"taskq/{name}/" for name in ("cron", "machine", "messages", "primitives", "protocol", "text")
 )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from kombu import Exchange, Queue
 
-from taskq import Client
+from taskq import Client, warning
 from tests.integration.contrib_celery.programs import make_app, until
 
 
@@ -42,9 +42,8 @@ def test_a_property_without_effect_is_named_once(
 
 
 def test_what_celery_declares_itself_gives_no_warning(app: Any, caplog: Any) -> None:
-    from taskq.contrib.celery.queues.properties import warn_once
 
-    warn_once.cache_clear()
+    warning._warned.clear()
     app.conf.task_default_queue_type = "quorum"
     app.send_task("a")
     app.control.ping(timeout=0)

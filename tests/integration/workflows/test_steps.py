@@ -501,17 +501,38 @@ def test_too_many_children_are_refused_before_the_first_starts(app, broker):
     assert "at most 20,000 steps" in error_of(handle)
 
 
-def test_a_step_whose_result_does_not_fit_is_not_repeated(app, work):
-    charges, kinds = [], [tuple[int, str]]
+@pytest.mark.parametrize(
+    ("kind", "value", "came"),
+    [
+        (tuple[int, str], (17, None), [17, None]),
+        (dict, {1: 2}, {"1": 2}),
+        (tuple[bytes, ...] | tuple[str, ...], ("YQ==",), ["YQ=="]),
+    ],
+)
+def test_a_result_that_does_not_fit_is_plain_data(app, work, kind, value, came):
+    charges = []
 
-    @app.workflow
+    def charge():
+        charges.append(1)
+        return value
+
+    charge.__annotations__ = {"return": kind}
+    handle = app.workflow(name="order")(lambda: repr(taskq.step("charge", charge))).submit()
+    work()
+    assert (handle.result(), charges) == (repr(came), [1])
+
+
+@pytest.mark.parametrize(("retries", "wanted"), [(0, [True]), (1, [False, True])])
+def test_now_gives_the_retries_back(app, broker, retries, wanted):
+    seen = []
+
+    @app.workflow(max_retries=retries, backoff=0)
     def order():
-        return taskq.step("charge", lambda: (17, charges.append(1)), returns=kinds[-1])
+        if taskq.current_task().attempt > retries:
+            taskq.now("now")
+            seen.append(taskq.current_task().is_last_try)
+        raise OSError
 
-    handle = order.submit()
-    work()
-    assert "its value[1] is None, not a str" in error_of(handle)
-    kinds.append(tuple[int, str | None])
-    app.client.redrive([handle.id])
-    work()
-    assert (handle.result(), charges) == ([17, None], [1])
+    order.submit()
+    broker.run(app)
+    assert seen == wanted

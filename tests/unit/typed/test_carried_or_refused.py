@@ -369,7 +369,7 @@ RESULTS = [
     (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
     (date, NOW, NOW.isoformat()),
     (datetime, DAY, str(DAY)),
-    (bytes, "text", "text"),
+    (bytes, "text", ["taskq:plain", "text"]),
     (None, Pen(Dog()), {"animal": {"weight": None}}),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
     ("Missing", Charge(cents=1), {"cents": 1}),

@@ -6,11 +6,12 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import partial
 from typing import Any, NamedTuple
 
 from celery import current_app
 
+from taskq import warning
 from taskq.limits import DURATION_MS_MAX, PRIORITY_MAX
 
 # On RabbitMQ a TTL of 0 delivers a message only if a consumer waits. A claim needs some time.
@@ -35,7 +36,8 @@ _INSTEAD = {
     "x-queue-type": "every queue is replicated, and an acknowledged message is removed",
 }
 
-_log = logging.getLogger("taskq.celery")
+# Every connection declares its queues again, and some are declared for every message.
+warn_once = partial(warning.warn_once, logging.getLogger("taskq.celery"))
 
 
 class Properties(NamedTuple):
@@ -136,12 +138,6 @@ def warn_arguments(what: str, arguments: Mapping[str, Any] | None) -> None:
 def warn_ignored(what: str, setting: str, instead: str) -> None:
     """Warns that a setting has no effect."""
     warn_once(f"{what}: {setting} has no effect on taskq: {instead}")
-
-
-@lru_cache(maxsize=1_000)
-def warn_once(text: str) -> None:
-    """Every connection declares its queues again, and some are declared for every message."""
-    _log.warning("%s", text)
 
 
 def _number(what: str, arguments: dict[str, Any], name: str, least: int, most: int) -> int | None:
