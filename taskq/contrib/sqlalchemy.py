@@ -5,7 +5,7 @@ outbox_table(Base.metadata)
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -23,8 +23,6 @@ __all__ = ["outbox_table"]
 
 # For each session, the rows that it has added on each of its connections.
 _added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, Added]] = WeakKeyDictionary()
-# For each session or connection, what is called before the commit of its current transaction.
-_checks: WeakKeyDictionary[Any, list[Callable[[], None]]] = WeakKeyDictionary()
 
 
 def outbox_table(metadata: Any) -> Any:
@@ -113,44 +111,3 @@ def _send(connection: Any, added: Added) -> None:
         added.send(table)
     finally:
         driver.commit()  # after a rollback, psycopg would drop its prepared statements
-
-
-def check_before_commit(given: Any, check: Callable[[], None]) -> None:
-    """Calls `check` before an async session or connection commits its current transaction. If that
-    raises, nothing is committed."""
-    target = given.sync_session if hasattr(given, "sync_session") else given.sync_connection
-    if target is None:  # the connection has not been started
-        return
-    if target not in _checks:
-        _checks[target] = []
-        if isinstance(target, Session):
-            event.listen(target, "before_commit", _check)
-            event.listen(target, "after_transaction_end", _after_end)
-        else:
-            event.listen(target, "commit", _check_connection)
-            event.listen(target, "rollback", _forget_checks)
-    _checks[target].append(check)
-
-
-def _check(target: Any) -> None:
-    for check in _checks[target]:
-        check()
-    _forget_checks(target)
-
-
-def _check_connection(connection: Any) -> None:
-    try:
-        _check(connection)
-    except RuntimeError:
-        _forget_checks(connection)
-        connection.connection.rollback()  # SQLAlchemy sends none after a failed commit
-        raise
-
-
-def _after_end(session: Any, transaction: Any) -> None:
-    if transaction.parent is None:
-        _forget_checks(session)
-
-
-def _forget_checks(target: Any) -> None:
-    _checks[target].clear()

@@ -81,8 +81,7 @@ async def add_async(
 ) -> Any:
     """`add` for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
 
-    A call that is never awaited is logged as an error. With SQLAlchemy, discarding it also makes
-    the commit raise RuntimeError.
+    A call that is never awaited is logged as an error.
     """
     connection = unwrapped(connection)
     if not is_async(connection):

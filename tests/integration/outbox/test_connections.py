@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from taskq import outbox
-from tests.integration.outbox.conftest import connect, query, states
+from tests.integration.outbox.conftest import connect, states
 from tests.integration.outbox.test_libraries import engine_of, only_postgresql, only_sqlite, settled
 
 not_awaited = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -168,23 +168,19 @@ def test_in_a_listener(shop, url, owner, name):
 
 @not_awaited
 @pytest.mark.parametrize("add", [outbox.add, outbox.add_async])
-async def test_a_forgotten_await_fails_the_commit(shop, url, add):
-    import sqlalchemy as sa
+async def test_a_forgotten_await_is_named_and_fails_no_commit(shop, url, add, caplog):
     from sqlalchemy.ext.asyncio import AsyncSession
 
-    query(url, "CREATE TABLE orders (number integer)")
     engine = async_engine_of(url)
     for opening in (AsyncSession(engine), engine.connect()):
         async with opening as db:
-            await db.execute(sa.text("INSERT INTO orders VALUES (1)"))
             add(db, shop.ship.spec(1))
-            with pytest.raises(RuntimeError, match=r"test_connections.py:\d+ was not awaited"):
-                await db.commit()
             await db.rollback()
             await add(db, shop.ship.spec(2))
             await db.commit()
     await engine.dispose()
-    assert (query(url, "SELECT * FROM orders"), states(url)) == ([], [0, 0])
+    assert states(url) == [0, 0]
+    assert caplog.text.count(f"outbox.add() at {__file__}:") == 2
 
 
 @not_awaited
@@ -214,4 +210,4 @@ async def test_a_call_that_is_cancelled_or_awaited_later_is_not_forgotten(shop, 
         await later
         await session.commit()
     await engine.dispose()
-    assert (states(url), [one.levelname for one in caplog.records]) == ([0, 0], ["WARNING"])
+    assert (states(url), [one.levelname for one in caplog.records]) == ([0, 0], [])
