@@ -31,7 +31,7 @@ from taskq.contrib.celery.envelope import (
     publishing,
     unpack,
 )
-from taskq.contrib.celery.internals import configured_apps, may_hold_ack, reserved_count
+from taskq.contrib.celery.internals import is_sent_to_fanout, may_hold_ack, reserved_count
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
@@ -267,20 +267,13 @@ class Channel(virtual.Channel):
             raise Unroutable(f"task {sent.task.name} was not sent: {why}. {remedy}")
 
     def _is_broadcast(self, sent: Outgoing) -> bool:
-        """Whether a task is for whoever listens. Celery's senders do not declare the exchange of a
-        `Broadcast`, so its type may be unknown until the first worker has started."""
+        """Whether a task goes to a fanout exchange, which need not have a queue."""
         if not sent.exchange:
             return False
         bindings = Bindings(self._location, self._session.seconds())
         stored = self._wait(bindings.exchange(sent.exchange))
-        if kind := stored.kind if stored else self._declarations.kind_of(sent.exchange):
-            return kind == "fanout"
-        apps = configured_apps()
-        exchanges = [queue.exchange for app in apps for queue in list(app.amqp.queues.values())]
-        if kinds := {one.type for one in exchanges if one and one.name == sent.exchange}:
-            return "fanout" in kinds
-        # A task without a routing key of its own has asked for no particular queue.
-        return sent.routing_key in ("", *(app.conf.task_default_routing_key for app in apps))
+        kind = stored.kind if stored else self._declarations.kind_of(sent.exchange)
+        return kind == "fanout" if kind else is_sent_to_fanout(sent.exchange)
 
     def _return(self, sent: Outgoing) -> None:
         """As with py-amqp, `on_return` is called in `drain_events`, or at once with confirms."""

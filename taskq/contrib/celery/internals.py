@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import threading
+import traceback
 from functools import wraps
 from importlib import import_module
 from typing import Any
@@ -20,7 +21,6 @@ from taskq.contrib.celery.location import SCHEMES, masked
 
 # Module -> names in it. `.ci/celery` runs the tests with the oldest and the newest Celery.
 _USED = {
-    "celery._state": ("_get_active_apps",),
     "celery.backends.base": (
         "KeyValueStoreBackend._ensure_not_eager",
         "KeyValueStoreBackend._get_result_meta",
@@ -180,7 +180,14 @@ skip_repeated_declarations()
 worker_ready.connect(_note_pool)
 
 
-def configured_apps() -> list[Any]:
-    """The Celery apps of this process that have read their settings. A transport is not told which
-    of them sends a task, and `current_app` differs from thread to thread."""
-    return [app for app in list(celery._state._get_active_apps()) if app.configured]
+def is_sent_to_fanout(name: str) -> bool:
+    """Whether the running `send_task`, or the queues of its app, say that this exchange is a
+    fanout. Celery does not declare the exchange of a broadcast, nor tell the transport its type."""
+    for frame, _ in traceback.walk_stack(None):
+        if frame.f_code.co_qualname == "Celery.send_task":
+            app, route = frame.f_locals["self"], frame.f_locals["options"]
+            queues = [route.get("queue"), *app.amqp.queues.values()]
+            known = [route.get("exchange"), *(getattr(one, "exchange", None) for one in queues)]
+            kinds = {one.type for one in known if one and getattr(one, "name", None) == name}
+            return "fanout" in {route.get("exchange_type"), *kinds}
+    return False

@@ -49,7 +49,7 @@ def test_it_may_be_dropped_with_a_warning(url: str, caplog: Any) -> None:
     assert "task a was dropped" in caplog.text
 
 
-@pytest.mark.parametrize("way", ["settings", "queue", "exchange", "declared elsewhere"])
+@pytest.mark.parametrize("way", ["settings", "queue", "exchange", "type", "declared elsewhere"])
 def test_a_broadcast_needs_no_listener(app: Any, connection: Any, way: str, caplog: Any) -> None:
     name = f"caches.{way[0]}"
     route: dict[str, Any] = {"exchange": name, "routing_key": "all"}
@@ -59,7 +59,9 @@ def test_a_broadcast_needs_no_listener(app: Any, connection: Any, way: str, capl
     elif way == "queue":
         route = {"queue": Broadcast(name)}
     elif way == "exchange":
-        route = {"exchange": Exchange(name, "fanout"), "exchange_type": "fanout"}
+        route["exchange"] = Exchange(name, "fanout")
+    elif way == "type":
+        route["exchange_type"] = "fanout"
     else:
         Exchange(name, "fanout")(connection).declare()
     app.send_task("a", **route)
@@ -73,7 +75,7 @@ def test_a_broadcast_raises_if_the_url_says_so(url: str) -> None:
 
 def test_a_misspelled_exchange_raises(app: Any) -> None:
     with pytest.raises(OperationalError, match="exchange 'jbos'"):
-        app.send_task("a", exchange="jbos", routing_key="job.mail")
+        app.send_task("a", exchange="jbos", routing_key=app.conf.task_default_routing_key)
 
 
 def test_a_sender_declares_a_deleted_queue_again(app: Any, connection: Any) -> None:
