@@ -2,8 +2,8 @@
 
 A change with an id leaves a receipt for the repeat window. So a client whose answer was lost can
 send it again: nothing is added twice, and a later change by another client is not undone.
-From feature level 3 on, another change with the same idempotency key is refused. A change with a
-TTL is not compared, because a client may compute that anew for each attempt.
+From feature level 3 on, another change with the same idempotency key is refused. From level 4 on,
+its TTL does not count, because a client may compute that anew for each attempt.
 
 Versions are drawn from the tokens of leases, which go on growing after a restore, too.
 """
@@ -57,8 +57,9 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
             assert row.reply is not None
             fields = unpack(receipt.value)
             count = len(row.reply._fields)  # type: ignore[attr-defined]
-            is_compared = getattr(command, "ttl_ms", None) is None
-            if is_compared and list(fields[count:]) not in ([], _fingerprint(state, command)):
+            # The receipt may be of an earlier level.
+            forms = [_fingerprint(state, one) for one in (command, _lasting(state, command))]
+            if list(fields[count:]) not in ([], *forms):
                 return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
             return row.reply(*fields[:count])
         before = state.token, maps.size
@@ -69,11 +70,17 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         if (state.token, maps.size) != before or maps.size < state.settings.retention_size_max:
             state.token += 1
             deadline = state.elapsed + max(state.settings.dedup_window_ms, 1)
-            kept = [*reply, *_fingerprint(state, command)]
+            kept = [*reply, *_fingerprint(state, _lasting(state, command))]
             maps.store(place, Stored(state.token, deadline, False, pack(*kept)))
         return reply
 
     return handle
+
+
+def _lasting(state: State, command: Any) -> Any:
+    """The part of a change that a repeat must have, too."""
+    has_ttl = getattr(command, "ttl_ms", None) is not None
+    return command._replace(ttl_ms=0) if has_ttl and state.runs(4) else command
 
 
 def _fingerprint(state: State, command: Any) -> list[int]:

@@ -223,12 +223,13 @@ def test_a_submit_through_0_3_is_recognized(
 
 
 def test_a_repeated_change_of_a_map_may_have_another_ttl(client: httpx.Client) -> None:
-    first, second = (
+    first, second, other = (
         client.put(
-            "/v1/maps/m/keys/k", json={"value": 1, "ttl": ttl}, headers={"Idempotency-Key": "k"}
+            "/v1/maps/m/keys/k", json={"value": value, "ttl": ttl}, headers={"Idempotency-Key": "k"}
         )
-        for ttl in (600, 599)
+        for value, ttl in ((1, 600), (1, 599), (2, 600))
     )
+    assert other.status_code == 409
     assert (second.status_code, second.json()) == (200, first.json())
 
 
