@@ -31,7 +31,7 @@ class Registration:
     def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
         self._function = function
         self._options = options
-        self._code = _code_of(function)
+        self._code, self._place = _code_of(function), place_of(function)
         self._module, self._module_code, self._is_at_import = _running_module()
 
     def replace_task(self, known: Registration, name: str) -> bool:
@@ -41,7 +41,7 @@ class Registration:
             is_same = self._function == known._function  # equal objects may be configured later
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
-        is_other = not is_again and place_of(self._function) != place_of(known._function)
+        is_other = not is_again and self._place != known._place
         if is_other or (is_clash and self._code is known._code and not is_same):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
@@ -60,11 +60,18 @@ class Registration:
         )
         return True
 
-    def replace_hook(self, known: Registration) -> None:
-        """Warns unless it is the same hook."""
-        if not (self._is_edit_of(known) or _are_same(self._function, known._function)):
+    def replaces_hook(self, known: Registration) -> bool:
+        """Whether it is that hook defined again. Warns if it only has the same name."""
+        if self._is_edit_of(known):
+            return True
+        if not inspect.isfunction(self._function) or self._place != known._place:
+            # Two cells of a notebook may well add the same method of two objects.
+            is_reload = self._module != "__main__" and self._is_rerun_of(known)
+            return is_reload and self._code == known._code
+        if not _are_same(self._function, known._function):
             text = "The hook %s replaces another one of that name; to keep both, rename one."
             _log.warning(text, self._function.__qualname__)
+        return True
 
     def _is_rerun_of(self, known: Registration) -> bool:
         ours, theirs = self._module_code, known._module_code

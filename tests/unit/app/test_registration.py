@@ -107,3 +107,18 @@ def test_other_callables_without_a_name_are_refused_in_another_cell(module, func
     exec(f"app.task({function.format(1)}, name='send')", module)
     with pytest.raises(ValueError, match="already exists"):
         exec(f"app.task({function.format(2)}, name='send')", module)
+
+
+@pytest.mark.parametrize("library", ["", LIBRARY], ids=["imported", "defined again"])
+@pytest.mark.parametrize("hook", ["Mailer({}).send", "lambda: {}"])
+def test_a_reload_does_not_double_hooks(module, caplog, library, hook):
+    source = "".join(f"app.on_process_stop({hook.format(number)})\n" for number in (1, 2))
+    for _ in range(3):
+        exec(library + source, module)
+    assert (len(module["app"].hooks.on_process_stop), caplog.records) == (2, [])
+
+
+def test_two_cells_may_add_one_method_of_two_objects(module):
+    for number in (1, 2):
+        exec(f"app.on_process_stop(Mailer({number}).send)", module | {"__name__": "__main__"})
+    assert len(module["app"].hooks.on_process_stop) == 2
