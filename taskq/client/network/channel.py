@@ -124,6 +124,11 @@ class Channel:
         longest = 0.0 if link is None else min(link.read_count / RENEWAL_RATE, WAIT_MS_MAX / 1000)
         return max(least, longest * (1 - zlib.crc32(subject) / 2**33))
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a read that may wait would be sent only when others have ended."""
+        return self._link is not None and self._link.overflow.has_failed
+
     def ask_directly(self, command: Any, seconds: float) -> Any:
         """For a blocking caller; see `Direct.ask`."""
         link = self._link

@@ -98,7 +98,7 @@ class Link:
         self._search = LeaderSearch(loop, self._dialer, lambda: self._connection, self._adopt)
         # A node that is full closes connections with such a name to make room for other clients.
         spare = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
-        self._overflow = Overflow(
+        self.overflow = Overflow(
             loop,
             self._unsent,
             lambda main: self._dialer.connect_beside(
@@ -198,7 +198,7 @@ class Link:
 
     async def close(self) -> None:
         """Ends all calls and connections; nothing can be sent any more."""
-        dialing = [task for task in (self._dialing, self._overflow.opening) if task is not None]
+        dialing = [task for task in (self._dialing, self.overflow.opening) if task is not None]
         self.end()
         await asyncio.gather(*dialing, *self._search.tasks, return_exceptions=True)
         await asyncio.sleep(0)  # transports close their sockets in the next round
@@ -225,7 +225,7 @@ class Link:
     def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None:
         """Called when a connection ended. Its unanswered calls are repeated on the next one."""
         self._draining.discard(connection)
-        self._overflow.forget(connection)
+        self.overflow.forget(connection)
         if connection is self._connection:
             self._forget(connection)
         if calls:
@@ -305,7 +305,7 @@ class Link:
     def overflowed(self, connection: Connection) -> None:
         """Called when a connection has no place for further reads that may wait."""
         if connection is self._connection:
-            self._overflow.take_reads(connection)
+            self.overflow.take_reads(connection)
 
     def _expired(self, call: Call, timeout: float) -> None:
         held = call.connection
@@ -380,7 +380,7 @@ class Link:
 
     def _use(self, connection: Connection | None) -> None:
         self._connection = connection
-        self._overflow.abort(ConnectionFailed("the client has left the node"))
+        self.overflow.abort(ConnectionFailed("the client has left the node"))
 
     def _adopt(self, connection: Connection) -> None:
         old = self._connection

@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable
 from taskq.client.calls.unsent import Unsent
 from taskq.client.network.connection import Connection
 from taskq.errors import ConnectionFailed, TaskqError
+from taskq.warning import warn_once
 
 # Room for 33,000 reads with a node's default settings, and a small part of 1,024 open files.
 COUNT_MAX = 64
@@ -41,7 +42,8 @@ class Overflow:
         self._connect = connect
         self._connections: list[Connection] = []
         self.opening: asyncio.Task[None] | None = None
-        self._has_warned = False
+        # Whether reads lack a place because the last connection could not be opened.
+        self.has_failed = False
 
     def take_reads(self, main: Connection) -> None:
         """Sends the reads for which the main connection has no place."""
@@ -52,7 +54,7 @@ class Overflow:
         """Closes all connections. Their reads go back to the link."""
         if self.opening is not None:
             self.opening.cancel()
-            self.opening = None
+            self.opening, self.has_failed = None, False
         connections, self._connections = self._connections, []
         for connection in connections:
             connection.abort(error)
@@ -73,17 +75,22 @@ class Overflow:
         return not reads
 
     async def _open(self, main: Connection) -> None:
-        has_failed = False
         while not self._send():
             try:
                 self._connections.append(await self._one_more(main))
-                has_failed = False
+                self.has_failed = False
             except TaskqError as error:
-                if has_failed:  # a single failure may be that of a node that is stopping
-                    self._warn(error)
-                has_failed = True
+                if self.has_failed:  # a single failure may be that of a node that is stopping
+                    warn_once(
+                        _log,
+                        "reads of results, streams or keys are delayed until others end, because"
+                        f" the client cannot open another connection: {error}",
+                        subject=id(self),
+                    )
+                self.has_failed = True
                 await asyncio.sleep(RETRY_SECONDS)
                 self._unsent.prune()
+        self.has_failed = False
 
     async def _one_more(self, main: Connection) -> Connection:
         if len(self._connections) >= COUNT_MAX:
@@ -94,12 +101,3 @@ class Overflow:
         if not connection.usable:
             raise ConnectionFailed("closed by the node")
         return connection
-
-    def _warn(self, error: TaskqError) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warning(
-                "reads of results, streams or keys are delayed until others end, because the"
-                " client cannot open another connection: %s",
-                error,
-            )

@@ -158,6 +158,7 @@ async def test_a_full_node_prefers_other_clients_and_the_reader_says_so(
                 while "max_connections" not in caplog.text:
                     await other.ping()
                     await asyncio.sleep(0.05)
+                await result(client, await ended(client))
             await until_gauge(node, "tq_parked_queries", COUNT)
             await client.cancel(task)
             await asyncio.gather(*all_)
