@@ -28,8 +28,7 @@ A <queue> 00 <name>                counts and run times of a task name (`live/na
 B                                  up to which id older tasks are in those counts
 e                                  who votes: written and read by the replication alone
 
-Other capitals belong to features: F, J, K to `flow/`, M to P to `maps/`, S to U to `schedules/`,
-C, D, H, V to Y to `steps/`, and E, Q, R to `output/`.
+The first byte of a key is its family. Features declare theirs in `Feature.families`.
 """
 
 from __future__ import annotations
@@ -69,6 +68,10 @@ TIMELINE: Final = b"L"
 TAGGED: Final = b"G"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
+# The families of the core: all constants above.
+FAMILIES: Final = tuple(one for one in list(globals().values()) if isinstance(one, bytes))
+
+# Families of features, in which the core keeps their counts.
 STEP_COUNTS: Final = b"X"
 OUTPUT_COUNTS: Final = b"E"
 

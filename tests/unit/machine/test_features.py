@@ -4,13 +4,14 @@ import pytest
 
 from taskq import commands as c
 from taskq.machine import machine as machine_module
-from taskq.machine.features import FEATURES
+from taskq.machine.features import FEATURES, families_of
 from taskq.machine.live.feature import Feature
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import Cause
+from tests.unit.machine.whole import check_whole
 
 ID = b"i" * 16
 MOVES = ("submitted", "readied", "started", "stopped", "ended", "removed")
@@ -44,7 +45,7 @@ def run(monkeypatch):
     """Applies commands, an entry each, to a machine with one more feature."""
 
     def run(*commands, **form):
-        feature = Feature({}, {}, {}, Diary, **{move: noting(move) for move in MOVES}, **form)
+        feature = Feature({}, {}, {}, Diary, (), **{move: noting(move) for move in MOVES}, **form)
         monkeypatch.setattr(machine_module, "FEATURES", (feature, *FEATURES))
         machine = Machine(MemoryView())
         for command in (c.RaiseLevel(3), c.Configure({"retention_ms": 0}), *commands):
@@ -69,3 +70,20 @@ def test_it_hears_of_a_plain_task_while_it_watches_all(run, watches, heard):
 def test_it_says_why_a_task_waits(run):
     machine = run(c.SubmitTask(ID, "q"), cause=lambda state, task: Cause("parent", task.queue))
     assert machine.ask(c.ExplainTasks([ID])).causes == [Cause("parent", "q")]
+
+
+def test_it_does_not_load_without_its_families():
+    with pytest.raises(TypeError, match="families"):
+        Feature({}, {}, {}, Diary)
+
+
+@pytest.mark.parametrize("family", [b"t", FEATURES[0].families[0], b"", b"##"])
+def test_it_does_not_load_with_a_family_that_is_taken_or_malformed(family):
+    with pytest.raises(ValueError, match="declared once"):
+        families_of((*FEATURES, Feature({}, {}, {}, Diary, (family,))))
+
+
+def test_an_undeclared_key_fails_the_check_that_all_scripts_and_models_run(run):
+    machine = run(settle=lambda state: state.view.put(b"#key", b""))
+    with pytest.raises(AssertionError, match="not declared"):
+        check_whole(machine.state.view)

@@ -10,7 +10,7 @@ from typing import Any
 
 from taskq.limits import ATTEMPT_HISTORY_MAX, HIDE_ARGS_HEADER, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.account import Account
-from taskq.machine.features import FEATURES
+from taskq.machine.features import FAMILIES
 from taskq.machine.live.level import load_level
 from taskq.machine.records import keys
 from taskq.machine.records.position import is_timely, position_of
@@ -37,17 +37,15 @@ from taskq.text.tag import short_value, split_tag
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)
 ENDED = (COMPLETED, CANCELLED, EXPIRED)
-FAMILIES = b"gnmvhqtbpoarswuxkcfdzZyijlABGIL" + b"".join(
-    one for of in FEATURES for one in of.families
-)
 CLOCK_FAMILIES = (None, keys.DUE_ELAPSED, keys.DUE_WALL)
 SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED, keys.INDEXED_TO)
 
 
 def check_whole(view: MemoryView) -> None:
     """Asserts all of it, and that `Account` finds nothing wrong with it."""
-    families: dict[bytes, dict[bytes, bytes]] = {bytes((letter,)): {} for letter in FAMILIES}
+    families: dict[bytes, dict[bytes, bytes]] = {letter: {} for letter in FAMILIES}
     for key, value in view.values.items():
+        assert key[:1] in FAMILIES, f"the family of {key!r} is not declared"
         families[key[:1]][key] = value
     for letter in SINGLE:
         assert set(families[letter]) <= {letter}
