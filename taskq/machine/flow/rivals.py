@@ -75,8 +75,9 @@ def _sample(state: State, band: Band, limits: str) -> list[str]:
 def _startable(state: State, band: Band, name: str) -> Line | None:
     """The first line of a rival that may start, if its limits have room. Charges its lane."""
     lane, share = state.memory(Flow).lanes[name][band.queue], band.shares[name]
-    if share.running and share.charged_ms < state.elapsed:
-        share.charge(state.elapsed, lane.weight)
+    time = band.clock.time(state.elapsed)
+    if share.running and share.charged < time:
+        share.charge(time, lane.weight)
         _save(state, share)
         lane.rerank()
     best: Line | None = None

@@ -8,6 +8,9 @@ lower than the lane that was served last. Feature level 3 adds three rules:
   row of lanes with one task each counts like one lane. Many rows at once count like eight.
 - If others were served because a lane's only task was running, the lane may catch up with them, by
   at most the length of one long run.
+
+A worker that claims ahead has many leases for each slot. From feature level 4 on, the time of the
+band then passes more slowly by that factor, so that lanes are not charged for waiting tasks.
 """
 
 from __future__ import annotations
@@ -37,6 +40,12 @@ _CROWD_COUNT: Final = 8
 _ENTRY_MS_MIN: Final = 1_000
 # A long run is forgotten when all lanes have worked so many times as long.
 _STRIDE_DECAY: Final = 8
+# Time passes more slowly by a factor within these bounds. Any worker may have two leases for a
+# slot, because its next claim can overtake an outcome.
+_SLOWER_MIN: Final = 3
+_SLOWER_MAX: Final = 128
+# It does so for this long after a claim: until the worker has run or returned those tasks.
+_SLOWER_MS: Final = 400
 
 
 class Share:
@@ -46,7 +55,7 @@ class Share:
         self.key = key_of(SHARE, queue, priority, lane)
         self.worked = worked  # in `UNITS`, divided by the lane's weight
         self.running = 0
-        self.charged_ms = 0  # cluster time up to which its runs are in `worked`
+        self.charged = 0  # `Clock.time` up to which its runs are in `worked`
         self.first_worked = -1  # `worked` at its first start; -1 if it has been idle since
         self.is_new = False  # it has not been idle yet
         self.kept_until = 0  # cluster time at which an idle lane is forgotten; 0: it has tasks
@@ -56,27 +65,31 @@ class Share:
 
     def encode(self) -> bytes:
         """Its record."""
+        ms, rest = self.charged // UNITS, self.charged % UNITS
+        charged = [ms, rest] if rest else ms
         if self.is_new or self.kept_until or self.owed or self.rival_at:
             more = (self.first_worked, self.is_new, self.kept_until, self.owed)
             rival = (self.rival_at, self.turn) if self.rival_at else ()
-            return pack(self.worked, self.running, self.charged_ms, *more, *rival)
-        return pack(self.worked, self.running, self.charged_ms)
+            return pack(self.worked, self.running, charged, *more, *rival)
+        return pack(self.worked, self.running, charged)
 
     def decode(self, fields: list[Any]) -> None:
         """Takes over the fields of its record."""
-        self.worked, self.running, self.charged_ms = fields[:3]
+        self.worked, self.running, charged = fields[:3]
+        ms, rest = (charged, 0) if isinstance(charged, int) else charged
+        self.charged = ms * UNITS + rest
         if len(fields) > 3:
             self.first_worked, self.is_new, self.kept_until, self.owed = fields[3:7]
         if len(fields) > 7:
             self.rival_at, self.turn = fields[7:]
 
-    def charge(self, now: int, weight: int, more: int = 0) -> None:
-        """Adds what its runs have worked since the last time, and `more` units."""
-        worked = self.running * (now - self.charged_ms) * UNITS + more
+    def charge(self, time: int, weight: int, more: int = 0) -> None:
+        """Adds what its runs have worked until this `Clock.time`, and `more` units."""
+        worked = self.running * (time - self.charged) + more
         self.worked = min(self.worked + worked // weight, _WORKED_MAX)
         if self.rival_at:
             self.turn = min(self.turn + worked // weight, _WORKED_MAX)
-        self.charged_ms = now
+        self.charged = time
 
 
 class Clock:
@@ -92,12 +105,16 @@ class Clock:
         self._usual_step = 0  # about what short-lived lanes work
         self._crowd = 0  # as `_entry`, but it grows with each unknown lane that comes
         self._stride = 0  # about how far a long run takes its lane ahead of the others
+        self._slower = 1  # the factor by which time passes more slowly
+        self._slowed_at = 0  # cluster time from which it does
+        self._skipped = 0  # the units that it had lost until then
 
     def encode(self) -> bytes:
         """Its record."""
-        if self._entry_until or self._stride:
+        if self._entry_until or self._stride or self._slower > 1:
             more = (self._entry, self._entry_until, self._usual_step, self._stride, self._crowd)
-            return pack(self.served, self.since_token, *more)
+            slow = [self._slower, self._slowed_at, self._skipped] if self._slower > 1 else []
+            return pack(self.served, self.since_token, *more, *slow)
         return pack(self.served, self.since_token)
 
     def decode(self, fields: list[Any]) -> None:
@@ -105,7 +122,21 @@ class Clock:
         self.served, self.since_token = fields[:2]
         if len(fields) > 2:
             self._entry, self._entry_until, self._usual_step = fields[2:5]
-            self._stride, self._crowd = fields[5:]
+            self._stride, self._crowd = fields[5:7]
+        if len(fields) > 7:
+            self._slower, self._slowed_at, self._skipped = fields[7:]
+
+    def time(self, now: int) -> int:
+        """The time by which runs are charged, in `UNITS`."""
+        slow_ms = min(now - self._slowed_at, _SLOWER_MS)
+        return now * UNITS - self._skipped - slow_ms * (UNITS - UNITS // self._slower)
+
+    def slow_down(self, now: int, factor: int) -> None:
+        """A worker with `factor` leases for each slot claims. A far higher factor stays."""
+        current = self._slower if now < self._slowed_at + _SLOWER_MS else 1
+        if factor >= max(_SLOWER_MIN, current // 2):
+            self._skipped = now * UNITS - self.time(now)
+            self._slower, self._slowed_at = min(factor, _SLOWER_MAX), now
 
     def admit(self, now: int) -> int:
         """An unknown lane comes. Returns the sum with which it starts."""

@@ -133,7 +133,7 @@ def count_run(state: State, task: Task, step: int) -> None:
         start_anew(flow, line)
         note_overtakes(state, line, task)
         if line.share.rival_at or (line.has_lane and line.kind.limits):
-            line.share.charge(now, line.lane.weight)
+            line.share.charge(line.band.clock.time(now), line.lane.weight)
             note_start(state, line)
     _charge(state, line.band, line.share, line.lane.weight, step)
     line.running += step
@@ -157,10 +157,15 @@ def count_run(state: State, task: Task, step: int) -> None:
 
 def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> None:
     changed = state.memory(Flow).records.changed
-    share.charge(state.elapsed, weight)
+    time = band.clock.time(state.elapsed)
+    share.charge(time, weight)
     if step > 0:
+        claim = state.leases.by_token[state.token].claim
+        if claim.worker.registered and state.runs(4):
+            leased = claim.worker.leased + len(claim.leases)
+            band.clock.slow_down(state.elapsed, leased // claim.worker.concurrency)
         band.clock.start(share)
-        share.charge(state.elapsed, weight, START_UNITS)
+        share.charge(time, weight, START_UNITS)
         changed[band.clock.key] = band.clock.encode
     elif step < 0 and state.runs(3):
         band.clock.end(share)
@@ -192,8 +197,8 @@ def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
     if bare is not None and plain_place and plain_place < bare.front[0]:
         bare = None
     bare_place = plain_place if bare is None else bare.front[0]
-    line = first_line(band.with_lane)
-    while line is not None and line.share.running and line.share.charged_ms < state.elapsed:
+    line, time = first_line(band.with_lane), band.clock.time(state.elapsed)
+    while line is not None and line.share.running and line.share.charged < time:
         _charge(state, band, line.share, line.lane.weight, 0)
         line.lane.rerank()
         line = first_line(band.with_lane)
