@@ -112,7 +112,7 @@ class Oracle:
             self._violate(f"{node}: entry {index} has term {term} after {self._terms[self.index]}")
         self._view.changes = {}
         result = None
-        if entry is not None and entry[:1] == MEMBERS:
+        if entry is not None and _names_members(entry):
             self.former_voters, self.voters = self.voters, Voters(index, voters.decode_entry(entry))
             self._check_change(node, index, term)
             self._view.put(keys.MEMBERS, voters.encode_record(self.voters))
@@ -177,11 +177,16 @@ class Oracle:
 def _said(entry: bytes | None) -> str:
     if entry is None:
         return "no-op"
-    if entry[:1] == MEMBERS:
+    if _names_members(entry):
         return f"members {', '.join(voters.decode_entry(entry))}"
     return ", ".join(repr(command)[:80] for command in decode_entry(entry)[2])
 
 
 def command_of(entry: bytes | None) -> list[Any]:
     """The commands of an entry, for the trace."""
-    return [] if entry is None or entry[:1] == MEMBERS else decode_entry(entry)[2]
+    return [] if entry is None or _names_members(entry) else decode_entry(entry)[2]
+
+
+def _names_members(entry: bytes) -> bool:
+    """An entry of feature level 4 has the same first byte, but three parts in place of two."""
+    return entry.startswith(MEMBERS + b"\x92")

@@ -43,6 +43,8 @@ POLICY = DiskPolicy(0.0, 3.0, 2_000)
 INTERVAL_POLICY = replace(POLICY, sync_interval_secs=0.1)
 RESERVE_BYTES = 100_000
 SETTINGS = Settings(lease_ms=2_000, max_batch_claim=4)
+# For one seed in four: a few workflows pass this limit, so that new ones are held.
+TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=3_000)
 TRUST = Trust(bytes(32))
 PORT = 7000
 HAND_OVER_SECS = 5.0
@@ -112,7 +114,7 @@ class Process:
             directory,
             INTERVAL_POLICY if machine.lazy else POLICY,
             DiskSpace(directory.free_bytes, RESERVE_BYTES),
-            SETTINGS,
+            TIGHT_SETTINGS if machine.world.generator("limits").random() < 0.25 else SETTINGS,
             compact_secs=None,
             group=GroupSettings(machine.name, machine.members, machine.name, PORT, TRUST),
             environment=self.environment(),

@@ -18,8 +18,9 @@ from chaos.sim.world import World
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
 from chaos.workflows.worker import Ask
-from taskq.commands import QueryStatus
+from taskq.commands import QueryStatus, SubmitTask
 from taskq.errors import ErrorCode, Refusal, as_exception
+from taskq.machine.flow.memory import Flow
 from taskq.machine.machine import Machine
 from taskq.machine.output import ring
 from taskq.machine.steps import memory, questions
@@ -100,6 +101,13 @@ class WorkflowActors(Crowd):
     def applied(self, elapsed: int, wall: int, commands: list[Any], results: list[Any]) -> None:
         """An entry was applied."""
         self._sleepers.check(self._machine, commands, results)
+        if self._machine.state.memory(Flow).held_names:
+            self._world.note("entries with held workflows")
+
+
+def _waits_for_room(request: Any, refusal: Refusal) -> bool:
+    is_full = refusal.code == ErrorCode.QUEUE_FULL and isinstance(request, SubmitTask)
+    return is_full or refusal.code == ErrorCode.DISK_FULL
 
 
 async def _live(
@@ -113,7 +121,7 @@ async def _live(
             _, reply = await caller.call(kind, request, args, lambda _: {}, TIMEOUT_SECS)
             if isinstance(reply, Refusal) and reply.code == ErrorCode.UNKNOWN_MESSAGE:
                 await caller.upgrade()
-            elif isinstance(reply, Refusal) and reply.code != ErrorCode.DISK_FULL:
+            elif isinstance(reply, Refusal) and not _waits_for_room(request, reply):
                 return as_exception(reply)
             if not isinstance(reply, Refusal) and reply not in (LOST, NOT_SENT):
                 return reply

@@ -17,6 +17,8 @@ from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Task
 from taskq.results import BatchReply, Submitted
 
 RETRY_AFTER_MS = 1_000
+# A cap may be small, and its queue would run empty in a second.
+CAP_RETRY_AFTER_MS = 200
 # A task that no frame can carry could never be claimed.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
 
@@ -134,7 +136,7 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
     if queue is None or not queue.max_waiting or queue.waiting + count <= queue.max_waiting:
         return None
     text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
-    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
 
 
 def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:

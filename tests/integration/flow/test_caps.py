@@ -70,7 +70,7 @@ def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
             "--executor",
             "thread",
         ]
-        command += ["--concurrency", "8", "--queues", ",".join(["default", *WAYS])]
+        command += ["--concurrency", "8", *[f"--queue={one}" for one in ["default", *WAYS]]]
         with App() as app, subprocess.Popen(command, cwd=tmp_path) as worker:
             try:
                 app.client.submit_many([{"queue": "unserved"}] * 2)

@@ -333,8 +333,9 @@ def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
     assert set(recount) <= names
     for key, record in families[keys.QUEUE].items():
         name = key[1:].decode()
-        _, _, _, counts, low, *suspended = unpack(record)
-        assert sum(suspended) == sum(t.queue == name and t.steps & SUSPENDED > 0 for t in tasks)
+        _, _, _, counts, low, suspended, woken, *_ = [*unpack(record), 0, 0]
+        assert woken <= sum(t.queue == name and t.state == READY and t.steps > 1 for t in tasks)
+        assert suspended == sum(t.queue == name and t.steps & SUSPENDED > 0 for t in tasks)
         assert len(low) == keys.PLACE_SIZE
         assert counts == recount.get(name, [0] * 7), name
         prefix = keys.ready_prefix(name)
@@ -361,7 +362,9 @@ def _check_names(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -
 
 def _check_counts(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:
     fields: list[Any] = unpack(families[keys.COUNTERS][keys.COUNTERS])
-    states, durations, _, waiting, finished, dead, totals = fields
+    states, durations, _, waiting, finished, dead, totals, *delayed = fields
+    far = [task.size for task in tasks if task.delayed_size and task.state == SCHEDULED]
+    assert delayed == ([len(far), sum(far)] if far else [])
     recount = [0] * 9
     sizes = {"waiting": 0, "finished": 0, "dead": 0}
     for task in tasks:

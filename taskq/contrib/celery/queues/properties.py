@@ -27,7 +27,7 @@ _NAMES = {
     "dead_letter_routing_key": "x-dead-letter-routing-key",
     "max_priority": "x-max-priority",
 }
-_NO_LIMIT = "only the cluster has limits (queue_depth_threshold, queue_bytes_threshold)"
+_NO_LIMIT = "set a cap with `taskq queues create NAME --max-waiting COUNT`"
 _INSTEAD = {
     "x-max-length": _NO_LIMIT,
     "x-max-length-bytes": _NO_LIMIT,

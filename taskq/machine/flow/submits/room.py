@@ -8,7 +8,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.memory import Flow
 from taskq.machine.live.state import State
 from taskq.machine.rules.schedule import is_far
-from taskq.machine.rules.submit import RETRY_AFTER_MS, is_delayed, why_capped, why_full
+from taskq.machine.rules.submit import CAP_RETRY_AFTER_MS, is_delayed, why_capped, why_full
 from taskq.machine.store.draft import Draft
 from taskq.machine.store.task import Task
 from taskq.messages.flow import NewTask
@@ -72,4 +72,4 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
     if count <= cap:
         return None
     text = f"lane {name} of queue {queue} may have at most {cap} waiting tasks (lane_max_waiting)"
-    return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
+    return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
