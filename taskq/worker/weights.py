@@ -1,7 +1,7 @@
 """Shares the slots of a worker between its queues by weight.
 
 A claim tries its queues in order, so the worker only has to choose the order and the size of each
-claim. Every claim names all queues: what one of them cannot use goes to the next.
+claim. What one queue cannot use goes to the next.
 
 Two rules decide. A queue keeps the whole slots of its share and gets at most one more, so that long
 tasks cannot take all slots. Within these bounds, the queue that has used the least time for its
@@ -73,8 +73,8 @@ class Weights:
         self._concurrency = concurrency
         self._batch_of = batch_of
 
-    def plan(self, count: int) -> Plan:
-        """The next claim, for at most `count` tasks."""
+    def plan(self, count: int, wait_secs: float) -> Plan:
+        """The next claim, for at most `count` tasks; for none if all queues have their share."""
         queues = self._queues.values()
         busy = sum(one.weight for one in queues if not one.is_idle)
         every = sum(one.weight for one in queues)
@@ -89,11 +89,15 @@ class Weights:
         # An idle queue may have tasks again, so the claim must fit all up to the first busy one.
         last = next((index for index, one in enumerate(order) if not one.is_idle), 0)
         likely = order[: last + 1]
-        count = max(1, min(count, *(one.lack(slots(one)) for one in likely)))
+        if order[last].lack(slots(order[last])) <= 0:
+            return Plan([], 0)
+        # The others are asked when that one has run dry. But a claim that waits must hear of all.
+        named = order if wait_secs else likely
+        count = max(1, min(count, *(one.lack(slots(one)) for one in named)))
         for one in likely:
             one.asked += count
-        answered = partial(self._answered, order, likely, count)
-        return Plan([one.name for one in order], count, answered)
+        answered = partial(self._answered, named, likely, count)
+        return Plan([one.name for one in named], count, answered)
 
     def _answered(
         self, order: list[_Queue], likely: list[_Queue], count: int, tasks: list[ClaimedTask]
@@ -105,10 +109,10 @@ class Weights:
                 one.is_idle = True
             return
         served = self._queues[tasks[-1].queue]
-        served.is_idle, position = False, order.index(served)
-        for one in order[:position]:  # an idle queue earns nothing
+        served.is_idle = False
+        for one in order[: order.index(served)]:  # an idle queue earns nothing
             one.is_idle, one.used = True, max(one.used, served.used)
-        for one in order[position + 1 :]:
+        for one in self._queues.values():
             credit_secs = (CREDIT_SECS + one.typical_secs) * self._concurrency
             one.used = max(one.used, served.used - credit_secs / one.weight)
 

@@ -91,7 +91,9 @@ class Starts:
     ) -> None:
         """The fullest windows are those that end with a start."""
         allowed, period_ms = rate
-        self._at_most(rule, name, sum(now - period_ms <= then for then in started.values()), allowed)
+        self._at_most(
+            rule, name, sum(now - period_ms <= then for then in started.values()), allowed
+        )
 
     def _at_most(self, rule: str, name: str, count: int, allowed: int) -> None:
         self._world.counts[f"{rule} used up"] += count == allowed

@@ -49,7 +49,7 @@ class Claims:
     `room()`: how many tasks could be taken now, without those asked for. `hungry(asked)`: whether
     runs will soon end with nothing to follow, so that even a small claim is worth sending.
     `changed` is set when either may have grown. `size()`: how many tasks one claim can return.
-    `plan(count)`: the next claim, for at most so many tasks.
+    `plan(count, wait_secs)`: the next claim, for at most so many tasks; for 0 none is sent.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Claims:
         changed: asyncio.Event,
         wait_secs: float,
         size: Callable[[], int],
-        plan: Callable[[int], Plan],
+        plan: Callable[[int, float], Plan],
     ) -> None:
         self._claim = claim
         self._take = take
@@ -104,15 +104,13 @@ class Claims:
         if not self._backlog_claims:
             if len(self._open) >= (WAITING_MAX if self._is_lively and room >= size else 1):
                 return False
-            self._begin(min(room, 2 * size if self._is_lively else room, SIZE_MAX), self._wait_secs)
-            return True
+            return self._begin(min(room, 2 * size) if self._is_lively else room, self._wait_secs)
         if len(self._open) >= self._backlog_claims:
             return False
         if room < size and not self._hungry(self._asked):
             return False
         probe = self._begun % PROBE_EVERY == 0
-        self._begin(min(room, size * 2 if probe else size, SIZE_MAX), 0.0)
-        return True
+        return self._begin(min(room, size * 2 if probe else size), 0.0)
 
     def withdraw(self) -> list[asyncio.Task[None]]:
         """The same for the claims that wait, if there is no room for their tasks any more."""
@@ -120,8 +118,10 @@ class Claims:
             return []
         return [claim for claim in tuple(self._waiting) if claim.cancel()]
 
-    def _begin(self, count: int, wait_secs: float) -> None:
-        plan = self._plan(count)
+    def _begin(self, count: int, wait_secs: float) -> bool:
+        plan = self._plan(min(count, SIZE_MAX), wait_secs)
+        if not plan.max_tasks:
+            return False
         self._asked += plan.max_tasks
         self._begun += 1
         claim = asyncio.create_task(self._one(plan, wait_secs))
@@ -130,6 +130,7 @@ class Claims:
             self._waiting.append(claim)
         # A claim that is withdrawn before its first step runs none of its own code.
         claim.add_done_callback(self._close)
+        return True
 
     def _close(self, claim: asyncio.Task[None], tasks: list[ClaimedTask] | None = None) -> None:
         if claim in self._waiting:

@@ -41,4 +41,4 @@ class Holder(NamedTuple):
     # leases. The holder should finish its tasks and end. Without this it only gets a warning.
     dismissed: Callable[[], None] | None = None
     # Chooses the order of the queues and the size of each claim; see `Claims`.
-    plan: Callable[[int], Plan] | None = None
+    plan: Callable[[int, float], Plan] | None = None

@@ -130,7 +130,7 @@ class Keeper:
     def _new_claims(self, queues: Queues, *, rotate: bool) -> Claims:
         order = deque(queues)
 
-        def in_order(count: int) -> Plan:
+        def in_order(count: int, _wait_secs: float) -> Plan:
             if rotate:
                 order.rotate(-1)
             return Plan(list(order), count)

@@ -18,10 +18,16 @@ class Slots:
     def work(self, secs, **lengths):
         """The queues in `lengths` have tasks. Returns the slots that each has used on average."""
         end, used, self.most = self.now + secs, Counter(), Counter()
+        wait_secs = 0
         while self.now < end:
             while free := self.concurrency - len(self.running):
-                plan = self.weights.plan(free)
-                queue = next(name for name in plan.queues if name in lengths)
+                plan = self.weights.plan(free, wait_secs)
+                assert plan.max_tasks, "a slot stays free"
+                queue = next((name for name in plan.queues if name in lengths), None)
+                wait_secs = 0 if queue else 20
+                if queue is None:
+                    plan.answered([])
+                    continue
                 tasks = self.tasks_of_run(queue)
                 plan.answered(tasks)
                 for _ in range(1 if self.batches[queue] else plan.max_tasks):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 
 import pytest
 
@@ -33,7 +32,7 @@ class Queue:
             self.changed,
             WAIT_SECS,
             lambda: batch_max,
-            partial(Plan, ["q"]),
+            lambda count, _: Plan(["q"], count),
         )
 
     async def claim(self, _: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
@@ -192,7 +191,7 @@ async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() ->
         asyncio.Event(),
         20.0,
         lambda: 10,
-        partial(Plan, ["q"]),
+        lambda count, _: Plan(["q"], count),
     )
     claiming = asyncio.create_task(claims.claim_all())
     await asyncio.sleep(0)
