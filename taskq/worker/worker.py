@@ -167,7 +167,9 @@ class Worker:
         self._schedules = work.load.schedules() if link is None else None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting: asyncio.Task[None] | None = None
-        self._probing: asyncio.Task[None] | None = None
+        self._may_probe = link is None
+        # What gives back a task that has not started. If it is refused, a Nack follows.
+        self._unstarted: type[Nack | Unstarted] = Nack
         self._ending = asyncio.Event()
         self._error: TaskqError | None = None  # why it ends, unless it was asked to
         self._was_told_to_stop = False  # by `stop`
@@ -331,8 +333,9 @@ class Worker:
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
         metering = self._metering
         metering.claimed(tasks)
-        if metering.is_expected and self._probing is None and self._given_link is None:
-            self._probing = self._keeper.spawn(self._probe())
+        if metering.is_expected and self._may_probe:
+            self._may_probe, self._unstarted = False, Unstarted
+            self._keeper.spawn(self._probe())
         for claimed in tasks:
             if (task := self._workload.accept(claimed, cluster_id)) is None:
                 known = self._workload.names, self._workload.encryption
@@ -366,8 +369,9 @@ class Worker:
         while not self._metering.can_return:
             try:
                 await self._link.request(ReturnTasks(self._worker_id, []))
-                self._metering.can_return = True
+                self._metering.can_return, self._unstarted = True, Unstarted
             except FAILURES as error:
+                self._unstarted = Nack
                 await asyncio.sleep(REACH_SECS if is_temporary(error) else LEVEL_SECS)
 
     def _batch_of(self, name: str) -> int:
@@ -464,7 +468,7 @@ class Worker:
         """See `Runs`. If one task was late, those behind it go back, too."""
         if self._metering.is_of_round(token):
             self._give_back_all()
-        self._release(token, Unstarted if self._metering.can_return else Nack)
+        self._release(token, self._unstarted)
 
     def _release(self, token: int, how: type[Nack | Unstarted]) -> None:
         self._left(token)

@@ -110,7 +110,9 @@ def test_another_tenant_is_next_when_short_tasks_turn_long(noting, lane):
     assert [word for word in starts if word != "small"] == [*SHORT, "long", *SHORT]
 
 
-def test_long_tasks_that_surprise_a_worker_lose_nothing_of_their_rate(noting):
+@pytest.mark.parametrize("defined", ['lane="tenant"', ""])
+def test_long_tasks_that_surprise_a_worker_lose_nothing_of_their_rate(noting, lab, defined):
+    lab.write(noting=NOTING.replace('lane="tenant"', defined))
     noting.work("process")
     noting.submit(SHORT)[-1].result(timeout=30)
     handles = noting.submit(["long"] * 9, lane="a", lane_rate="6/h")
