@@ -28,7 +28,7 @@ FEATURES = {
     " stopping workers, and counts by task name; rates of lanes; workflows; output, progress and"
     " kept logs",
     4: "caps of queues and lanes; a bound of their own for delayed tasks; new workflows wait at"
-    " steps_max_bytes",
+    " steps_max_bytes; short tasks with lanes or limits are claimed ahead",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
