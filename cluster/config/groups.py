@@ -246,7 +246,7 @@ class Persistence(Group):
         True, "Compact the data periodically to reclaim the space of deleted tasks."
     )
     compact_interval_secs: Number = span(
-        3600, "Time between automatic compactions.", 1, 365 * DAY_SECS, "seconds"
+        3600, "Longest time between compactions.", 1, 365 * DAY_SECS, "seconds"
     )
 
 

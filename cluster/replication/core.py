@@ -20,7 +20,7 @@ from cluster.replication.links.channels import RAFT, SNAPSHOT
 from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.links.links import Links
-from cluster.replication.log.checkpoint import Checkpoints
+from cluster.replication.log.checkpoint import SHORT_TAIL_SIZE, Checkpoints
 from cluster.replication.log.journal import LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import Voters, founders
@@ -54,7 +54,7 @@ class Hooks:
     """Callbacks; see `Driver`."""
 
     on_failure: Callable[[BaseException], None]
-    # A snapshot found data that cannot be read. Nothing else needed that data yet.
+    # A snapshot or a compaction found data that cannot be read. Nothing else needed it yet.
     on_damage: Callable[[BaseException], None]
     on_leadership: Callable[[bool], None]
     on_leader: Callable[[str], None]
@@ -92,6 +92,7 @@ class Core:
         self.log, self.state = stores
         self._others = others
         self._skips = skips
+        self.on_damage = hooks.on_damage
         self._snapshot_executor: Executor | None = None
         self.exchange: SnapshotExchange | None = None
         _tell_how_found(self.log, self.state)
@@ -145,18 +146,16 @@ class Core:
             on_lagging=self._lagging,
             **timings,
         )
+        self._checkpoints = Checkpoints(
+            policy.checkpoint_interval_secs, policy.checkpoint_size, loop.time(), self._held_index
+        )
         self.driver = Driver(
             self.consensus,
             self.log,
             self.applier,
             clock,
             sync_interval_secs=policy.sync_interval_secs,
-            checkpoints=Checkpoints(
-                policy.checkpoint_interval_secs,
-                policy.checkpoint_size,
-                loop.time(),
-                held_index=self._held_index,
-            ),
+            checkpoints=self._checkpoints,
             on_failure=hooks.on_failure,
             on_leadership=hooks.on_leadership,
             on_leader=hooks.on_leader,
@@ -238,6 +237,19 @@ class Core:
     def opened(self) -> Opened:
         """How the log was found at opening."""
         return self.log.opened
+
+    def shorten_log(self, spared_size: int) -> None:
+        """L6: drops entries without waiting for a checkpoint. `spared_size` bytes stay while a
+        member is absent or behind, because its disk may have no room for a snapshot either."""
+        journal, leading, written = self.raft.journal, self.consensus.leading, self.state.index
+        tail_size = 0
+        if self._others is not None:
+            is_complete = self._others.links.connected().issuperset(self.raft.others)
+            if leading is not None:
+                start = journal.tail_start(SHORT_TAIL_SIZE)
+                is_complete &= all(peer.match >= start for peer in leading.peers.values())
+            tail_size = SHORT_TAIL_SIZE if is_complete else spared_size
+        journal.drop_below(self._checkpoints.start(journal, written, tail_size) or 0)
 
     async def close(self) -> None:
         """Flushes the log and writes the state, unless the disk failed. Closes the databases."""

@@ -42,7 +42,7 @@ class DiskSpace:
         reserve_bytes: int,
         check: Callable[[], None] = lambda: None,
     ) -> None:
-        self._free = free
+        self.free = free
         self._check = check
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
         self._reserve_bytes = reserve_bytes
@@ -50,6 +50,8 @@ class DiskSpace:
         self._task: asyncio.Task[None] | None = None
         self._unreadable = ""  # why the free space could not be read last time
         self.free_bytes = 0
+        # No compaction begins before this loop time, because the last one has filled the disk.
+        self.compact_after = 0.0
         self.refusal: Refusal | None = None
 
     def start(self) -> None:
@@ -66,7 +68,7 @@ class DiskSpace:
     def look(self) -> None:
         """Reads the free space and sets `refusal`."""
         try:
-            self.free_bytes = self._free()
+            self.free_bytes = self.free()
         except OSError as error:
             if str(error) != self._unreadable:
                 self._unreadable = str(error)

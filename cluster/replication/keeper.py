@@ -65,7 +65,7 @@ class Keeper:
         directory: DataDirectory,
         policy: DiskPolicy,
         environment: Environment,
-        compact_secs: float | None,
+        upkeep: Callable[[Core], Upkeep],
         *,
         on_open: Callable[[Core], None],
         on_leadership: Callable[[bool], None],
@@ -75,7 +75,7 @@ class Keeper:
         self._directory = directory
         self._policy = policy
         self._environment = environment
-        self._compact_secs = compact_secs
+        self._upkeep_of = upkeep
         self._on_open = on_open
         self._on_start_failed = on_start_failed
         self._hooks = Hooks(self.failed, self.found, on_leadership, on_leader)
@@ -190,7 +190,7 @@ class Keeper:
         if membership is not None:
             membership.attach(core)
         core.driver.start()
-        self._upkeep = asyncio.create_task(Upkeep(core, self._compact_secs).run())
+        self._upkeep = asyncio.create_task(self._upkeep_of(core).run())
         self._upkeep.add_done_callback(self._upkeep_ended)
 
     def _note_unsynced(self, store: LogStore, state: StateStore) -> None:

@@ -27,6 +27,7 @@ from cluster.replication.links.listeners import Listeners
 from cluster.replication.membership import Membership
 from cluster.replication.sinks import Configured, Once, Reader
 from cluster.replication.state.packing import Sink
+from cluster.replication.upkeep import Upkeep
 from cluster.replication.vitals import vitals
 from cluster.storage.directory import DataDirectory
 from cluster.vitals import Vitals
@@ -73,7 +74,7 @@ class Replica:
             directory,
             policy,
             self._environment,
-            compact_secs,
+            lambda core: Upkeep(core, space, compact_secs),
             on_open=self._opened,
             on_leadership=self._leads,
             on_leader=self._led_by,
@@ -489,6 +490,13 @@ class Replica:
     def free_bytes(self) -> int:
         """Free space for the data folder, as of the last check."""
         return self._space.free_bytes
+
+    def state_sizes(self) -> tuple[int, int]:
+        """Bytes of the state on disk, and of its live records when they were last measured."""
+        if self._core is None or self._core.driver.stopped:
+            return 0, 0
+        compactor = self._core.state.compactor
+        return compactor.disk_size(), compactor.live_size
 
     def in_flight_bytes(self) -> int:
         """Bytes of entries that wait for the disk."""

@@ -7,16 +7,16 @@ It runs in a thread of its own at a low pace. LevelDB works outside the interpre
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import structlog
 
 from cluster.replication.core import Core
+from cluster.replication.disk_space import LOOK_SECS, DiskSpace
+from cluster.replication.log.checkpoint import SHORT_TAIL_SIZE, TAIL_SIZE
 from cluster.storage.errors import DataDamaged, StorageError
-from taskq.machine.flow.records import KEY_DUE
-from taskq.machine.maps import memory as maps
-from taskq.machine.records import keys
+from cluster.storage.log.log_store import LogStore
+from cluster.storage.state.state_store import StateStore
 
 log = structlog.get_logger(__name__)
 
@@ -30,55 +30,32 @@ SEARCH_INTERVAL_SECS = 0.25
 SEARCH_PAUSE_SECS = 0.005
 # After a read that failed.
 SEARCH_RETRY_SECS = 60.0
-
-# Families whose keys are deleted from the front, because they are ordered by time, place or id.
-_DRAINED = (
-    keys.READY,
-    keys.DUE_ELAPSED,
-    keys.DUE_WALL,
-    keys.WAITING,
-    keys.TTL,
-    keys.CLAIM,
-    keys.FINISHED,
-    keys.DEAD,
-    keys.FORGOTTEN,
-    keys.FORGOTTEN_TOGETHER,
-    keys.FORGET_DUE,
-    KEY_DUE,
-    keys.TASK,
-    keys.BUNDLE,
-    keys.PAYLOAD,
-    keys.RESULT,
-    keys.ATTEMPT,
-    maps.DUE,
-    maps.DUE_EVICTABLE,
-)
-
-
-def compaction(core: Core) -> Iterator[int]:
-    """Gives back the space of dropped log entries and of emptied ranges of the state. Each step
-    blocks, and the node can stop between two steps.
-
-    Only ranges before the first remaining key are compacted (L7): the rest would be rewritten for
-    nothing.
-    """
-    yield from core.log.compaction()
-    yield from core.state.compaction(_DRAINED)
+# L7: after a pass of compaction a node rests this many times as long as the pass has worked, and at
+# least `REST_SECS`. So small states are compacted soon, and large ones every `compact_secs`.
+REST_FACTOR = 100
+REST_SECS = 30.0
+# The same factor between two steps, which compete with the loop for the interpreter. Below the
+# reserve there is no pause between steps, and this is the factor between passes.
+PAUSE_FACTOR = 3
+# Between two batches that delete dropped entries of the log.
+DELETE_PAUSE_SECS = 0.01
 
 
 class Upkeep:
-    """Compacts every `compact_secs` (None: never), scrubs once a day, and searches for gaps."""
+    """Compacts at least every `compact_secs` (None: never), scrubs once a day, and searches for
+    gaps."""
 
-    def __init__(self, core: Core, compact_secs: float | None) -> None:
+    def __init__(self, core: Core, space: DiskSpace, compact_secs: float | None) -> None:
         self._core = core
+        self._space = space
         self._compact_secs = compact_secs
         self._executor = ThreadPoolExecutor(1, "upkeep")
-        self.compactions = 0
+        self._stuck: set[LogStore | StateStore] = set()  # their last pass failed, mostly for room
 
     async def run(self) -> None:
-        """Until cancelled. Raises DataDamaged when the scrub finds damage."""
+        """Until cancelled. Raises DataDamaged, and StorageFailed if the folder must be reopened."""
         duties = [asyncio.create_task(self._scrub_daily()), asyncio.create_task(self._search())]
-        if self._compact_secs is not None:
+        if self._compact_secs is not None and self._core.raft.applies:
             duties.append(asyncio.create_task(self._compact_regularly(self._compact_secs)))
         try:
             await asyncio.gather(*duties)
@@ -95,23 +72,66 @@ class Upkeep:
                 self._executor.shutdown(wait=True)
 
     async def _compact_regularly(self, interval_secs: float) -> None:
-        loop = asyncio.get_running_loop()
+        loop, space, work_secs = asyncio.get_running_loop(), self._space, 0.0
+        ended_at, urgent_until = loop.time(), 0.0
         while True:
-            await asyncio.sleep(interval_secs)
-            started, steps = loop.time(), compaction(self._core)
+            await asyncio.sleep(min(interval_secs, LOOK_SECS))
+            rest_secs = max(work_secs * REST_FACTOR, REST_SECS)
+            if space.refusal is not None:
+                urgent_until = loop.time() + REST_SECS  # a deletion may go on above the reserve
+            if loop.time() < urgent_until:
+                rest_secs = work_secs * PAUSE_FACTOR
+            due = max(ended_at + min(rest_secs, interval_secs), space.compact_after)
+            if loop.time() + LOOK_SECS / 2 < due:
+                continue
+            # The log is first: it needs little room, and makes room for the state.
+            await self._delete_entries()
             try:
-                while await loop.run_in_executor(self._executor, next, steps, None) is not None:
-                    pass
-            except DataDamaged:
+                work_secs = await self._compact(self._core.log)
+                work_secs += await self._compact(self._core.state)
+            except DataDamaged as damage:
+                self._core.on_damage(damage)
+                return
+            ended_at = loop.time()
+            log.debug("compacted", secs=round(work_secs, 3))
+
+    async def _delete_entries(self) -> None:
+        core, journal = self._core, self._core.raft.journal
+        if self._space.refusal is not None:
+            core.shorten_log(SHORT_TAIL_SIZE if self._stuck else TAIL_SIZE)
+        first = journal.first_index
+        while 0 < core.log.lowest_index < first and len(journal):
+            journal.delete_dropped()
+            core.driver.wake()
+            await asyncio.sleep(DELETE_PAUSE_SECS)
+
+    async def _compact(self, store: LogStore | StateStore) -> float:
+        """One pass. Returns how long its steps took."""
+        loop, space, work_secs = asyncio.get_running_loop(), self._space, 0.0
+        steps = store.compactor.steps(space.free)
+        try:
+            is_done: bool | None = False
+            while not is_done:
+                began = loop.time()
+                is_done = await loop.run_in_executor(self._executor, next, steps, True)
+                secs = loop.time() - began
+                work_secs += secs
+                if space.refusal is None:
+                    await asyncio.sleep(min(secs * PAUSE_FACTOR, LOOK_SECS))
+            self._stuck.discard(store)
+        except (StorageError, OSError) as error:
+            if isinstance(error, DataDamaged) or (isinstance(error, StorageError) and store.failed):
                 raise
-            except StorageError as error:
+            if store not in self._stuck:
+                self._stuck.add(store)
                 log.warning(
                     "the data folder could not be compacted; this will be retried. Check the disk",
                     error=str(error),
                 )
-                continue
-            self.compactions += 1
-            log.debug("compacted", secs=round(loop.time() - started, 3))
+        finally:
+            if self._core.log.failed or self._core.state.failed:
+                space.compact_after = loop.time() + REST_SECS
+        return work_secs
 
     async def _search(self) -> None:
         loop, state = asyncio.get_running_loop(), self._core.state

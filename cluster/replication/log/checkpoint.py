@@ -14,6 +14,8 @@ from taskq.limits import MIB
 
 # A11: this much log stays, so that a node needs no snapshot after a short absence.
 TAIL_SIZE = 64 * MIB
+# On a disk that is nearly full: enough for a member that is only a moment behind.
+SHORT_TAIL_SIZE = MIB
 
 
 class Log(Protocol):
@@ -54,9 +56,13 @@ class Checkpoints:
         if now - self._at < self._interval_secs and grown < self._size_max:
             return None
         self._at, self._appended = now, log.appended_size
-        tail_size = min(TAIL_SIZE, self._size_max)
+        return self.start(log, written_index)
+
+    def start(self, log: Log, written_index: int, tail_size: int = TAIL_SIZE) -> int | None:
+        """Like `due`, at any time, and with a tail of at most `tail_size` bytes."""
+        tail_size = min(tail_size, self._size_max)
         # Two entries stay at or below the state's index (A12).
-        start = min(log.tail_start(tail_size), written_index - 1)
+        start = min(log.tail_start(tail_size) if tail_size else written_index, written_index - 1)
         held = self._held_index()
         if held is not None:
             start = min(start, held - 1)

@@ -339,6 +339,10 @@ class LogJournal:
         while len(self._marks) > 1 and self._marks[1][0] <= index:
             self._marks.pop(0)
 
+    def delete_dropped(self) -> None:
+        """Asks for a batch that deletes some of the dropped entries from the disk."""
+        self._pending.drop_below = self._first
+
     def tail_start(self, size: int) -> int:
         """The index at which the last `size` bytes of the log begin, to within a MiB. It is less
         exact among entries of earlier processes."""

@@ -41,6 +41,7 @@ class NodeMetrics:
     def _gauges(self) -> Iterator[Metric]:
         replica, server = self._replica, self._server
         waiting, status = server.waiting, replica.cluster_status()
+        disk_size, live_size = replica.state_sizes()
         rows = (
             ("tq_is_leader", "1 if this node is the leader.", int(replica.is_leader())),
             ("tq_raft_term", "Raft term.", replica.term),
@@ -80,6 +81,8 @@ class NodeMetrics:
                 replica.in_flight_bytes(),
             ),
             ("tq_disk_free_bytes", "Free space for the data folder.", self._free_size()),
+            ("tq_state_disk_bytes", "Size of the state on disk.", disk_size),
+            ("tq_state_live_bytes", "Size of its live records; 0 until measured.", live_size),
             (
                 "tq_growth_refused",
                 "1 while free disk space is below the reserve.",

@@ -172,6 +172,9 @@ class ReplicaPort(Protocol):
         """Entries that this node has sent to the others as leader of the present term. An entry
         that was sent twice counts twice. 0 if it does not lead."""
 
+    def state_sizes(self) -> tuple[int, int]:
+        """Bytes of the state on disk, and of its live records."""
+
     def in_flight_bytes(self) -> int:
         """Bytes of commands that were proposed and not delivered yet."""
 

@@ -90,6 +90,11 @@ class HeldDatabase(HeldFolder):
             self._check_tables()
         return found
 
+    def tables_on_disk(self) -> set[int]:
+        """The numbers of all table files, in use or not. Raises like `HeldFolder.check`."""
+        super().check()
+        return _numbers(_TABLE, self._names())
+
     def _names(self) -> set[str]:
         try:
             return set(os.listdir(self.directory))

@@ -8,17 +8,18 @@ store and the state store use it, and no other module uses LevelDB.
 from __future__ import annotations
 
 import errno
+import os
 import re
 import time
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
 import plyvel
 
-from cluster.storage.errors import DataDamaged, FolderGone, StorageFailed
+from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.folder.held_folder import HeldDatabase
 from cluster.storage.leveldb.manifest import read_manifest, table_path
@@ -42,6 +43,8 @@ class OrderedStore(Protocol):
     def directory(self) -> Path: ...
     @property
     def failed(self) -> bool: ...
+    @property
+    def write_count(self) -> int: ...
     def fail(self, reason: str) -> None: ...
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None: ...
     def get(self, key: bytes) -> bytes | None: ...
@@ -55,6 +58,7 @@ class OrderedStore(Protocol):
     def last(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None: ...
     def compact_range(self, start: bytes | None, stop: bytes | None) -> None: ...
     def approximate_size(self, start: bytes, stop: bytes) -> int: ...
+    def file_size(self, *suffixes: str) -> int: ...
     def scrub(self) -> Iterator[Path]: ...
     def close(self) -> None: ...
 
@@ -135,6 +139,7 @@ class Database:
         self._folder = folder
         self._failure: str | None = None
         self.directory = directory
+        self.write_count = 0  # batches since it was opened
 
     @classmethod
     def open(
@@ -205,6 +210,7 @@ class Database:
             for key, value in puts:
                 batch.put(key, value)
             batch.write()
+            self.write_count += 1
             if self._folder is not None:
                 self._folder.check()
         except FolderGone as error:
@@ -295,6 +301,16 @@ class Database:
         size: int = self._handle.approximate_size(start, stop)
         return size
 
+    def file_size(self, *suffixes: str) -> int:
+        """Bytes of the files with these suffixes, as far as they can be read."""
+        size = 0
+        with suppress(OSError):
+            for name in os.listdir(self.directory):
+                if name.endswith(suffixes):
+                    with suppress(FileNotFoundError):
+                        size += (self.directory / name).stat().st_size
+        return size
+
     def scrub(self) -> Iterator[Path]:
         """Check every table that is now in use, one per step, so that the caller sets the pace.
 
@@ -313,7 +329,19 @@ class Database:
             yield path
 
     def close(self) -> None:
-        """Close the database. A second call does nothing."""
+        """Close the database. A second call does nothing.
+
+        A merge that fills the disk leaves its unfinished tables there. They are deleted now,
+        because the next opening needs room before LevelDB would delete them.
+        """
+        folder, self._folder = self._folder, None
+        used = set() if folder is None else _tables_of(self._handle)
         self._handle.close()
-        if self._folder is not None:
-            self._folder.release()
+        if folder is None:
+            return
+        with suppress(StorageError, OSError):
+            manifest = read_manifest(self.directory)
+            if used == set(manifest.tables):
+                for number in folder.tables_on_disk() - used:
+                    table_path(self.directory, number).unlink()
+        folder.release()

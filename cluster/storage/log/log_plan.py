@@ -13,6 +13,8 @@ from cluster.storage.log.log_records import Head, LogBatch, encode_entry, entry_
 # A checkpoint may drop hundreds of thousands of entries. Each batch deletes only a few of them, so
 # that no write takes long. That is still more than the one or two entries that each batch adds.
 DELETIONS_PER_BATCH = 16
+# A batch with `drop_below` deletes more, in about a millisecond: an idle node writes no others.
+DELETIONS_PER_DROP = 1_024
 
 
 class Plan:
@@ -69,7 +71,8 @@ def plan_batch(
             raise ValueError(f"dropping below {batch.drop_below} would empty the log")
         first = max(first, batch.drop_below)
     # Only entries that an earlier batch dropped: a reader may still use those that this one drops.
-    stop = min(lowest + DELETIONS_PER_BATCH, head.first, first)
+    count = DELETIONS_PER_BATCH if batch.drop_below is None else DELETIONS_PER_DROP
+    stop = min(lowest + count, head.first, first)
     if stop > lowest:
         plan.deletes.extend(entry_key(index) for index in range(lowest, stop))
         lowest = stop

@@ -27,7 +27,7 @@ from cluster.storage.folder.witness import (
     read_witness,
 )
 from cluster.storage.leveldb.batches import FENCE, Batches, batch_key
-from cluster.storage.leveldb.compaction import compaction
+from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
@@ -101,6 +101,7 @@ class LogStore:
         self._batches = Batches(number, head.floor)
         self._tail = encode_tail(head.vote, head.flags)
         self._last_term = self._term_on_disk(head.last)
+        self.compactor = Compactor(database)
         self.opened = opened
         self.note = note
         self._adopt(head)
@@ -277,9 +278,10 @@ class LogStore:
             raise DataDamaged(self._db.directory, f"entry {index} is missing")
         return entry_term(record)
 
-    def compaction(self) -> Iterator[int]:
-        """Give back the disk space of dropped entries, in steps. Raises StorageFailed."""
-        return compaction(self._db, [(entry_key(0), entry_key(self._head.lowest))])
+    @property
+    def lowest_index(self) -> int:
+        """The oldest entry on disk. Those before `first_index` are dropped, but not deleted yet."""
+        return self._head.lowest
 
     def size(self) -> int:
         """Bytes of entries in table files, without those that are only in memory."""

@@ -8,7 +8,7 @@ thread; reads may come from another. A checkpoint must never drop log entries ab
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -16,7 +16,7 @@ from pathlib import Path
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.leveldb.batches import FENCE, Batches, batch_key, check_batches, newest_batch
-from cluster.storage.leveldb.compaction import compaction
+from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.state.gaps.keeper import GapKeeper
@@ -93,6 +93,7 @@ class StateStore:
         number, floor, self.index, self.terms, self.digest = read_state_head(database)
         self._batches = Batches(number, floor)
         self._gaps = GapKeeper(database, number)
+        self.compactor = Compactor(database, lambda: not all(one.closed for one in self._exports))
         self.torn = torn
 
     @classmethod
@@ -241,18 +242,9 @@ class StateStore:
 
     def compact(self, start: bytes = b"", stop: bytes | None = None) -> None:
         """Rewrite start <= key < stop without outdated records. It blocks until it is done, so a
-        node uses `compaction`. Raises StorageFailed."""
+        node uses `compactor`. Raises StorageFailed."""
         end = after_prefix(DATA) if stop is None else DATA + stop
         self._db.compact_range(DATA + start, end)
-
-    def compaction(self, prefixes: Iterable[bytes]) -> Iterator[int]:
-        """Give back, in steps, the disk space before the first remaining key with each prefix.
-        Raises StorageFailed and DataDamaged."""
-        return compaction(self._db, map(self._emptied, prefixes))
-
-    def _emptied(self, prefix: bytes) -> tuple[bytes, bytes]:
-        left = self.scan(prefix, None, 1)
-        return DATA + prefix, DATA + left[0][0] if left else _stop_of(prefix)
 
     @property
     def wants_search(self) -> bool:

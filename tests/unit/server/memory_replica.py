@@ -200,6 +200,9 @@ class MemoryReplica:
     def entries_sent(self) -> int:
         return 0
 
+    def state_sizes(self) -> tuple[int, int]:
+        return 0, 0
+
     def in_flight_bytes(self) -> int:
         return self.extra_bytes
 
