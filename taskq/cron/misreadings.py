@@ -28,7 +28,7 @@ def cron_warnings(cron: str) -> Iterator[str]:
     for field, text in zip(FIELDS[-len(texts) :], texts, strict=True):
         if warning := _step_warning(field, text):
             yield warning
-    if len(texts) == 6 and (number := re.search(r"(?<![#0-9])[0-9]+", texts[5])):
+    if len(texts) == 6 and (number := re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[5])):
         yield _six_fields_warning(texts, int(number[0]))
 
 

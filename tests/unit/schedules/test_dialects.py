@@ -9,6 +9,7 @@ import pytest
 from cluster.config.load import load_config
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import check_cron
+from taskq.cron.misreadings import cron_warnings
 from taskq.cron.schedules import canonical, put_warnings
 from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import PutSchedule
@@ -117,6 +118,10 @@ def test_seven_fields_have_the_weekdays_of_quartz(weekdays, stored):
     assert translated.cron == f"30 0 12 * * {stored}"
     assert canonical(translated) == translated  # the leader reads it once more
     check_cron(translated.cron, "UTC")
+
+
+def test_the_step_of_named_weekdays_is_not_taken_for_a_second():
+    assert not list(cron_warnings("0 0 12 * * MON-FRI/2"))
 
 
 def test_the_log_has_only_translated_lines():
