@@ -66,9 +66,11 @@ class Metering:
         self._restrain()
 
     def deadline(self, task: ClaimedTask) -> Deadline | None:
-        """By when a task must start. None if none is metered, or nothing is claimed ahead."""
-        if not (self.is_expected and self._pace.ahead_max):
+        """By when a task must start. None if the worker expects no metered tasks."""
+        if not (self.is_expected and self.can_return):
             return None
+        if is_metered(task) and not self._pace.ahead_max:
+            return None  # it has a free slot, and must start also on a very slow machine
         now, secs = time.monotonic(), METERED_WAIT_SECS if is_metered(task) else PLAIN_WAIT_SECS
         self._prompt_until[task.token] = now + secs / 2
         return self._round, now + secs

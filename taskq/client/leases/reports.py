@@ -111,7 +111,8 @@ class Reports:
         except FAILURES as error:
             answer = error
         await self._take_answers([report], [answer])
-        self.barrier_count -= isinstance(report, PauseRun)
+        if isinstance(report, PauseRun):
+            await self._lift_barriers(1)
 
     async def _send_unstarted(self) -> None:
         batch = self._unstarted[:BATCH_COUNT_MAX]
@@ -123,7 +124,14 @@ class Reports:
         except FAILURES as error:
             answer = error
         await self._take_answers(batch, [answer] * len(batch))
-        self.barrier_count -= len(batch)
+        await self._lift_barriers(len(batch))
+
+    async def _lift_barriers(self, count: int) -> None:
+        # The answers to earlier claims may have come in the same read. They are shielded, and so
+        # need one more round of the loop to reach the holder.
+        await asyncio.sleep(0)
+        self.barrier_count -= count
+        self._changed.set()
 
     async def _take_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
         """Tells the holder of final answers. After a pause, sends the other reports again."""

@@ -103,6 +103,7 @@ def test_another_tenant_is_next_when_short_tasks_turn_long(noting, lane):
     noting.starts(len(SHORT) + 1)
     noting.submit(["small"], lane="small")
     time.sleep(0.21)  # the least length of the long run
+    until(lambda: handles[len(SHORT) + 1].status().state is taskq.TaskState.READY)
     noting.go()
     handles[-1].result(timeout=30)
     starts = noting.starts()

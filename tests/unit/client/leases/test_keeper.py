@@ -13,6 +13,8 @@ import pytest
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.holder import Holder
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
+from taskq.client.leases.link import Unstarted
+from taskq.client.runtime.shield import shielded
 from taskq.client.worker_session import completed
 from taskq.commands import Nack, TaskResult
 from taskq.errors import (
@@ -388,6 +390,20 @@ async def test_claims_wait_for_a_pause_and_for_many_outcomes(rig: Rig, count: in
     rig.error = None
     await asyncio.sleep(5)
     assert len(rig.sent("claim")) > before
+
+
+@pytest.mark.parametrize("report", [Unstarted(ID, 1), PauseRun(ID, 1, "api", 5)])
+@with_rig()
+async def test_a_claim_that_is_answered_just_before_a_release_meets_it(rig: Rig, report) -> None:
+    await rig.hold(1)
+    claim, release = asyncio.Future(), asyncio.Future()
+    rig.release = lambda _: release
+    rig.keeper.report(report)
+    asyncio.get_running_loop().call_later(1, lambda: (claim.set_result([]), release.set_result([])))
+    await shielded(claim)
+    assert rig.keeper.is_releasing
+    await asyncio.sleep(0.1)
+    assert not rig.keeper.is_releasing
 
 
 @with_rig()
