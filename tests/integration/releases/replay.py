@@ -114,7 +114,8 @@ class Replay:
             variables |= {"TASKQ_API__ENABLE_REST": "false", "TASKQ_API__ENABLE_GRPC": "false"}
         with subprocess.Popen([*command, *options, *tests], cwd=self.tree, env=variables) as inner:
             try:
-                assert inner.wait() in (0, 1), "pytest could not run the tests of the release"
+                # 5: all are deselected.
+                assert inner.wait() in (0, 1, 5), "pytest could not run the tests of the release"
             finally:
                 inner.send_signal(signal.SIGINT)  # after a time-out, its fixtures stop their nodes
         outcomes = _outcomes(report)

@@ -1,19 +1,24 @@
 """The pages and examples of each release work on the present code.
 
+What a later release or the present tree has unchanged is played only there.
+
 If one fails here, mend the code. There are two exceptions: add a message for people that has new
 words to `REWORDED`, and a result that the release had wrong to `CORRECTED`.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import warnings
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from chaos.live.released import RELEASES, ROOT, NoHistory
+from tests.integration.docs.page import blocks_of
 from tests.integration.releases.replay import PACKAGES, Outcomes, Replay
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -114,12 +119,62 @@ def replay(version: str, home: Path, code: Path | None) -> Replay:
         pytest.skip(str(error))
 
 
-def compare(version: str, home: Path, code: Path, keywords: str) -> Outcomes:
+def content(path: Path) -> object:
+    """What counts of a file: of a page, only its blocks."""
+    text = re.sub(r"(?<=taskq.cluster.)\d[\w.]*", "VERSION", path.read_text("utf-8", "replace"))
+    for old, new in EDITS.items():
+        text = text.replace(old, new)
+    return [one.body for one in blocks_of(text)] if path.suffix == ".md" else text
+
+
+def plays(tree: Path) -> dict[str, list[object]]:
+    """For each player that CI runs in a tree: its source, and the pages and example it names."""
+    found = {}
+    pages = sorted([tree / "README.md", *tree.glob("docs/**/*.md")])
+    tests = tree / "tests/integration"
+    for player in (tests / one.partition("::")[0] for one in PLAYERS):
+        for test in [player] if player.is_file() else player.glob("test_*.py"):
+            name, source = str(test.relative_to(tree)), test.read_text("utf-8")
+            named = re.findall(r'([\w-]+\.md)"', source)
+            read = [page for page in pages if page.name in named]
+            if "mark.thorough" in source:
+                continue
+            if test.name == "test_howto.py":
+                for page in (*tree.glob("docs/howto/*.md"), *read):
+                    found[f"{name}::test_the_page[{page.stem}]"] = [content(page)]
+                continue
+            if player.name == "examples" or "grpc" in name:
+                example = "grpc" if "grpc" in name else test.stem.removeprefix("test_")
+                files = sorted((tree / "examples" / example).rglob("*"))
+                read = [page for page in read if page.name != "README.md"]
+                read += [one for one in files if one.is_file() and one.suffix != ".pyc"]
+            if read:
+                found[name] = [content(one) for one in (test, *read)]
+    return found
+
+
+@pytest.fixture(scope="module")
+def repeated(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
+    """For each release, the tests that play the same as in the next one, or in the present tree."""
+    paths = ("README.md", "docs", "examples", "tests/integration")
+    try:
+        trees = [one.extract(tmp_path_factory.mktemp("tree"), *paths) for one in RELEASES.values()]
+    except NoHistory as error:
+        pytest.skip(str(error))
+    pairs = pairwise(map(plays, (*trees, ROOT)))
+    return {
+        version: [test for test in ours if ours[test] == later.get(test)]
+        for version, (ours, later) in zip(RELEASES, pairs, strict=True)
+    }
+
+
+def compare(version: str, home: Path, code: Path, keywords: str, *left_out: str) -> Outcomes:
     """Plays what `keywords` select on `code`. Only what passes on the release counts as failed."""
     here = replay(version, home / "here", code)
     tests = [f"tests/integration/{one}" for one in PLAYERS]
     tests = [one for one in tests if (here.tree / one.partition("::")[0]).exists()]
     options = [f"--deselect=tests/integration/{one}" for one in LEFT_OUT]
+    options += [f"--{how}={one}" for one in left_out for how in ("ignore", "deselect")]
     passed, failed = here.run(tests, "-k", keywords, "-n3", "--dist=loadfile", *options)
     if failed:
         # Some released tests assert times, and cannot be mended. They get a second try, alone.
@@ -131,21 +186,18 @@ def compare(version: str, home: Path, code: Path, keywords: str) -> Outcomes:
             warnings.warn(f"{test} also fails on {version} itself:\n{report}", stacklevel=1)
             del failed[test]
             excused += 1
-    assert excused <= len(passed) // 20, "too much fails on the release itself; see the warnings"
+    assert excused <= (len(passed) + len(left_out)) // 20, (
+        "too much fails on the release itself; see the warnings"
+    )
     return Outcomes(passed, failed)
 
 
 @pytest.mark.parametrize("version", RELEASES)
-def test_pages_and_examples(version: str, tmp_path: Path) -> None:
-    passed, failed = compare(version, tmp_path, ROOT, f"not ({OPERATIONS})")
+def test_pages_and_examples(version: str, tmp_path: Path, repeated: dict[str, list[str]]) -> None:
+    passed, failed = compare(version, tmp_path, ROOT, f"not ({OPERATIONS})", *repeated[version])
     assert not failed, "\n".join(f"{test}\n{report}" for test, report in failed.items())
-    for part in (
-        "test_the_page[retries]",
-        "test_thumbnails",
-        "test_snippets",
-        "test_the_page_runs",
-    ):
-        assert any(part in test for test in passed), f"{part} was not played"
+    for part in ("test_the_page[retries]", "test_thumbnails", "app/test_docs", "client/test_docs"):
+        assert any(part in one for one in (*passed, *repeated[version])), f"{part} was not played"
 
 
 @pytest.mark.thorough
