@@ -42,7 +42,7 @@ _PACKAGES = {
     "cluster.replication.state": "newest_id overlay packing",
     "cluster.server.connections": "session sessions",
     "cluster.server.dispatch": "dispatcher",
-    "cluster.server.requests": "account backlog counters intake turns",
+    "cluster.server.requests": "account admission backlog counters intake turns",
     "cluster.server.waiting": "parked_claims wait_clock",
     "cluster.storage.folder": "held_folder witness",
     "cluster.storage.leveldb": "batches",

@@ -54,6 +54,7 @@ class ClientSession(asyncio.Protocol):
         "_out",
         "_paused",
         "_paused_by_node",
+        "_paused_for_round",
         "_progress",
         "_transport",
         "_withdrawals",
@@ -94,6 +95,7 @@ class ClientSession(asyncio.Protocol):
         self._dirty = False  # a flush is due
         self._paused = False  # the socket is not read
         self._paused_by_node = False  # because the node as a whole holds too much
+        self._paused_for_round = False  # until the next flush
         self._progress = 0  # bytes of an incomplete frame since the last sign of life
         self._noted: Mapping[str, Any] | None = None  # the last line of the audit log
         self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
@@ -152,6 +154,11 @@ class ClientSession(asyncio.Protocol):
                 account.backlog.append(requests, arrival)
             else:
                 take(self, requests, arrival)
+            if len(data) >= PROGRESS_SIZE and sessions.admission.holds(self):
+                # libuv would read megabytes more in this round, and decoding them takes long.
+                self._paused_for_round = True
+                self.mark_dirty()
+                self.apply_reading_state()
         else:
             self._progress += len(data)
             if self._progress >= PROGRESS_SIZE:
@@ -242,6 +249,8 @@ class ClientSession(asyncio.Protocol):
     def _end_request(self, request: Request, value: Any) -> bool:
         """Takes a request off the account. True if the client is still there to read the answer."""
         self.account.end(request)
+        if self.account.weights:
+            self.sessions.admission.end(self.account, request)
         if request.message.code in audit.CODES:
             self._noted = audit.note(self.grant, self.peer, request, value, self._noted)
         if self.closed:
@@ -319,6 +328,9 @@ class ClientSession(asyncio.Protocol):
             answer_deferred(self)
         if self.account.backlog:
             take_backlog(self, now)
+        if self._paused_for_round:
+            self._paused_for_round = False
+            self.apply_reading_state()
         self.account.update()
 
     # --- limits -----------------------------------------------------------------------------------
@@ -369,6 +381,7 @@ class ClientSession(asyncio.Protocol):
     def apply_reading_state(self) -> None:
         """Pauses or resumes the transport if there is a reason to read no more, or none left."""
         pause = bool(self.account.backlog) or self.stuck_at > 0 or self._paused_by_node
+        pause = pause or self._paused_for_round
         transport = self._transport
         if pause == self._paused or transport is None or transport.is_closing():
             return

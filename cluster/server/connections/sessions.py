@@ -19,6 +19,7 @@ from cluster.server.connections.tls_port import TLS_HANDSHAKE
 from cluster.server.connections.turned_away import FOREIGN, WITH_TLS, TurnedAwayLog
 from cluster.server.dispatch.dispatcher import Dispatcher
 from cluster.server.requests.account import Total
+from cluster.server.requests.admission import Admission
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.quota import Quota
 from cluster.server.requests.requester import Requester, Tag
@@ -56,6 +57,7 @@ class Sessions:
         self.quota = quota
         self.counters = counters
         self.total = Total()
+        self.admission = Admission(loop, dispatcher.replica)
         self.stopping = False
         self._access = access
         self._dispatcher = dispatcher

@@ -39,6 +39,8 @@ class Account:
         "reserved",
         "size_max",
         "unread",
+        "weight",
+        "weights",
     )
 
     def __init__(self, total: Total, size_max: int, request_count_max: int = UNLIMITED) -> None:
@@ -52,6 +54,8 @@ class Account:
         self.unread = 0  # the part of `held` for answers that the peer has not read
         self.incomplete = 0  # bytes of a frame that has not arrived whole
         self.counted = 0  # what `Total.size` has of this account
+        self.weights: dict[int, int] = {}  # by request id, of what `Admission` has started
+        self.weight = 0  # their sum
 
     def begin(self, request: Request) -> None:
         """A request is started."""

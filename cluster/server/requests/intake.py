@@ -42,11 +42,13 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
             continue
         account.begin(request)
         handler = handlers.get(request.message.code)
+        tag = tuple.__new__(Tag, (arrival, request))  # the call takes twice as long
         if handler is None:
-            session.answer(Tag(arrival, request), lacking(request.message))
+            session.answer(tag, lacking(request.message))
+        elif request.message.weight and not session.remote:  # else its own node has admitted it
+            sessions.admission.come(session, tag, handler)
         else:
-            # The call of a `NamedTuple` takes twice as long.
-            handler(session, tuple.__new__(Tag, (arrival, request)))
+            handler(session, tag)
         if session.closed or session.closing_at:
             return
 
