@@ -11,7 +11,7 @@ from typing import Annotated, Final, NamedTuple
 
 from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
-from taskq.fields import Id, Int, JsonName, ListOf, Maybe, Record, Text, Time
+from taskq.fields import Id, Int, JsonName, ListOf, MapOf, Maybe, Record, Text, Time
 from taskq.messages.flow import NewTask
 from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
@@ -36,6 +36,10 @@ from taskq.results import (
 
 # The feature level of everything in this module.
 LEVEL: Final = 3
+# From this level on, neither the machine nor a worker reads unread signals again after a restart.
+BACKLOG_LEVEL: Final = 4
+# Names in `StepPage.read_to`. After more, workers read all signals once again.
+READ_NAME_COUNT_MAX: Final = 32
 # Claims add this to the name of a task that has put a step or waited.
 STEPS_SUFFIX: Final = "+steps"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
@@ -207,6 +211,13 @@ class StepPage(NamedTuple):
     waited_for: Annotated[Words, "in LoadSteps of the first run after a wait, its note"] = ""
     waited_wall_ms: Annotated[WallMs, "when that wait began; 0: there was none"] = 0
     unknown_releases: Annotated[Count, "in LoadSteps, releases for an unknown name or key"] = 0
+    signal_count: Annotated[Count, "in LoadSteps from feature level 4 on, the task's signals"] = 0
+    read_to: Annotated[
+        dict[str, int],
+        MapOf(Text(NAME_SIZE_MAX), Int(0, U63), READ_NAME_COUNT_MAX),
+        "in LoadSteps with `keeps_signals`, the number of the last dropped signal of each name",
+    ] = {}
+    kept: Annotated[Flag, "true: the page begins at `after` because of `keeps_signals`"] = False
 
 
 class Signalled(NamedTuple):
@@ -310,10 +321,15 @@ class ReadSteps(NamedTuple):
     stale: Stale = False
 
 
-@message(0x08, Sort.READ, role=Role.WORKER, reply=StepPage, scope=By.TASK)
+@message(0x08, Sort.READ, role=Role.WORKER, reply=StepPage, field_count=6, scope=By.TASK)
 class LoadSteps(NamedTuple):
     """The steps of a task for its run, with whole values, also hidden ones. If the task has another
-    `generation` or `origin`, the answer begins with its first step, whatever `after` says."""
+    `generation` or `origin`, the answer begins with its first step, whatever `after` says.
+
+    With `keeps_signals`, the answer in another generation may have `kept`. Then forget all steps
+    except the signals after `read_to`. If these and the new ones are not `signal_count` in all,
+    read again from the beginning.
+    """
 
     task_id: TaskId
     token: Token
@@ -321,6 +337,9 @@ class LoadSteps(NamedTuple):
     generation: Annotated[Generation, "the generation in which `after` was read"] = 0
     origin: Annotated[Origin, "the origin with which `after` was read"] = 0
     stale: Stale = False
+    keeps_signals: Annotated[
+        Flag, "true: the reader still has the signals up to `after`; version 0.3.0 refuses it"
+    ] = False
 
 
 @message(

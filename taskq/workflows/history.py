@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -23,6 +24,8 @@ GATHER: Final = "gather"
 # The value of these two names their winner, such as {"signal": "approved/click-5"}.
 WAIT: Final = "wait"
 FIRST: Final = "first"
+# The error type of the step that `mark_of` names.
+MARK_ERROR: Final = "TypeError"
 
 # Memory of a step beside its value, in bytes.
 _STEP_SIZE = 500
@@ -38,14 +41,19 @@ class History:
 
     def __init__(self) -> None:
         self._clear(0, 0)
+        # By `name/key`, and by name in the order of their arrival.
+        self.signals: dict[str, Step] = {}
+        self.arrivals: dict[str, list[Step]] = {}
 
     def _clear(self, origin: int, generation: int) -> None:
+        """Forgets everything except the signals."""
         self.origin, self.generation = origin, generation
+        # Whether it has signals, and the cluster can tell which of them a restart has dropped.
+        self.keeps_signals = False
         self.last = 0
         self.size = 0
         # By name. Signals have names of their own.
         self.steps: dict[str, Step] = {}
-        self.signals: dict[str, Step] = {}
         # The names of steps that were dropped because they killed the task.
         self.dropped: set[str] = set()
         # For each wait, the kind and name of its winner.
@@ -54,15 +62,18 @@ class History:
         self.cancel_point: str | None = None
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
-        # By the name of the signal, in order: those that no stored wait has taken.
-        self._unread: dict[str, dict[str, Step]] = {}
+        # The signals that stored waits have taken.
+        self.taken: set[str] = set()
 
-    def add(self, pages: Sequence[StepPage]) -> None:
+    def add(self, pages: Sequence[StepPage]) -> bool:
         """Takes in the pages of one read. Results that came after the first page are left for the
-        next read."""
+        next read. Returns False if all steps must be read again, because signals of one name were
+        not dropped in order."""
         first = pages[0]
         if (first.origin, first.generation) != (self.origin, self.generation):
             self._clear(first.origin, first.generation)
+            self._drop_signals(first)
+        self.keeps_signals = first.signal_count > 0
         self.last, self.size = first.last, first.size + (first.count + 2) * _STEP_SIZE
         steps = [step for page in pages for step in page.steps if not step.dropped]
         self.dropped.update(step.name for page in pages for step in page.steps if step.dropped)
@@ -70,11 +81,25 @@ class History:
         for step in sorted(signals, key=lambda one: one.number):
             if step.name not in self.signals:
                 self.signals[step.name] = step
-                self._unread.setdefault(step.name.partition(SEPARATOR)[0], {})[step.name] = step
+                self.arrivals.setdefault(step.name.partition(SEPARATOR)[0], []).append(step)
+        if first.kept and len(self.signals) != first.signal_count:
+            self._clear(0, 0)
+            return False
         for step in steps:
             if step.kind not in (SIGNAL, CANCEL):
                 is_late = step.number > first.last
                 self._add(step._replace(number=0, outcome="") if is_late else step)
+        return True
+
+    def _drop_signals(self, page: StepPage) -> None:
+        if not page.kept:
+            self.signals, self.arrivals = {}, {}
+        for name, number in page.read_to.items():
+            arrived = self.arrivals.get(name, [])
+            count = bisect_right(arrived, number, key=lambda one: one.number)
+            for one in arrived[:count]:
+                del self.signals[one.name]
+            del arrived[:count]
 
     def _add(self, step: Step) -> None:
         self.steps[step.name] = step
@@ -84,11 +109,7 @@ class History:
             ((kind, source),) = json.loads(step.value or b"").items()
             self.winners[step.name] = kind, source
             if kind == SIGNAL:
-                self._unread.get(source.partition(SEPARATOR)[0], {}).pop(source, None)
-
-    def unread(self, signal: str) -> dict[str, Step]:
-        """The signals of this name that no stored wait has taken, in order."""
-        return self._unread.get(signal) or {}
+                self.taken.add(source)
 
 
 class Histories:

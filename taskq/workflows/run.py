@@ -54,6 +54,7 @@ from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import (
     CANCEL_POINT,
     CHILD,
+    MARK_ERROR,
     SIGNAL,
     STEP,
     UNTYPED_STEP,
@@ -138,6 +139,8 @@ class Run:
         self.numbers: dict[str, int] = {}
         # The signals that waits of this run have taken.
         self.taken: set[str] = set()
+        # By name, how many of the oldest signals are known to be taken.
+        self._taken_counts: dict[str, int] = {}
         # By name, how waits of this run read signals.
         self.signal_forms: dict[str, Form] = {}
         self.is_halted = False
@@ -220,6 +223,16 @@ class Run:
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             return f"its value{problem_of(error)}"
         return ""
+
+    def unread(self, name: str) -> Iterator[Step]:
+        """The signals of this name that no wait has taken, the oldest first."""
+        arrived, counts = self.history.arrivals.get(name, []), self._taken_counts
+        for index in range(counts.setdefault(name, 0), len(arrived)):
+            one = arrived[index]
+            if one.name not in self.taken and one.name not in self.history.taken:
+                yield one
+            elif index == counts[name]:
+                counts[name] += 1
 
     def passes_over(self, signal: Step, form: Form) -> bool:
         """Whether a signal has killed the task before a redrive, and still cannot be read."""
@@ -379,12 +392,11 @@ class Run:
         if self.context._key is not None and self.encryption is not None:
             place = place_of_payload(self.context.name, self.context.headers)
             payload = self.encryption.first.seal(payload, *place)
-        signals = self.history.signals
-        done = {name for kind, name in self.history.winners.values() if kind == SIGNAL}
-        for name, form in self.signal_forms.items():  # without their marks they would kill again
-            unread = self.history.unread(name).values()
-            done.update(one.name for one in unread if self.passes_over(one, form))
-        read = sorted(signals[name].number for name in (done | self.taken) & signals.keys())
+        signals, done = self.history.signals, self.history.taken | self.taken
+        if any(step.error_type == MARK_ERROR for step in self.history.steps.values()):
+            for name, form in self.signal_forms.items():  # without marks they would kill again
+                done.update(one.name for one in self.unread(name) if self.passes_over(one, form))
+        read = sorted(signals[name].number for name in done if name in signals)
         self._halt(Restart(self.context._id, self.context.token, payload, read))
         return Suspended()
 
@@ -495,7 +507,8 @@ class Run:
         if self.wants_read:
             self.wants_read = False
             known = self.history
-            return LoadSteps(task_id, token, known.last, known.generation, origin=known.origin)
+            place = known.last, known.generation, known.origin
+            return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
         return None
 
     def _rides_along(self) -> bool:
@@ -536,7 +549,9 @@ class Run:
         self._pages.append(page)
         if page.after is None:
             pages, self._pages = self._pages, []
-            self.history.add(pages)
+            if not self.history.add(pages):
+                self.wants_read = True
+                return
             self._may_have_refusals = False
             self._counts, self.is_behind = (pages[0].ended, pages[0].told), False
             self.version += 1

@@ -12,7 +12,7 @@ from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.functions.encryption import lacked_key, lacks
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
-from taskq.workflows.history import CHILD, OK, SIGNAL, TIMER, mark_of
+from taskq.workflows.history import CHILD, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
 
@@ -228,7 +228,7 @@ class Choice(_Timed):
                 f"After a redrive, {self.name!r} passes it over."
             )
         for one in invalid:
-            run.store(StepResult(mark_of(one), error_type="TypeError", error=problem))
+            run.store(StepResult(mark_of(one), error_type=MARK_ERROR, error=problem))
         raise run.fail(NoRetry(text))
 
     def open_children(self, run: Run) -> int:
@@ -245,9 +245,7 @@ class Choice(_Timed):
 
 def _takeable(run: Run, name: str, form: Form) -> Iterator[Step]:
     """The signals that a wait may take, the oldest first."""
-    for one in run.history.unread(name).values():
-        if one.name not in run.taken and not run.passes_over(one, form):
-            yield one
+    return (one for one in run.unread(name) if not run.passes_over(one, form))
 
 
 def _ended(run: Run, name: str) -> Step | None:

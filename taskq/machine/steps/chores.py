@@ -4,16 +4,19 @@
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
 
-An entry looks at `WORK_MAX` steps at most. What is left makes an `Advance` due at once.
+An entry looks at `WORK_MAX` steps at most. What is left makes an `Advance` due at once. Sweeps
+and drops skip the signals that an earlier drop has kept, so a backlog is not read at each restart.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from itertools import chain
 from typing import Final
 
 from taskq.limits import KIB
 from taskq.machine.live.state import State
+from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -23,10 +26,13 @@ from taskq.machine.steps.records import (
     NO_SWEEP,
     SIGNAL,
     SPARING,
+    STEP,
     Head,
     Stored,
+    step_key,
 )
 from taskq.machine.steps.waking import remember_signal, wake
+from taskq.messages.steps import BACKLOG_LEVEL, READ_NAME_COUNT_MAX, SEPARATOR
 
 # A step counts once more for each so many bytes of its value.
 _PIECE_SIZE: Final = 16 * KIB
@@ -51,6 +57,7 @@ def erase(state: State) -> None:
     while memory.work_left > 0 and memory.erasures.next() <= state.elapsed:
         (due,) = memory.erasures.take(state.elapsed, 1)
         head = _head_of(state, due.rest)
+        head.kept_to = 0
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
         if head.count:
@@ -67,13 +74,19 @@ def _head_of(state: State, task_id: bytes) -> Head:
     return head
 
 
-def _next_steps(memory: Workflows, head: Head) -> Iterator[tuple[int, Stored]]:
-    """The steps after the cursor: at least one, and then as many as the entry has time for. After
-    the last of all the cursor is 0."""
-    for position, step in memory.steps_after(head, head.cursor):
+def _next_steps(
+    memory: Workflows, head: Head, read: Collection[int] = ()
+) -> Iterator[tuple[int, Stored]]:
+    """The steps after the cursor: at least one, and then as many as the entry has time for. Of kept
+    signals, only those at the positions `read`. After the last of all the cursor is 0."""
+    kept = sorted(one for one in read if head.cursor < one <= head.kept_to)
+    newer = memory.steps_after(head, max(head.cursor, head.kept_to))
+    for position, step in chain(((one, memory.step_at(head.id, one)) for one in kept), newer):
         head.cursor = position
-        memory.work_left -= 1 + len(step.value or b"") // _PIECE_SIZE
-        yield position, step
+        memory.work_left -= 1
+        if step is not None:
+            memory.work_left -= len(step.value or b"") // _PIECE_SIZE
+            yield position, step
         if memory.work_left <= 0:
             return
     head.cursor = 0
@@ -105,8 +118,8 @@ def _drop(state: State, head: Head) -> bool:
         return True
     memory, read = state.memory(Workflows), frozenset(head.read_signals or ())
     head.cursor = max(head.cursor, head.drop_from - 1)
-    is_front = head.cursor <= head.low
-    for position, step in _next_steps(memory, head):
+    is_front = head.cursor <= head.low and not head.kept_to
+    for position, step in _next_steps(memory, head, read):
         is_signal = step.kind == SIGNAL
         if (
             step.made < head.drop_from
@@ -117,6 +130,7 @@ def _drop(state: State, head: Head) -> bool:
             continue
         if is_signal:
             remember_signal(state, head, step.name)
+            _note_read(head, step)
         elif head.read_signals is None:
             _cancel_child(state, head, step, force=False)
         memory.remove(state, head, position, step)
@@ -125,5 +139,24 @@ def _drop(state: State, head: Head) -> bool:
     if head.cursor:
         return False
     head.drop_from, head.read_signals = 0, None
+    if state.runs(BACKLOG_LEVEL) and head.count == head.signal_count + bool(head.cancel):
+        _keep_backlog(state, head)
     wake(state, head)
     return True
+
+
+def _note_read(head: Head, signal: Stored) -> None:
+    """Lets workers drop the signal from their caches; see `load_steps`."""
+    name = signal.name.partition(SEPARATOR)[0]
+    head.read_to[name] = max(head.read_to.get(name, 0), signal.made)
+    if len(head.read_to) > READ_NAME_COUNT_MAX:
+        head.read_to, head.read_since = {}, head.generation
+
+
+def _keep_backlog(state: State, head: Head) -> None:
+    """A drop has left nothing but signals and the cancel."""
+    if not head.kept_to:
+        head.read_to, head.read_since = {}, head.generation
+    head.kept_to = head.last if head.signal_count else 0
+    first = state.view.scan(STEP + head.id, step_key(head.id, head.low), 1) if head.count else []
+    head.low = keys.from_u64(first[0][0][-8:]) - 1 if first else head.last

@@ -17,7 +17,15 @@ from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import TIMER, Head, Stored
 from taskq.machine.steps.runs import retries_left
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
-from taskq.messages.steps import FindKey, KeyHolder, LoadSteps, ReadSteps, Step, StepPage
+from taskq.messages.steps import (
+    BACKLOG_LEVEL,
+    FindKey,
+    KeyHolder,
+    LoadSteps,
+    ReadSteps,
+    Step,
+    StepPage,
+)
 from taskq.results import Cause, WaitCode
 
 # Steps in a page for a run.
@@ -40,12 +48,22 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
         return no_task(task.id)
     head = _head_of(state, task)
     is_same = (question.origin, question.generation) == (head.origin, head.generation)
-    page = _page(state, task, head, question.after if is_same else 0, LOAD_COUNT)
+    is_kept = not is_same and question.keeps_signals and _has_backlog(question, head)
+    page = _page(state, task, head, question.after if is_same or is_kept else 0, LOAD_COUNT)
+    if head.signal_count and state.runs(BACKLOG_LEVEL):
+        read_to = head.read_to if is_kept else {}
+        page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=is_kept)
     if task.unknown_releases:
         page = page._replace(unknown_releases=task.unknown_releases)
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
     return page
+
+
+def _has_backlog(question: LoadSteps, head: Head) -> bool:
+    """Whether only signals are left of what the reader has, and `read_to` tells which."""
+    is_recent = question.origin == head.origin and question.generation >= head.read_since
+    return is_recent and question.after <= head.kept_to and head.signal_count > 0
 
 
 def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPage | Refusal:

@@ -102,9 +102,16 @@ class Head:
         self.change_id: bytes | None = None  # of the last `RedriveFrom`
         # For traces: when the last wait began, or 0 if it was over at once; and `attempt` then.
         self.waited_wall = self.waited_attempt = 0
+        # The backlog of signals that the last drop has left, from feature level 4 on. Up to the
+        # position `kept_to` there are only signals and the cancel; 0: there is no backlog.
+        self.kept_to = 0
+        # By name, the number of the last signal that was dropped after the generation `read_since`.
+        self.read_to: dict[str, int] = {}
+        self.read_since = 0
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
+        backlog = [self.kept_to, self.read_to, self.read_since] if self.kept_to else []
         # fmt: off
         return pack(
             self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
@@ -112,7 +119,7 @@ class Head:
             self.open_children, self.wanted_ended, self.wanted_told, self.note, self.until,
             self.cancel, self.cancel_point, self.marked_by, self.fatal_runs, self.has_chore,
             self.cursor, self.sweep, self.drop_from, self.read_signals, self.change_id,
-            self.waited_wall, self.waited_attempt,
+            self.waited_wall, self.waited_attempt, *backlog,
         )
         # fmt: on
 
@@ -128,9 +135,11 @@ class Head:
             head.open_children, head.wanted_ended, head.wanted_told, head.note, head.until,
             head.cancel, head.cancel_point, head.marked_by, head.fatal_runs, head.has_chore,
             head.cursor, head.sweep, head.drop_from, head.read_signals, head.change_id,
-            head.waited_wall, head.waited_attempt,
+            head.waited_wall, head.waited_attempt, *backlog,
         ) = unpack(record)
         # fmt: on
+        if backlog:
+            head.kept_to, head.read_to, head.read_since = backlog
         return head
 
     def is_dropped(self, step: Stored) -> bool:

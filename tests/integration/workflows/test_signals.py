@@ -4,6 +4,8 @@
 
 from __future__ import annotations
 
+import itertools
+import sys
 from datetime import date
 
 import pytest
@@ -196,3 +198,35 @@ def test_a_restart_keeps_the_id_and_the_unread_signals(app, work):
     work()
     assert handle.result(0) == [["Ann", "Bob", "Cy"], 2031]
     assert len(keys) == len(set(keys)) == 3
+
+
+@pytest.mark.parametrize("each_run", [1, 1_000], ids=["with restarts", "in one run"])
+def test_a_backlog_costs_in_proportion_to_its_length(app, broker, each_run):
+    event, seen = taskq.Signal("event", int), []
+
+    @app.workflow
+    def account(left):
+        for number in range(min(left, each_run)):
+            seen.append(event.wait(name=f"event {number}"))
+        if left > each_run:
+            taskq.restart(left - each_run)
+
+    def lines_for(count):
+        handle, lines, tracer = account.submit(count), itertools.count(1), sys.gettrace()
+        for number in range(count):
+            event.send(handle, number)
+
+        def trace(frame, *_):
+            is_counted = "workflows" in frame.f_code.co_filename
+            return trace if is_counted and next(lines) else None
+
+        seen.clear()
+        sys.settrace(trace)
+        try:
+            broker.run(app)
+        finally:
+            sys.settrace(tracer)
+        assert seen == list(range(count))
+        return next(lines)
+
+    assert 1_000 < lines_for(120) < 6.5 * lines_for(20)
