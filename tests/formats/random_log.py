@@ -1,4 +1,4 @@
-"""Seeded random logs that use every feature of level 2, and what a machine did with them.
+"""Seeded random logs that use every feature of a release, and what a machine did with them.
 
     python -m tests.formats.random_log FILE ENTRIES SEED...
 
@@ -6,6 +6,7 @@ It is run with the packages of a release, at the highest level of that release. 
 a msgpack array per seed: the entries, each with what `Observed.apply` said, and what occurred.
 """
 
+import itertools
 import random
 import sys
 from collections import Counter
@@ -26,10 +27,14 @@ try:
 except ImportError:  # version 0.2.0
     from taskq.machine.entry import encode_entry
 
+if LEVEL_MAX >= 3:
+    from taskq.messages import actions, output, steps
+
 WALL = 1_800_000_000_000
 QUEUES = ("q", "q", "q", "r", "s")
 NAMES = ("m", "m", "n")
 LIMITS = ("x", "y", "z")
+STEPS = ("a", "a/1", "a/2", "b", "c", "d")
 SCHEDULES = ("a", "b", "c", "d")
 WORKERS = [bytes([letter]) * 16 for letter in b"uvw"]
 CONFLICTS = (
@@ -70,6 +75,14 @@ class Log:
             self.work: 1,
             self.repeat: 1,
         }
+        self.flows, self.sequences = [bytes(16)], Counter()
+        if LEVEL_MAX >= 3:
+            self.weights |= {
+                self.step: pick(2, 14),
+                self.signal: pick(2, 8),
+                self.write: pick(1, 5),
+                self.act: 2,
+            }
 
     def pick(self, *values):
         return self.random.choice(values)
@@ -86,14 +99,16 @@ class Log:
         for _ in range(self.pick(0, 0, 20)):  # tasks of level 1 stay in the state
             self.do(self.pick(self.submit, self.submit, self.claim, self.end)())
         self.level = LEVEL_MAX
-        self.do(commands.RaiseLevel(LEVEL_MAX), *map(self.put_limit, LIMITS))
+        self.do(commands.RaiseLevel(LEVEL_MAX), self.settings(), *map(self.put_limit, LIMITS))
         while len(self.steps) < entry_count:
             count = self.pick(1, 1, 1, 2, 3, 8)
-            steps = self.random.choices(list(self.weights), self.weights.values(), k=count)
-            self.do(*(step() for step in steps))
+            makers = self.random.choices(list(self.weights), self.weights.values(), k=count)
+            self.do(*(make() for make in makers))
             self.wait()
         if self.seed % 10 == 0:
             self.crowd_maps()
+        if self.seed % 10 == 1 and self.level >= 3:
+            self.crowd_steps()
 
     def crowd_maps(self):
         """Values that need the room of more keys than one entry evicts."""
@@ -101,6 +116,28 @@ class Log:
         self.do(*(maps.SetKey("crowd", str(key), b"", 60_000, None, True) for key in range(4_000)))
         for size in (150_000, 390_000, 390_000):
             self.do(maps.SetKey("crowd", "large", bytes(size)))
+
+    def crowd_steps(self):
+        """More signals, children and expired tasks than one entry acts on."""
+        room = ("queue_depth_threshold", "queue_bytes_threshold", "steps_size_max", "suspended_max")
+        task_id, worker = self.new_id(), self.new_id()
+        claims = (commands.ClaimTask(worker, n, n, ["crowd"]) for n in itertools.count(1))
+        self.do(commands.Configure(dict.fromkeys(room, 1 << 30)))
+        self.do(commands.SubmitTask(task_id, "crowd"))
+        self.do(*(steps.Signal(task_id, "go", str(key)) for key in range(1_100)))
+        for read in ([1], [2, 3], [1_050]):
+            self.do(next(claims))
+            self.do(steps.Restart(task_id, self.runs[-1][1], b"", read))
+            self.do(commands.Advance())
+        self.do(next(claims))
+        for _ in range(2):
+            tasks = [flow.NewTask(self.new_id(), "crowd", ttl_ms=1) for _ in range(700)]
+            self.do(steps.PutSteps(*self.runs[-1], [], [[one.id.hex(), one] for one in tasks]))
+        self.now += 2
+        self.do(*itertools.islice(claims, 12))
+        self.do(commands.CancelTask(task_id, True), actions.ActOnIds("delete", [task_id]))
+        for _ in range(6):
+            self.do(commands.Advance())
 
     def do(self, *many):
         entry = encode_entry(self.now, self.wall, many, self.level)
@@ -137,8 +174,10 @@ class Log:
 
     def settings(self):
         pick = self.pick
+        later = {"steps_size_max": 4_000, "suspended_max": 3, "output_size_max": 20_000}
         return commands.Configure(
             {
+                **{name: pick(low, 1 << 30) for name, low in later.items() if self.level >= 3},
                 "queue_depth_threshold": pick(40, 100_000, 100_000),
                 "queue_bytes_threshold": pick(60_000, 1 << 30, 1 << 30),
                 "lease_ms": pick(1_000, 30_000),
@@ -172,6 +211,10 @@ class Log:
             terms |= {"unique": pick(*self.keys), **pick(*CONFLICTS)}
         if self.chance(0.03):
             terms["notify"] = "http://127.0.0.1/told"
+        if self.level >= 3:
+            terms |= {"tags": pick("", "", "t", "t,u:1"), "keep_args": pick(0, 1)}
+            if "lane" in terms:
+                terms["lane_rate"] = pick("", "", "", "5/s")
         return {name: str(value) for name, value in terms.items() if value}
 
     def options(self):
@@ -289,6 +332,10 @@ class Log:
         queues, force = pick(["q"], ["q", "r"], ["s"]), self.chance(0.1)
         second = self.wall // 1_000 * 1_000
         declare = schedules.DeclareSchedules(pick("A", "B"), declared, version, written, queues)
+        if self.level >= 3 and self.chance(0.5):
+            declare = schedules.DeclareRelease(
+                *declare, pick(b"1", b"2"), ["q m"], ["jobs"] * len(declared), ["jobs"]
+            )
         return pick(
             *[self.put_schedule(name)] * 3,
             *[declare._replace(force=force)] * 2,
@@ -311,6 +358,67 @@ class Log:
             return maps.ClearMap(name, change_id)
         add = maps.AddToKey(name, key, pick(1, -3), ttl_ms, change_id)
         return pick(store, store, store, add, maps.DeleteKey(name, key, version, change_id))
+
+    def running(self):
+        """A run that goes on, and most often that of a workflow."""
+        valid = [run for run in self.runs[-40:] if self.node.machine.is_valid(run[1])]
+        flows = [run for run in valid if run[0] in self.flows[-30:] and self.chance(0.7)]
+        return self.pick(*(flows or valid or [(bytes(16), 1)]))
+
+    def child(self):
+        task = flow.NewTask(self.new_id(), *self.task()[1:], self.pick({}, self.terms()))
+        return steps.Child(self.pick(*STEPS), task)
+
+    def step(self):
+        pick, run = self.pick, self.running()
+        self.flows.append(run[0])
+        page = self.node.machine.ask(steps.LoadSteps(*run))
+        if isinstance(page, Refusal):
+            return steps.PutSteps(*run)
+        kind, value = pick("step", "step", "cancel_point"), bytes(pick(1, 1_500))
+        result = steps.StepResult(pick(*STEPS), kind, value, pick("", "Error"), timer=pick(*STEPS))
+        timer = steps.Timer(pick(*STEPS), *pick([0], [100], [3_000], [0, self.wall + 200]))
+        new = {
+            "results": pick([], [result]),
+            "children": [self.child() for _ in range(pick(0, 0, 1, 3))],
+            "timers": pick([], [timer]),
+        }
+        wait = steps.Wait(*run, pick(0, page.ended + 1), page.told + 1, note="it", **new)
+        read = [one.number for one in page.steps if one.kind == "signal" and self.chance(0.5)]
+        return pick(
+            *[steps.PutSteps(*run, drops=[pick(*STEPS)], **new)] * 3,
+            *[wait] * 3,
+            wait._replace(cancelled=self.chance(0.5), pause_ms=100, until=timer.name),
+            *[steps.Restart(*run, value, read)] * 2,
+            commands.TaskResult(*run, False, None, "no", False),
+        )
+
+    def signal(self):
+        pick = self.pick
+        to = pick(self.recent_id(), self.running()[0], *self.flows[-6:])
+        fields = to, pick("go", "stop"), pick(*"123456"), bytes(pick(0, 300))
+        return pick(steps.Signal(*fields), steps.SendSignal(*self.running(), *fields))
+
+    def write(self):
+        pick, run = self.pick, self.running()
+        self.sequences[run] += 1
+        sequence = self.sequences[run] + self.chance(0.05)
+        pieces = [bytes(pick(0, 5, 5, 9_000)) for _ in range(pick(0, 1, 4))]
+        parts = [output.Part(pick("", *STEPS), pieces, self.chance(0.1)) for _ in range(pick(1, 2))]
+        write = output.Write(*run, sequence, parts, pick([], pieces), pick(None, sequence), 9)
+        return output.WriteOutput([write])
+
+    def act(self):
+        pick, task_id = self.pick, self.pick(*self.flows[-15:])
+        action = pick("cancel", "redrive", "delete", "run_now", "purge")
+        if self.chance(0.02):
+            return actions.StopWorker(WORKERS[0])
+        return pick(
+            actions.ActOnIds(action, [task_id, self.recent_id()]),
+            commands.CancelTask(task_id, self.chance(0.3)),
+            steps.RedriveFrom(task_id, pick("", "", *STEPS[:2])),
+            flow.NoteWait(self.recent_id(), [self.running()[1]], self.chance(0.8)),
+        )
 
     def register(self, worker):
         return commands.RegisterWorker(worker, "worker", 8, self.pick(1_000, 3_600_000))

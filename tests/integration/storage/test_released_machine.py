@@ -81,7 +81,8 @@ def test_nodes_that_hold_writes_back_reach_the_same_state(logs, seed):
 
 def test_the_logs_use_every_command_and_reach_the_limits(logs):
     seen = sum((Counter(seen) for _, seen in logs.values()), Counter())
-    wanted = {shape.__name__ for shape in HANDLERS if LATER.get(shape, 1) <= 2}
+    level = max(entry[0] for entry, _ in logs[SEEDS[0]][0])
+    wanted = {shape.__name__ for shape in HANDLERS if LATER.get(shape, 1) <= level}
     wanted |= {"Enqueue joined", "Enqueue ALREADY_EXISTS", "Enqueue QUEUE_FULL"}
     wanted |= {"Enqueue NOT_FOUND", "RedriveDead ALREADY_EXISTS", "SetKey QUEUE_FULL"}
     assert wanted - set(seen) == set()
