@@ -1,9 +1,10 @@
 """Whether any request stalls a cluster: `python -m bench.stalls [--dead 100000] [--ids uuid4]`.
 
-Three nodes run tasks all the time, and retention removes as many as end. Dead letters are made and
-deleted. Then every listing and every view of the web page is asked for, a follower is restarted,
-and all is asked of that node. Then the same for the leader, which hands over when it is stopped.
-Meanwhile it counts elections, without that one, and times each submit.
+Three nodes run tasks all the time, and retention removes as many as end. Again and again there is a
+burst of large batches, output and fan-outs. Dead letters are made and deleted. Then every listing
+and every view of the web page is asked for, a follower is restarted, and all is asked of that node.
+Then the same for the leader, which hands over when it is stopped. Meanwhile it counts elections,
+without that one, and times each submit.
 """
 
 from __future__ import annotations
@@ -35,6 +36,10 @@ WAITING_COUNT = 2_000
 # The load: so many tasks in a batch, and a batch so often. Another process times single submits.
 LOAD_COUNT, LOAD_SECS = 50, 0.025
 PROBE_SECS = 0.01
+# A burst: full batches at once, then workflows that all write output and gather children at once.
+BURST_BATCH_COUNT, FLOW_COUNT, CHILD_COUNT = 20, 30, 900
+BURST_PAUSE_SECS = 5
+OUTPUT = [output.Part("", [bytes(200)] * 1_000)]
 SETTINGS = {
     "broker.max_batch_claim": BATCH_COUNT,
     "persistence.retention_max_bytes": "2MiB",
@@ -52,6 +57,7 @@ class Run:
         self._new_id = IdSource().next if ids == "uuid7" else lambda: uuid4().bytes
         self.slowest = (0.0, "")
         self.run_count = 0
+        self.burst_count = 0
 
     async def submit(self, queue: str, count: int, **fields: Any) -> list[bytes]:
         """Submits tasks in one request. Returns their ids."""
@@ -66,6 +72,32 @@ class Run:
             while True:
                 group.create_task(self.submit("load", LOAD_COUNT))
                 await asyncio.sleep(LOAD_SECS)
+
+    async def burst(self) -> None:
+        """Returns when its tasks have run."""
+        call = self._client.call
+        await asyncio.gather(*[self.submit("load", BATCH_COUNT) for _ in range(BURST_BATCH_COUNT)])
+        await self.submit("flows", FLOW_COUNT)
+        claimed = await call(commands.ClaimTask(uuid4().bytes, 1, 1, ["flows"], FLOW_COUNT))
+        writes = [output.Write(task[0], task[1], 1, OUTPUT) for task in claimed.tasks]
+        for reply in await asyncio.gather(*[call(output.WriteOutput([one])) for one in writes]):
+            assert reply.answers[0][0], reply
+        await asyncio.gather(*[call(self._fan_out(task[0], task[1])) for task in claimed.tasks])
+        await self.work("flows", FLOW_COUNT, is_ok=True)
+        self.burst_count += 1
+
+    def _fan_out(self, task_id: bytes, token: int) -> steps.Wait:
+        children = [
+            steps.Child(f"rows/{number}", flow.NewTask(self._new_id(), "load", "f"))
+            for number in range(CHILD_COUNT)
+        ]
+        return steps.Wait(task_id, token, CHILD_COUNT, 1, children=children)
+
+    async def keep_bursting(self) -> None:
+        """Until cancelled."""
+        while True:
+            await self.burst()
+            await asyncio.sleep(BURST_PAUSE_SECS)
 
     async def work(self, queue: str, count: float, *, is_ok: bool) -> None:
         """Claims and ends so many tasks."""
@@ -220,6 +252,9 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
             before = await _until(client, commands.GetStats(), lambda one: one.totals["removed"])
             waits["load alone"] = await longest_wait_ms()
             began, run.run_count = time.perf_counter(), 0
+            await run.burst()
+            waits["batches, output and fan-outs"] = await longest_wait_ms()
+            load.append(group.create_task(run.keep_bursting()))
             for first in range(0, len(dead), BATCH_COUNT):
                 await client.call(commands.DeleteDead(dead[first : first + BATCH_COUNT]))
             waits["deleting"] = await longest_wait_ms()
@@ -241,6 +276,8 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
         "rate": round(run.run_count / secs),
         "retention_removed": after.totals["removed"] - before.totals["removed"] - len(dead),
         "elections": after.term - before.term - 1,  # the leader hands over in a new term
+        "bursts": run.burst_count,
+        "longest_submit_ms": max(waits.values()),
         "waits_ms": waits,
         "slowest": [run.slowest[1], round(run.slowest[0] * 1000)],
     }

@@ -223,9 +223,10 @@ def search(row: Row) -> Iterator[Line]:
 
 def stalls(row: Row) -> Iterator[Line]:
     wait_ms, elections = max(row["waits_ms"].values()), row["elections"]
+    bursts = "fan-outs, batches, output, " if "bursts" in row else ""
     yield Line(
-        f"the slowest submit beside {row['dead']:,} deletions, listings and restarts; {row['ids']}"
-        " ids",
+        f"the slowest submit beside {bursts}{row['dead']:,} deletions, listings and restarts;"
+        f" {row['ids']} ids",
         f"{wait_ms} ms, {elections} elections, at {row['rate']:,} tasks/s",
         [(f"{STALL_GOAL_MS} ms, no election", not elections and wait_ms <= STALL_GOAL_MS)],
     )
