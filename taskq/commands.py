@@ -279,7 +279,7 @@ class ExtendLease(NamedTuple):
     role=Role.WORKER,
     reply=HeartbeatReply,
     scope=By.WORKER,
-    weight=lambda command: 1 + len(command.tokens) // 8,
+    weight=lambda command: 1 + len(command.tokens) // 8,  # a lease is extended in memory
 )
 class Heartbeat(NamedTuple):
     """Reports that the worker is alive, and extends exactly the leases of `tokens`."""
@@ -699,7 +699,11 @@ class SkipTokens(NamedTuple):
     skipped: Annotated[int, Int(1, 1 << 40)]
 
 
-@message(0x68, Sort.INTERNAL, weight=limits.ENTRY_WEIGHT)
+@message(
+    0x68,
+    Sort.INTERNAL,
+    weight=limits.ENTRY_WEIGHT,  # it needs an entry of its own
+)
 class RaiseLevel(NamedTuple):
     """Raises the cluster's feature level. The leader proposes it when every member can run that
     level; its entry has that level itself, so that a node which cannot read it stops before it."""

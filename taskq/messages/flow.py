@@ -325,7 +325,15 @@ class BlockPage(NamedTuple):
 
 
 @route("POST /v1/blocks", "Block tasks of a name, of a lane, or of both")
-@message(0x3C, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
+@message(
+    0x3C,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Done,
+    since=2,
+    scope=By.DENY,
+    weight=limits.ENTRY_WEIGHT,  # a lane may have lines in thousands of queues
+)
 class BlockTasks(NamedTuple):
     """Tasks of a name, of a lane, or of both wait in all queues. Runs under way go on."""
 
@@ -336,7 +344,15 @@ class BlockTasks(NamedTuple):
 
 
 @route("DELETE /v1/blocks", "Lift a block")
-@message(0x3D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
+@message(
+    0x3D,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Done,
+    since=2,
+    scope=By.DENY,
+    weight=limits.ENTRY_WEIGHT,
+)
 class UnblockTasks(NamedTuple):
     """Lifts the block of exactly this name and lane. The tasks go on from their places."""
 

@@ -114,7 +114,13 @@ class Cleared(NamedTuple):
 @route("PUT /v1/maps/{map}/key", "Store a value; `key` is in the body")
 @route("PUT /v1/maps/{map}/keys/{key:any}", "Store a value")
 @message(
-    0x28, Sort.COMMAND, role=Role.PRODUCER, reply=KeyChanged, since=2, scope=By.FEATURE, weight=1
+    0x28,
+    Sort.COMMAND,
+    role=Role.PRODUCER,
+    reply=KeyChanged,
+    since=2,
+    scope=By.FEATURE,
+    weight=lambda command: 1 + len(command.value) // 512,  # a large value evicts many small ones
 )
 class SetKey(NamedTuple):
     """Stores a value under a key, and replaces the key's TTL. Without a key the value is appended:
@@ -165,7 +171,7 @@ class DeleteKey(NamedTuple):
     reply=Cleared,
     since=2,
     scope=By.FEATURE,
-    weight=limits.ENTRY_WEIGHT,
+    weight=limits.ADVANCE_LIMIT,
 )
 class ClearMap(NamedTuple):
     """Deletes the keys of a map. Bounded: while the answer says `more`, send it again with a new

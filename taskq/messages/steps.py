@@ -343,7 +343,13 @@ class LoadSteps(NamedTuple):
 
 
 @message(
-    0x09, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=LEVEL, scope=By.TASK, weight=1
+    0x09,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=OutcomeReply,
+    since=LEVEL,
+    scope=By.TASK,
+    weight=lambda command: 1 + len(command.read) // 8,
 )
 class Restart(NamedTuple):
     """Ends the run, and starts the task anew with another payload. Its steps are dropped; open
@@ -357,7 +363,15 @@ class Restart(NamedTuple):
 
 
 @route("POST /v1/tasks/{task_id}/redrive-from", "Run a dead workflow again from a step")
-@message(0x0D, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=LEVEL, scope=By.TASK, weight=1)
+@message(
+    0x0D,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Done,
+    since=LEVEL,
+    scope=By.TASK,
+    weight=100,  # it reads up to 100 parts of the step
+)
 class RedriveFrom(NamedTuple):
     """Runs a dead task again, or a cancelled one that has kept its arguments. First it drops
     `step`, the steps called `step/...`, and all that were made later, and cancels their open
