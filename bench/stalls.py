@@ -30,8 +30,10 @@ from taskq.errors import NotFound
 from taskq.levels import LEVEL_MAX
 from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
+from taskq.workflows.pending import Pending
 
 BATCH_COUNT = 1_000
+HOUR_MS = 3_600_000
 WAITING_COUNT = 2_000
 # The load: so many tasks in a batch, and a batch so often. Another process times single submits.
 LOAD_COUNT, LOAD_SECS = 50, 0.025
@@ -78,20 +80,26 @@ class Run:
         call = self._client.call
         await asyncio.gather(*[self.submit("load", BATCH_COUNT) for _ in range(BURST_BATCH_COUNT)])
         await self.submit("flows", FLOW_COUNT)
-        claimed = await call(commands.ClaimTask(uuid4().bytes, 1, 1, ["flows"], FLOW_COUNT))
+        worker_id = uuid4().bytes  # it sends no heartbeats
+        await call(commands.RegisterWorker(worker_id, heartbeat_interval_ms=HOUR_MS))
+        claimed = await call(commands.ClaimTask(worker_id, 1, 1, ["flows"], FLOW_COUNT, 0, HOUR_MS))
         writes = [output.Write(task[0], task[1], 1, OUTPUT) for task in claimed.tasks]
         for reply in await asyncio.gather(*[call(output.WriteOutput([one])) for one in writes]):
             assert reply.answers[0][0], reply
-        await asyncio.gather(*[call(self._fan_out(task[0], task[1])) for task in claimed.tasks])
+        await asyncio.gather(*[self._fan_out(task[0], task[1]) for task in claimed.tasks])
         await self.work("flows", FLOW_COUNT, is_ok=True)
         self.burst_count += 1
 
-    def _fan_out(self, task_id: bytes, token: int) -> steps.Wait:
-        children = [
-            steps.Child(f"rows/{number}", flow.NewTask(self._new_id(), "load", "f"))
-            for number in range(CHILD_COUNT)
-        ]
-        return steps.Wait(task_id, token, CHILD_COUNT, 1, children=children)
+    async def _fan_out(self, task_id: bytes, token: int) -> None:
+        """Sends the commands that a worker would."""
+        pending = Pending()
+        for number in range(CHILD_COUNT):
+            task = flow.NewTask(self._new_id(), "load", "f")
+            pending.add_child(steps.Child(f"rows/{number}", task))
+        *batches, last = pending
+        for batch in batches:
+            await self._client.call(steps.PutSteps(task_id, token, children=batch.children))
+        await self._client.call(steps.Wait(task_id, token, CHILD_COUNT, 1, children=last.children))
 
     async def keep_bursting(self) -> None:
         """Until cancelled."""
@@ -117,7 +125,7 @@ class Run:
         """Returns the id of a task that waits, and those of the dead letters."""
         client, waiting, dead = self._client, [], []
         for _ in range(WAITING_COUNT // BATCH_COUNT):
-            waiting += await self.submit("later", BATCH_COUNT, delay_ms=3_600_000)
+            waiting += await self.submit("later", BATCH_COUNT, delay_ms=HOUR_MS)
             await self.submit("unserved", BATCH_COUNT)
         await client.call(schedules.PutSchedule("tick", "load", "f", every_ms=1_000))
         await client.call(flow.PutLimit("api", concurrency=5))
@@ -241,9 +249,9 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
         pipe.send(None)
         return int(await asyncio.to_thread(pipe.recv))
 
-    async with AsyncClient(cluster.url) as client:
+    async with AsyncClient(cluster.url) as client, AsyncClient(cluster.url) as other:
         await _until(client, commands.GetCluster(), lambda one: one.level == LEVEL_MAX)
-        run, waits = Run(client, ids), {}
+        run, bursts, waits = Run(client, ids), Run(other, ids), {}
         task_id, dead = await run.fill(dead_count)
         async with asyncio.TaskGroup() as group:
             works = (run.keep_submitting(), run.work("load", float("inf"), is_ok=True))
@@ -252,9 +260,9 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
             before = await _until(client, commands.GetStats(), lambda one: one.totals["removed"])
             waits["load alone"] = await longest_wait_ms()
             began, run.run_count = time.perf_counter(), 0
-            await run.burst()
+            await bursts.burst()
             waits["batches, output and fan-outs"] = await longest_wait_ms()
-            load.append(group.create_task(run.keep_bursting()))
+            load.append(group.create_task(bursts.keep_bursting()))
             for first in range(0, len(dead), BATCH_COUNT):
                 await client.call(commands.DeleteDead(dead[first : first + BATCH_COUNT]))
             waits["deleting"] = await longest_wait_ms()
@@ -276,7 +284,7 @@ async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str)
         "rate": round(run.run_count / secs),
         "retention_removed": after.totals["removed"] - before.totals["removed"] - len(dead),
         "elections": after.term - before.term - 1,  # the leader hands over in a new term
-        "bursts": run.burst_count,
+        "bursts": bursts.burst_count,
         "longest_submit_ms": max(waits.values()),
         "waits_ms": waits,
         "slowest": [run.slowest[1], round(run.slowest[0] * 1000)],

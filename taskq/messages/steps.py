@@ -13,7 +13,7 @@ from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
 from taskq.fields import Id, Int, JsonName, ListOf, MapOf, Maybe, Record, Text, Time
 from taskq.messages.flow import NewTask
-from taskq.registry import By, Role, Sort, count_of, message, route
+from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
     STATE,
     U63,
@@ -151,6 +151,11 @@ Timers = Annotated[list[Timer], ListOf(Record(Timer), COMMAND_COUNT_MAX)]
 Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX // 2)]
 
 
+def _weight_of(command: PutSteps | Wait) -> int:
+    """A child is a step and a task."""
+    return len(command.results) + 2 * len(command.children) + len(command.timers) or 1
+
+
 class StepsStored(NamedTuple):
     """The steps are stored. The counts are those after the command."""
 
@@ -240,7 +245,7 @@ class KeyHolder(NamedTuple):
     reply=StepsStored,
     since=LEVEL,
     scope=By.FEATURE,
-    weight=count_of("results", "children", "timers", "drops"),
+    weight=lambda command: _weight_of(command) + len(command.drops),
 )
 class PutSteps(NamedTuple):
     """Stores steps of a running task, all or none: results first, then children, then timers. A
@@ -268,7 +273,7 @@ class PutSteps(NamedTuple):
     reply=OutcomeReply,
     since=LEVEL,
     scope=By.FEATURE,
-    weight=count_of("results", "children", "timers"),
+    weight=_weight_of,
 )
 class Wait(NamedTuple):
     """Stores steps as PutSteps does, and ends the run. The task is suspended until one of its two

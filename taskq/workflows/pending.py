@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections import deque
 
-from taskq.limits import MIB
+from taskq.limits import ENTRY_WEIGHT, MIB
 from taskq.messages.steps import COMMAND_COUNT_MAX, Child, StepResult, Timer
 
 # A command is sent once it has this many bytes: far less than an entry or a frame may have.
 _SIZE_MAX = MIB
 # What a step takes on the wire beside its value or payload, at most, unless it has long headers.
 _STEP_SIZE = 600
+# So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
+_CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
 
 
 class Batch:
@@ -37,7 +39,8 @@ class Pending(deque[Batch]):
         """Adds a child."""
         task = child.task
         size = len(task.payload) + sum(map(len, (*task.headers.values(), *task.terms.values())))
-        self._room(size).children.append(child)
+        is_full = bool(self) and len(self[-1].children) == _CHILD_COUNT_MAX
+        self._room(size, is_full).children.append(child)
 
     def add_timer(self, timer: Timer) -> None:
         """Adds a timer."""
