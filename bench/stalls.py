@@ -43,6 +43,7 @@ BURST_BATCH_COUNT, FLOW_COUNT, CHILD_COUNT = 20, 30, 900
 BURST_PAUSE_SECS = 5
 OUTPUT = [output.Part("", [bytes(200)] * 1_000)]
 SETTINGS = {
+    "broker.queue_depth_threshold": 1_000_000,  # on a slow machine the worker falls behind
     "broker.max_batch_claim": BATCH_COUNT,
     "persistence.retention_max_bytes": "2MiB",
     "persistence.dedup_window_secs": 5,

@@ -226,7 +226,7 @@ def test_every_array_and_map_that_is_legal_is_unpacked() -> None:
 
 
 def test_a_code_is_taken_once_and_lies_below_the_reply_bit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "MESSAGES", dict(MESSAGES))
+    monkeypatch.setattr(registry, "MESSAGES", {})
     monkeypatch.setattr(registry, "MESSAGE_OF", dict(MESSAGE_OF))
 
     class Fresh(NamedTuple):
