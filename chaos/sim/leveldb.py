@@ -361,6 +361,9 @@ class SimDatabase(Database):
         super().__init__(handle, directory)
         self._files = files
 
+    def merge_size(self) -> int:
+        return 0
+
     def scrub(self) -> Iterator[Path]:
         if self._files.rotten:
             raise DataDamaged(self.directory, "a table does not match its checksum")

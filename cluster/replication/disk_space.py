@@ -34,6 +34,8 @@ class DiskSpace:
     `check()`: raises StorageFailed if the folder is gone. An idle node would not notice it.
     `on_failure(error)`: gets that error.
     `owed()`: bytes that were accepted and are not written yet. They count as used.
+    `merge_size()`: bytes that LevelDB's next merge needs. They stay free even if the reserve is
+    smaller: a database that cannot merge accepts no writes, not even deletions.
     """
 
     def __init__(
@@ -47,10 +49,12 @@ class DiskSpace:
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
         self._reserve_bytes = reserve_bytes
         self.owed: Callable[[], int] = lambda: 0
+        self.merge_size: Callable[[], int] = lambda: 0
         self._task: asyncio.Task[None] | None = None
         self._unreadable = ""  # why the free space could not be read last time
         self.free_bytes = 0
-        # No compaction begins before this loop time, because the last one has filled the disk.
+        self.refused_count = 0  # checks that ended with a refusal
+        # The state is not compacted before this loop time, because that has filled the disk.
         self.compact_after = 0.0
         self.refusal: Refusal | None = None
 
@@ -80,24 +84,26 @@ class DiskSpace:
             return
         self._unreadable = ""
         left = max(self.free_bytes - self.owed(), 0)
-        if left < self._reserve_bytes and self.refusal is None:
-            text = (
-                f"the disk has {left} bytes left, less than the reserve of"
-                f" {self._reserve_bytes} (persistence.disk_reserve_bytes)"
-            )
+        needed = max(self._reserve_bytes, self.merge_size())
+        if left < needed and self.refusal is None:
+            what = f"the reserve of {needed} (persistence.disk_reserve_bytes)"
+            if left >= self._reserve_bytes:
+                what = f"the {needed} that are needed to compact the data"
+            text = f"the disk has {left} bytes left, less than {what}"
             self.refusal = refuse(ErrorCode.DISK_FULL, text, RETRY_MS)
             log.error(
                 "the disk is nearly full: submits and large results are refused. Free some space,"
                 " or let the workers drain the queues",
                 free_bytes=self.free_bytes,
-                reserve_bytes=self._reserve_bytes,
+                reserve_bytes=needed,
             )
-        elif self.refusal is not None and left >= self._reserve_bytes * HYSTERESIS:
+        elif self.refusal is not None and left >= needed * HYSTERESIS:
             self.refusal = None
             log.warning(
                 "the disk has enough free space again: all requests are accepted",
                 free_bytes=self.free_bytes,
             )
+        self.refused_count += self.refusal is not None
 
     async def _watch(self) -> None:
         while True:

@@ -65,6 +65,7 @@ class Replica:
         self._directory = directory
         self._space = space
         space.owed = self._owed_bytes
+        space.merge_size = self._merge_size
         self._settings = settings
         self._group = group
         self.shared_secrets = None if group is None else group.trust.secrets
@@ -486,6 +487,13 @@ class Replica:
 
     def _owed_bytes(self) -> int:
         return 0 if self._core is None else self._core.driver.owed_bytes
+
+    def _merge_size(self) -> int:
+        core = self._core
+        if core is None or core.driver.stopped:
+            return 0
+        size = max(core.log.compactor.merge_size(), core.state.compactor.merge_size())
+        return size + core.driver.owed_bytes
 
     def free_bytes(self) -> int:
         """Free space for the data folder, as of the last check."""

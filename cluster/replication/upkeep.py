@@ -34,8 +34,10 @@ SEARCH_RETRY_SECS = 60.0
 # least `REST_SECS`. So small states are compacted soon, and large ones every `compact_secs`.
 REST_FACTOR = 100
 REST_SECS = 30.0
-# The same factor between two steps, which compete with the loop for the interpreter. Below the
-# reserve there is no pause between steps, and this is the factor between passes.
+# The longest rest below the reserve.
+URGENT_REST_SECS = 3.0
+# Steps compete with the loop for the interpreter. So above the reserve, each is followed by a pause
+# that is this many times as long.
 PAUSE_FACTOR = 3
 # Between two batches that delete dropped entries of the log.
 DELETE_PAUSE_SECS = 0.01
@@ -73,22 +75,23 @@ class Upkeep:
 
     async def _compact_regularly(self, interval_secs: float) -> None:
         loop, space, work_secs = asyncio.get_running_loop(), self._space, 0.0
-        ended_at, urgent_until = loop.time(), 0.0
+        ended_at, urgent_until, refused_count = loop.time(), 0.0, 0
         while True:
             await asyncio.sleep(min(interval_secs, LOOK_SECS))
             rest_secs = max(work_secs * REST_FACTOR, REST_SECS)
-            if space.refusal is not None:
+            if space.refused_count != refused_count:
+                refused_count = space.refused_count
                 urgent_until = loop.time() + REST_SECS  # a deletion may go on above the reserve
             if loop.time() < urgent_until:
-                rest_secs = work_secs * PAUSE_FACTOR
-            due = max(ended_at + min(rest_secs, interval_secs), space.compact_after)
-            if loop.time() + LOOK_SECS / 2 < due:
+                rest_secs = min(work_secs, URGENT_REST_SECS)
+            if loop.time() + LOOK_SECS / 2 < ended_at + min(rest_secs, interval_secs):
                 continue
             # The log is first: it needs little room, and makes room for the state.
             await self._delete_entries()
             try:
                 work_secs = await self._compact(self._core.log)
-                work_secs += await self._compact(self._core.state)
+                if loop.time() >= space.compact_after:
+                    work_secs += await self._compact(self._core.state)
             except DataDamaged as damage:
                 self._core.on_damage(damage)
                 return
@@ -129,7 +132,7 @@ class Upkeep:
                     error=str(error),
                 )
         finally:
-            if self._core.log.failed or self._core.state.failed:
+            if store is self._core.state and (store.failed or self._core.log.failed):
                 space.compact_after = loop.time() + REST_SECS
         return work_secs
 

@@ -59,6 +59,10 @@ class Compactor:
         """Bytes of the tables in use and of the write-ahead files."""
         return self._db.approximate_size(_FIRST, _LAST) + self._db.file_size(".log")
 
+    def merge_size(self) -> int:
+        """About how many free bytes LevelDB needs for its next merge."""
+        return self._db.merge_size()
+
     def steps(self, free: Callable[[], int]) -> Iterator[None]:
         """One pass; each step blocks. `free()`: the free bytes of the disk.
 

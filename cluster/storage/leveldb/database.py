@@ -32,6 +32,10 @@ MAX_OPEN_FILES = 266
 WRITE_BUFFER_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default
 # A table in LevelDB's list: its number, its size, and its first and last key with escapes.
 _TABLE_LINE = re.compile(rb"^ (\d+):\d+\[", re.MULTILINE)
+# A level in LevelDB's statistics: its number, its tables, and their MiB.
+_LEVEL_LINE = re.compile(rb"^ +(\d) +\d+ +(\d+) ", re.MULTILINE)
+# A table overlaps about this much of the next level, and LevelDB widens a merge up to that much.
+OVERLAP_MIB, WIDENED_MIB = 20, 50
 BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; the page cache does the rest
 
 
@@ -59,6 +63,7 @@ class OrderedStore(Protocol):
     def compact_range(self, start: bytes | None, stop: bytes | None) -> None: ...
     def approximate_size(self, start: bytes, stop: bytes) -> int: ...
     def file_size(self, *suffixes: str) -> int: ...
+    def merge_size(self) -> int: ...
     def scrub(self) -> Iterator[Path]: ...
     def close(self) -> None: ...
 
@@ -300,6 +305,14 @@ class Database:
         """Bytes in table files for start <= key < stop, without data that is only in memory."""
         size: int = self._handle.approximate_size(start, stop)
         return size
+
+    def merge_size(self) -> int:
+        """About how many free bytes LevelDB needs for its next merge, if all records are live: the
+        buffers, the two upper levels, and what they overlap below."""
+        levels = _LEVEL_LINE.findall(self._handle.get_property(b"leveldb.stats"))
+        upper = sum(int(mib) for level, mib in levels if int(level) < 2)
+        merged = min(max(upper + OVERLAP_MIB, WIDENED_MIB), sum(int(mib) for _, mib in levels))
+        return (merged << 20) + int(self._handle.get_property(b"leveldb.approximate-memory-usage"))
 
     def file_size(self, *suffixes: str) -> int:
         """Bytes of the files with these suffixes, as far as they can be read."""

@@ -256,6 +256,24 @@ async def test_what_an_earlier_process_left_on_a_volume_that_is_nearly_at_zero(
             await load.tasks()
 
 
+async def test_a_small_reserve_leaves_room_to_merge(
+    tmp_path: Path, volume: Callable[[Path], None]
+) -> None:
+    with LiveNode(tmp_path, {"persistence.disk_reserve_bytes": MIB}) as node:
+        volume(node.folder)
+        node.spawn()
+        await node.serving()
+        async with AsyncClient(node.url) as client:
+            await leveled(client)
+            with pytest.raises(TaskqError, match="needed to compact"):  # noqa: PT012
+                while True:
+                    await client.submit("q", 4 * VALUE, retry_full=False)
+            await Load(client).delete()
+            await until(node, lambda found: found["tq_state_disk_bytes"] < MIB)
+            await until(node, lambda found: not found["tq_growth_refused"])
+            await client.submit("q", VALUE)
+
+
 def test_a_merge_that_fills_the_volume_leaves_room_to_open_it_again(
     tmp_path: Path, volume: Callable[[Path], None]
 ) -> None:
