@@ -176,7 +176,7 @@ class NoteWait(NamedTuple):
 
 
 @message(
-    0x7E,
+    0x7C,
     Sort.COMMAND,
     role=Role.WORKER,
     reply=Done,

@@ -9,6 +9,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import RULE_COUNT_MAX, WAIT_COUNT_MAX
 from taskq.machine.flow.blocks import Block
 from taskq.machine.flow.limit import RunLimit
+from taskq.machine.flow.line import Line
 from taskq.machine.flow.memory import NUMBER_BITS, Flow
 from taskq.machine.flow.ranking import OUT
 from taskq.machine.flow.rates import LaneRate, Rate
@@ -101,12 +102,18 @@ def return_tasks(state: State, command: ReturnTasks) -> Done:
         if lease is None or lease.worker_id != command.worker_id:
             continue
         task = state.leases.task_of(lease)
-        for rate in state.memory(Flow).lines[task.line].rates() if task.line else []:
-            if rate.rate and not (isinstance(rate, RunLimit) and token <= rate.since_token):
-                rate.take_back(lease.claim.started_ms, state.elapsed)
-                _changed(state, rate)
-        release_run(state, task, lease, 0)
+        if task.line:
+            _take_back(state, state.memory(Flow).lines[task.line], token, lease.claim.started_ms)
+        release_run(state, task, lease, 0)  # saves and reranks the lane
     return Done()
+
+
+def _take_back(state: State, line: Line, token: int, started: int) -> None:
+    line.band.clock.take_back(line.share, line.lane.weight, started, state.elapsed)
+    for rate in line.rates():
+        if rate.rate and not (isinstance(rate, RunLimit) and token <= rate.since_token):
+            rate.take_back(started, state.elapsed)
+            _changed(state, rate)
 
 
 def note_wait(state: State, command: NoteWait) -> Done | Refusal:

@@ -133,10 +133,19 @@ class Clock:
 
     def slow_down(self, now: int, factor: int) -> None:
         """A worker with `factor` leases for each slot claims. A far higher factor stays."""
-        current = self._slower if now < self._slowed_at + _SLOWER_MS else 1
-        if factor >= max(_SLOWER_MIN, current // 2):
+        if factor >= max(_SLOWER_MIN, self._factor(now) // 2):
             self._skipped = now * UNITS - self.time(now)
             self._slower, self._slowed_at = min(factor, _SLOWER_MAX), now
+
+    def _factor(self, now: int) -> int:
+        return self._slower if now < self._slowed_at + _SLOWER_MS else 1
+
+    def take_back(self, share: Share, weight: int, started: int, now: int) -> None:
+        """A task that was claimed at the time `started` has not run. Its lane gets back about what
+        that has cost it."""
+        share.charge(self.time(now), weight)
+        cost = START_UNITS + (now - started) * UNITS // self._factor(now)
+        share.worked = max(share.worked - cost // weight, min(share.worked, self.served))
 
     def admit(self, now: int) -> int:
         """An unknown lane comes. Returns the sum with which it starts."""

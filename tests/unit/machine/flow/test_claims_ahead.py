@@ -83,3 +83,13 @@ def test_a_lane_is_not_charged_for_more_slots_than_its_worker_has(terms):
         twins.wait(500)
         twins.complete(*runs)
     assert b"s" in order
+
+
+def test_a_lane_keeps_its_turn_if_its_task_is_returned(twins):
+    twins.fill(3, b"p")
+    twins.claim(1)
+    twins.submit(b"s", lane="small")
+    (run,) = twins.claim(1)
+    twins.wait(200)
+    twins.do(returned(run))
+    assert (run.payload, twins.payloads(1)) == (b"s", b"s")
