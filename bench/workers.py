@@ -3,8 +3,8 @@
 Ours: `taskq worker` against a cluster of three nodes, synced to disk. Theirs (with `--theirs`, the
 folder of an environment that has `celery[redis]`, `rq` and `dramatiq[redis]`, and with
 `redis-server` on the path): the same against one Redis that keeps nothing on disk. With
-`--before`, also the worker and the nodes of an earlier commit. Ours also runs plain tasks beside a
-few with a lane, tasks in 20 lanes, and tasks under a limit that is never full.
+`--before`, also the worker and the nodes of an earlier commit. Ours also runs plain tasks of an
+app that has lanes, tasks in 20 lanes, and tasks under a limit that is never full.
 
 Every system gets all its tasks into its queue, then its worker is started; the rate is
 over the time from the first tenth done to all done, so that starting does not count. Systems take
@@ -62,14 +62,7 @@ IN_LANES = (
 UNDER_LIMIT = OURS.replace("keep_result=False", 'keep_result=False, limits=["api"]').replace(
     "with app:", 'with app:\n        app.limits.put("api", rate="1000000/s", concurrency=10_000)'
 )
-# One task in a thousand has a lane.
-BESIDE_LANES = (
-    OURS.replace("spec() for _", "spec() if n else other.spec(start) for n")
-    + """
-@app.task(keep_result=False, lane="tenant")
-def other(tenant): pass
-"""
-)
+BESIDE_LANES = OURS + '\n@app.task(lane="tenant")\ndef other(tenant): pass\n'
 VARIANTS = {"taskq_beside": BESIDE_LANES, "taskq_lanes": IN_LANES, "taskq_limit": UNDER_LIMIT}
 CELERY = """
 import os, celery

@@ -68,14 +68,21 @@ def plain(row: Row) -> Iterator[Line]:
 def workers(row: Row) -> Iterator[Line]:
     rates = {one["worker"]: one["rate"] for one in row["workers"] + row["lanes"]}
     figure = f"{rates[OURS]:,.0f}/s"
-    for name, text in ("taskq_lanes", "in lanes"), ("taskq_lanes_ahead", "with `--prefetch 512`"):
+    goals = []
+    for name, text, goal in (
+        ("taskq_beside", "beside lanes", 0.9),
+        ("taskq_lanes", "in lanes", 0.5),
+        ("taskq_limit", "under a limit", 0.5),
+    ):
         if name in rates:
-            figure += f"; {rates[name]:,.0f}/s {text}"
+            ratio = rates[name] / rates[OURS]
+            goals.append((f"{text} {ratio:.2f} x, at least {goal} x", ratio >= goal))
     others = sorted((one for one in rates if not one.startswith(OURS)), key=lambda one: -rates[one])
     rival = "; ".join(f"{name} {rates[name]:,.0f}/s" for name in others)
     yield Line(
         "no-op tasks run by a worker with two slots",
         figure,
+        goals,
         rival=rival and f"on a Redis that keeps nothing: {rival}",
     )
 
