@@ -86,10 +86,10 @@ class DiskSpace:
         left = max(self.free_bytes - self.owed(), 0)
         needed = max(self._reserve_bytes, self.merge_size())
         if left < needed and self.refusal is None:
-            what = f"the reserve of {needed} (persistence.disk_reserve_bytes)"
+            what = f"less than the reserve of {needed} (persistence.disk_reserve_bytes)"
             if left >= self._reserve_bytes:
-                what = f"the {needed} that are needed to compact the data"
-            text = f"the disk has {left} bytes left, less than {what}"
+                what = f"less than the {needed} that are needed to compact the data"
+            text = f"the disk has {left} bytes left, {what}"
             self.refusal = refuse(ErrorCode.DISK_FULL, text, RETRY_MS)
             log.error(
                 "the disk is nearly full: submits and large results are refused. Free some space,"
