@@ -202,7 +202,7 @@ class Arguments:
 
     def result(self, data: bytes) -> Any:
         """What the function has returned."""
-        return data if self.raw else self.result_of(self.codec.decode(data))
+        return data if self.raw else self.result_of(self.codec.decode_result(data))
 
     def result_of(self, data: Any) -> Any:
         """The same from decoded data."""
@@ -224,4 +224,4 @@ class Arguments:
 
 def read_result(data: bytes, codec: Codec, types: Types) -> Any:
     """A result as the type that its function has annotated."""
-    return types.shape(codec.key_types).read_result(codec.decode(data))
+    return types.shape(codec.key_types).read_result(codec.decode_result(data))

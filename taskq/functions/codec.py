@@ -18,6 +18,7 @@ from typing import Any
 
 import msgpack
 
+from taskq.typed.misfits import PLAIN_MARK, is_marked
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, is_secret
 from taskq.typed.untyped import UNTYPED
@@ -30,6 +31,8 @@ DEPTH_MAX = 100
 # Python neither writes nor reads more than 4,300 digits.
 INT_BITS_MAX = 14_000
 _NAME_LENGTH_MAX = 20
+# `PLAIN_MARK` in JSON: white space at the end, which readers without annotations pass over.
+_JSON_MARK = b"\t \t"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,17 @@ class Codec:
     key_types: tuple[type, ...]
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
+
+    def encode_result(self, data: Any) -> bytes:
+        """As `encode`, for what `CallShape.write_result` has returned."""
+        if self is JSON and is_marked(data) and data[0] is PLAIN_MARK:  # not the task's own text
+            return self.encode(data[1]) + _JSON_MARK
+        return self.encode(data)
+
+    def decode_result(self, packed: bytes) -> Any:
+        """As `decode`, for a reader that converts the result by its annotation."""
+        data = self.decode(packed)
+        return [PLAIN_MARK, data] if self is JSON and packed.endswith(_JSON_MARK) else data
 
     def flaw(self, value: Any, where: str) -> str:
         """What of `value` cannot be carried, in words that begin with its place; "" for nothing.

@@ -226,7 +226,7 @@ class Call:
                 flaw = str(error) if isinstance(error, Mismatch) else describe(error)
                 text = f"The result cannot be written as {codec.name.upper()}: {flaw}."
                 raise PayloadError(text) from None
-        return codec.encode(value)
+        return codec.encode_result(value)
 
     def raised(self, error: BaseException) -> Ended:
         """The outcome of a run that ended with an exception."""

@@ -5,14 +5,19 @@ Python's own warning appears once for each line and is often filtered.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
+import weakref
 from collections.abc import Callable, Coroutine, Generator
+from contextlib import suppress
 from functools import partial, update_wrapper
 from types import CoroutineType
 from typing import Any, TypeVar, cast
 
 _log = logging.getLogger("taskq.outbox")
+
+_PATIENCE_SECS = 5.0
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -22,7 +27,10 @@ class _Watched(Coroutine[Any, Any, Any]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         self._coroutine, self._place = coroutine, _place_of_caller()
-        self._is_started = False
+        self._is_settled = False  # started, or reported
+        with suppress(RuntimeError):  # a caller that keeps it as a handle never lets it be deleted
+            own = weakref.ref(self)
+            asyncio.get_running_loop().call_later(_PATIENCE_SECS, lambda: _report(own()))
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[Any]:
@@ -33,7 +41,7 @@ class _Watched(Coroutine[Any, Any, Any]):
         return getattr(object.__getattribute__(self, "_coroutine"), name)
 
     def _started(self) -> Coroutine[Any, Any, Any]:
-        self._is_started = True
+        self._is_settled = True
         return self._coroutine
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -49,12 +57,17 @@ class _Watched(Coroutine[Any, Any, Any]):
         self._started().close()
 
     def __del__(self) -> None:
-        if not self._is_started:
-            _log.error(
-                "outbox.add() at %s was not awaited, so its task or signal is not in the"
-                " transaction. The connection is async: write `await outbox.add(...)`.",
-                self._place,
-            )
+        _report(self)
+
+
+def _report(call: _Watched | None) -> None:
+    if call is not None and not call._is_settled:
+        call._is_settled = True
+        _log.error(
+            "outbox.add() at %s was not awaited, so its task or signal is not in the"
+            " transaction. The connection is async: write `await outbox.add(...)`.",
+            call._place,
+        )
 
 
 class _Watching(partial[Any]):

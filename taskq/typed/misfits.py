@@ -11,11 +11,16 @@ from typing import Any
 
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
-from taskq.typed.difference import Change, differences, fields_of
+from taskq.typed.difference import Change, differences, field_names, fields_of
 from taskq.typed.shape import Shape
 
-# A result that its annotation would turn into a wrong value is stored as `[PLAIN_MARK, data]`.
+# A result that its annotation would turn into a wrong value is handled as `[PLAIN_MARK, data]`.
 PLAIN_MARK = "taskq:plain"
+
+
+def is_marked(data: Any) -> bool:
+    """Whether a result must not be read by its annotation."""
+    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
 
 
 class Anything(ByClass):
@@ -49,8 +54,8 @@ class Anything(ByClass):
 
 
 def misreads(shape: Shape, value: Any, data: Any) -> bool:
-    """Whether the annotation would make another value of it. Its base class does not count,
-    and neither does a field that is new at each read, such as a time stamp."""
+    """Whether the annotation would make another value of it. A base class with fields does not
+    count, nor does a field that is new at each read, such as a time stamp."""
     if not shape.converts:
         return False
     try:
@@ -61,7 +66,8 @@ def misreads(shape: Shape, value: Any, data: Any) -> bool:
         return False
     for one in found:
         ours, theirs = type(one.sent), type(one.came)
-        is_related = theirs in ours.__mro__[1:] or (ours, theirs) == (date, datetime)
+        is_base = theirs in ours.__mro__[1:] and field_names(one.came) not in ([], ())
+        is_related = is_base or (ours, theirs) == (date, datetime)
         is_harmless = is_related or one.came is None or one.place in stamps
         is_decoded = (ours, theirs) == (str, bytes)  # text that is valid base64 by chance
         if is_decoded or (one.change in (Change.VALUE, Change.CLASS) and not is_harmless):

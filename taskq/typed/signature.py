@@ -17,7 +17,7 @@ from typing import Any
 from taskq.typed.annotations import ByClass, Shapes, evaluate
 from taskq.typed.containers import Nullable
 from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.misfits import PLAIN_MARK, Anything, misreads
+from taskq.typed.misfits import PLAIN_MARK, Anything, is_marked, misreads
 from taskq.typed.scalars import Derived
 from taskq.typed.shape import Changed, Mismatch, Shape, log, whole
 from taskq.typed.untyped import UNTYPED, Unresolved
@@ -195,7 +195,7 @@ class CallShape:
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
         may have made it."""
-        if type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK:
+        if is_marked(data):
             self.warn_once("a read", "the annotation would change the result; it is plain data")
             return data[1]
         try:

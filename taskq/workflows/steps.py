@@ -186,7 +186,7 @@ def _result(run: Run, stored: Step, form: Form) -> Any:
     if stored.outcome != OK:
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    return run.value(stored, form if stored.kind == STEP or form.lenient else Form(form.codec))
+    return run.value(stored, form)
 
 
 class _Attempt:
@@ -275,7 +275,8 @@ class _Attempt:
             if self._form.lenient is None or self._form.shape is UNTYPED:
                 raise
         codec = self._run.codec  # the work is done, so the result is stored as that of a task is
-        return UNTYPED_STEP, codec.encode(self._form.lenient.write_result(self.value, codec.flaw))
+        data = self._form.lenient.write_result(self.value, codec.flaw)
+        return UNTYPED_STEP, codec.encode_result(data)
 
     def stored(self) -> Step:
         """The step as a later run will read it."""

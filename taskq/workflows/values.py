@@ -14,6 +14,7 @@ from taskq.functions.encryption import DecryptionError, Encrypted, opened
 from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
+from taskq.typed.misfits import is_marked
 from taskq.typed.shape import Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import CallShape, Types
 from taskq.typed.untyped import UNTYPED
@@ -39,7 +40,7 @@ class Form(NamedTuple):
     shape: Shape = UNTYPED
     # For the result of a child, the keys of its app. `read` takes it decrypted.
     encryption: Encrypted | None = None
-    # Writes and reads a result that does not fit `shape`. None if such a result is an error.
+    # Writes a result that does not fit `shape`. None if such a result is an error.
     lenient: CallShape | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
@@ -64,17 +65,22 @@ class Form(NamedTuple):
         self, packed: bytes | None, name: Any, scalars: dict[Any, Any], *, must_fit: bool = True
     ) -> Any:
         """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
+        Without `must_fit`, a plain annotation is not enforced. One that converts always is: with a
+        dict in place of a record, a workflow would take the wrong branch.
+
         Raises Mismatch, or what the codec or the value's class raises."""
         data = scalars.get(name, UNSET)
         if data is UNSET:
             if self.codec is None:
                 return packed
-            data = self.codec.decode(packed) if packed else None
+            data = self.codec.decode_result(packed) if packed else None
             if type(data) in _SCALARS:
                 scalars[name] = data
-        if must_fit or self.lenient is None:
-            return self.shape.read(data)
-        return self.lenient.read_result(data)
+        if is_marked(data) and not must_fit:
+            if self.shape.converts:
+                raise Mismatch("would be changed by the return annotation of its function")
+            data = data[1]
+        return self.shape.read(data) if must_fit or self.shape.converts else data
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:

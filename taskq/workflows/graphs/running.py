@@ -229,7 +229,7 @@ class _Progress:
             return None
         try:
             if part.codec is not None:
-                return part.codec.decode(value)
+                return part.codec.decode_result(value)
         except (ValueError, RecursionError):
             pass  # a worker in another language may return any bytes
         return _BASE64.write(value) if codec is JSON else value

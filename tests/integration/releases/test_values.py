@@ -68,7 +68,7 @@ def breaks(earlier, later):
                 continue
             # Such an argument is refused, and such a result is returned as plain data.
             refusal = now.get("error", "") if way == "argument" else ""
-            is_plain = "taskq:plain" in now.get("bytes", "")
+            is_plain = any(mark in now.get("bytes", "") for mark in ("taskq:plain", r"\t \t"))
             is_corrected = any(
                 (is_plain or text in refusal) and was_wrong(seen["sent"], was["came"])
                 for text, was_wrong in CORRECTED.items()

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -465,18 +466,5 @@ def test_a_result_is_never_read_as_another_class(app, work):
     alone, parent = charge.submit(), order.submit()
     work()
     assert alone.result() == {"order": 17}
-    assert parent.result() is False
-
-
-def test_a_result_that_does_not_fit_is_plain_data_as_for_a_handle(app, work):
-    @app.task
-    def charge() -> Paid:
-        return Paid(None)
-
-    @app.workflow
-    def order():
-        return [charge.submit().result(), *taskq.gather("all", [charge.spec()])]
-
-    parent = order.submit()
-    work()
-    assert parent.result() == [{"order": None}] * 2
+    assert "would be changed by the return annotation" in error_of(parent)
+    assert json.loads(app.client.result(alone.id)) == {"order": 17}

@@ -501,25 +501,20 @@ def test_too_many_children_are_refused_before_the_first_starts(app, broker):
     assert "at most 20,000 steps" in error_of(handle)
 
 
-@pytest.mark.parametrize(
-    ("kind", "value", "came"),
-    [
-        (tuple[int, str], (17, None), [17, None]),
-        (dict, {1: 2}, {"1": 2}),
-        (tuple[bytes, ...] | tuple[str, ...], ("YQ==",), ["YQ=="]),
-    ],
-)
-def test_a_result_that_does_not_fit_is_plain_data(app, work, kind, value, came):
-    charges = []
+def test_a_step_whose_result_does_not_fit_is_not_repeated(app, work):
+    charges, kinds = [], [tuple[int, str]]
 
-    def charge():
-        charges.append(1)
-        return value
+    @app.workflow
+    def order():
+        return taskq.step("charge", lambda: (17, charges.append(1)), returns=kinds[-1])
 
-    charge.__annotations__ = {"return": kind}
-    handle = app.workflow(name="order")(lambda: repr(taskq.step("charge", charge))).submit()
+    handle = order.submit()
     work()
-    assert (handle.result(), charges) == (repr(came), [1])
+    assert "its value[1] is None, not a str" in error_of(handle)
+    kinds.append(tuple[int, str | None])
+    app.client.redrive([handle.id])
+    work()
+    assert (handle.result(), charges) == ([17, None], [1])
 
 
 @pytest.mark.parametrize(("retries", "wanted"), [(0, [True]), (1, [False, True])])

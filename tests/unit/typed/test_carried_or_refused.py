@@ -369,6 +369,7 @@ RESULTS = [
     (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
     (date, NOW, NOW.isoformat()),
     (datetime, DAY, str(DAY)),
+    (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}]),
     (bytes, "text", ["taskq:plain", "text"]),
     (None, Pen(Dog()), {"animal": {"weight": None}}),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
@@ -378,7 +379,7 @@ RESULTS = [
 
 @pytest.mark.parametrize(("annotation", "value", "data"), RESULTS, ids=range(len(RESULTS)))
 def test_a_result_that_can_be_written_is_stored_with_one_warning(annotation, value, data, caplog):
-    assert CODECS["json"].decode(returning(annotation, value).result) == data
+    assert CODECS["json"].decode_result(returning(annotation, value).result) == data
     assert caplog.text.count("It is stored as plain data") == 1
 
 
