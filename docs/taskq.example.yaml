@@ -24,19 +24,26 @@ broker:
   # Idle time after which a connection is closed. Pings count as activity. Allowed: a number
   # from 1 to 86400 (seconds).
   #connection_timeout_secs: 30
-  # Maximum number of waiting tasks (ready, scheduled or retrying). Further submits are
-  # refused with QUEUE_FULL. Allowed: an integer from 1 to 1000000000.
+  # Maximum number of waiting tasks (ready, scheduled or retrying), without those that count
+  # against delayed_max. Further submits are refused with QUEUE_FULL. Allowed: an integer
+  # from 1 to 1000000000.
   #queue_depth_threshold: 100000
-  # Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL.
-  # Allowed: a size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  # Maximum number of tasks that were scheduled more than 10 minutes ahead. Further submits
+  # of such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold. Allowed:
+  # an integer from 1 to 1000000000.
+  #delayed_max:
+  # Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL. The
+  # tasks that count against delayed_max may take as much again. Allowed: a size from 64KiB
+  # to 1024TiB, such as 1048576 or 1MiB.
   #queue_bytes_threshold: 1GiB
   # Maximum number of workflows that are suspended or about to go on. They do not count as
   # waiting tasks. Further submits of workflows are refused with QUEUE_FULL. Allowed: an
   # integer from 1 to 1000000000.
   #suspended_max: 2000000
   # Maximum total size of the steps and arguments of workflows that have begun and not
-  # ended. Further submits of workflows are refused with QUEUE_FULL. Allowed: a size from
-  # 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  # ended. Above it, workflows that have not begun wait, and further submits of workflows
+  # are refused with QUEUE_FULL. Allowed: a size from 64KiB to 1024TiB, such as 1048576 or
+  # 1MiB.
   #steps_max_bytes: 2GiB
   # Maximum total size of the output and kept logs of tasks that have not ended. Above it, a
   # task's output stops growing at 16 KiB, and new pieces replace its oldest. Allowed: a
@@ -94,7 +101,7 @@ persistence:
   # Compact the data periodically to reclaim the space of deleted tasks. Allowed: true or
   # false.
   #auto_compact: true
-  # Time between automatic compactions. Allowed: a number from 1 to 31536000 (seconds).
+  # Longest time between compactions. Allowed: a number from 1 to 31536000 (seconds).
   #compact_interval_secs: 3600
 
 # Replication between the nodes of a cluster.

@@ -59,7 +59,7 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
             count = len(row.reply._fields)  # type: ignore[attr-defined]
             # The receipt may be of an earlier level.
             forms = [_fingerprint(state, one) for one in (command, _lasting(state, command))]
-            if list(fields[count:]) not in ([], *forms):
+            if fields[count:] and list(fields[count:]) not in forms:
                 return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
             return row.reply(*fields[:count])
         before = state.token, maps.size
