@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
+from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live import age
 from taskq.machine.live.feature import Asked, Feature, Lines, Move, Output, Steps
 from taskq.machine.live.level import load_level
@@ -65,7 +66,7 @@ class State:
         *("wall_moved", "settings", "counters", "step_counts", "output_counts"),
         *("queues", "leases", "workers", "indices", "finished", "tasks", "names"),
         *("_memories", "hooks", "lines", "steps", "output", "watches_all"),
-        *("readied", "ended", "cancels", "lost", "written", "opened"),
+        *("readied", "ended", "cancels", "lost", "written", "opened", "spare_work"),
     )
 
     def __init__(self, view: View, features: Sequence[Feature]) -> None:
@@ -155,6 +156,9 @@ class State:
         self.lost: list[LeaseLost] = []
         self.written: set[bytes] = set()
         self.opened: dict[str, list[str]] = {}
+        # Tasks and keys that the entry's commands may still clear out of their way, beyond their
+        # weights. Below feature level 4, each command has only its own bound.
+        self.spare_work: int = ADVANCE_LIMIT if self.runs(4) else NEVER
 
     def _note_move(self, by_ms: int, wall: int) -> None:
         """Wall time has moved by so much more than cluster time: clocks were set, or all nodes were

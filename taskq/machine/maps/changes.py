@@ -182,6 +182,9 @@ def _make_room(state: State, place: bytes, size: int) -> bool:
     least = min(excess, growth + receipt_size)
     if growth <= 0 and excess <= size_max // _RECEIPTS_DIVISOR:
         least = 0
+    if state.spare_work <= 0:  # later entries go on towards the limit
+        excess = max(least, 1)
+    state.spare_work -= min((excess - least) // OVERHEAD_SIZE, ADVANCE_LIMIT)
     return size <= size_max and maps.make_room(state.elapsed, place, least, excess)
 
 

@@ -102,9 +102,10 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
 
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     room = FRAME_SIZE_MAX - FRAME_MARGIN
-    expired_max, aside_max = _EXPIRED_MAX, _SET_ASIDE_MAX
+    spare = max(state.spare_work, 1)
+    expired_max, aside_max = min(_EXPIRED_MAX, spare), min(_SET_ASIDE_MAX, spare)
     if state.watches_all:
-        state.lines.open_due(state, _OPENED_MAX)
+        state.spare_work -= state.lines.open_due(state, min(_OPENED_MAX, spare))
     for name in command.queues:
         queue = state.queues.find(name)
         if queue is None or queue.paused:
@@ -122,12 +123,14 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                 if task is not None and state.lines.wants(state, task):
                     _set_aside(state, task)
                     aside_max -= 1
+                    state.spare_work -= 1
                     continue
             if task is None:
                 break
             if 0 < task.ttl_deadline <= state.elapsed:
                 expire(state, task)
                 expired_max -= 1
+                state.spare_work -= 1
                 continue
             # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
             room -= task.payload_size + task.head_size

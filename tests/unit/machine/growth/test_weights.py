@@ -122,6 +122,9 @@ class Heavy(Counting, World):
         self.do(self.full_maps())
         return "m"
 
+    def claims_of(self, queue):
+        return [self.claim(queue) for _ in range(60)]
+
 
 # A name -> what makes the largest command of its kind, or the one that finds most to do.
 LARGEST = {
@@ -171,6 +174,12 @@ CASCADES = {
     "delete parents": lambda w: [c.DeleteDead(w.killed(w.parents(5))), *[c.Advance(1)] * 5],
     "redrive parents": lambda w: [steps.RedriveFrom(one, "part") for one in w.killed(w.parents())],
     "restart parents": lambda w: [steps.Restart(*run) for run in w.parents(5)],
+    "claim blocked tasks": lambda w: [flow.BlockTasks("f"), *w.claims_of(w.queue_of(5 * FULL))],
+    "claim expired tasks": lambda w: w.claims_of(w.later(w.queue_of(6 * FULL, ttl_ms=DAY))),
+    "write to maps above a lowered limit": lambda w: [
+        c.Configure({"retention_size_max": KIB}),
+        *[maps.SetKey(w.cache(6 * FULL), "new", b"")] * 10,
+    ],
 }
 
 
