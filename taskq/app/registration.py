@@ -4,7 +4,7 @@ the second definition is                        outcome
 the same as the first                           replaces it
 new code, from a reload or a notebook's cell    replaces it
 a function with another name of its own         ValueError
-the same code on another object, at an import   ValueError: the first would run the second
+the same code on an unequal object, at import   ValueError: the first would run the second
 anything else, such as other options            replaces it, with a warning
 
 A reload is told from a clash by the code object of the module that runs: it is new for each run.
@@ -36,13 +36,13 @@ class Registration:
 
     def replace_task(self, known: Registration, name: str) -> bool:
         """Raises ValueError or warns, as the table says. Returns whether it has warned."""
-        is_same = _are_same(self._function, known._function)
+        is_same = is_equal = _are_same(self._function, known._function)
         if inspect.ismethod(self._function) and not self._is_rerun_of(known):
             is_same = self._function == known._function  # equal objects may be configured later
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
         is_other = not is_again and self._place != known._place
-        if is_other or (is_clash and self._code is known._code and not is_same):
+        if is_other or (is_clash and self._code is known._code and not is_equal):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
                 f"name: a task named {name!r} already exists; pass another name= to one of"

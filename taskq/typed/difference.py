@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum, auto
+from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from taskq.primitives.exact import exact
@@ -113,6 +114,8 @@ def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
 def _change_of(sent: Any, came: Any) -> Change:
     if isinstance(sent, Enum) and isinstance(came, Enum):
         return Change.CLASS if type(sent) is not type(came) else Change.VALUE
+    if type(sent) is str and isinstance(came, PurePath | Decimal) and str(came) != sent:
+        return Change.CLASS  # a URL would lose a slash, and "007" its zeros
     is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
     is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})
     is_form = is_text or (is_converted and sent is not None and came is not None)
@@ -132,12 +135,6 @@ def field_names(value: Any) -> Iterable[str] | None:
         return [*kind.model_fields, *(getattr(value, "__pydantic_extra__", None) or ())]
     names: Iterable[str] | None = getattr(kind, "__struct_fields__", None)
     return names
-
-
-def fields_of(value: Any) -> dict[str, Any]:
-    """The fields of a record, except for those that its class excludes."""
-    names = field_names(value) or ()
-    return {name: _part(value, name) for name in names if name not in _excluded(value)}
 
 
 def _is_record(value: Any) -> bool:
@@ -192,7 +189,7 @@ def _is_shuffled(sent: list[Any], came: list[Any]) -> bool:
 
 
 def is_equal(sent: Any, came: Any) -> bool:
-    """`==`, also for NaN, arrays, locks, and objects whose class does not define it."""
+    """`==`, also for NaN, rounding, arrays, locks, and objects whose class does not define it."""
     try:
         same = sent == came
         if same.all() if hasattr(same, "all") else same:  # arrays compare member by member
@@ -204,7 +201,9 @@ def is_equal(sent: Any, came: Any) -> bool:
     if type(sent) is not type(came) or isinstance(sent, Enum):
         return False
     if isinstance(sent, float | Decimal):
-        return str(sent) == str(came)
+        return str(sent) == str(came) or (
+            type(sent) is float and abs(sent - came) <= 4 * math.ulp(sent) < math.inf
+        )
     if any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1]):
         return False
     # Only its plain attributes: a connection or a client leads to the whole program.

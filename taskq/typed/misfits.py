@@ -11,7 +11,7 @@ from typing import Any
 
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
-from taskq.typed.difference import Change, differences, field_names, fields_of
+from taskq.typed.difference import Change, differences, field_names
 from taskq.typed.shape import Shape
 
 # A result that its annotation would turn into a wrong value is handled as `[PLAIN_MARK, data]`.
@@ -43,8 +43,8 @@ class Anything(ByClass):
             return self.write(value.tolist())
         try:
             parts = self._shape_of(type(value)).unchecked(value)
-        except (TypeError, ValueError):  # its library cannot write one of its fields
-            parts = fields_of(value) or value
+        except (TypeError, ValueError):  # a field has no JSON form; serializers may hide others
+            parts = value.model_dump(warnings=False) if hasattr(value, "model_dump") else value
         if parts is not value or isinstance(value, bytes):
             return parts if isinstance(parts, bytes) else self.write(parts)
         if isinstance(value, Sequence):  # a row of a database

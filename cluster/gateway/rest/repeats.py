@@ -3,9 +3,10 @@
 From feature level 3 on the cluster compares fingerprints (`taskq/keyed_ids.py`). Before that, the
 gateway compares a submit with what it can read of the earlier task.
 
-A fingerprint leaves out what a client may compute anew for each attempt: headers, dates and
-durations. That of version 0.3.0 included them. Clusters still have such fingerprints, so a submit
-that is refused with one form is sent again with the other.
+A fingerprint leaves out what a client may compute anew for each attempt: dates, durations, and
+headers other than carried variables, which may name a tenant. That of version 0.3.0 included them.
+Clusters still have such fingerprints, so a submit that is refused with one form is sent again with
+the other.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from taskq.client.forms import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
 from taskq.functions.codec import CONTENT_TYPE_HEADER
+from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
@@ -77,7 +79,11 @@ def with_key(task: NewTask, key: str) -> Steps[NewTask]:
     headers = {n: v for n, v in task.headers.items() if n not in (TRACEPARENT, TRACESTATE)}
     whole = task._replace(payload=b"", headers=headers)._asdict()
     lasting = _without_times(whole) | {
-        "headers": {n: v for n, v in headers.items() if n == CONTENT_TYPE_HEADER},
+        "headers": {
+            n: v
+            for n, v in headers.items()
+            if n == CONTENT_TYPE_HEADER or n.startswith(HEADER_PREFIX)
+        },
         "terms": _without_times(task.terms),
     }
     digests = [sha256(text) for text in dict.fromkeys(map(_text_of, (lasting, whole)))]

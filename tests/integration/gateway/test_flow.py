@@ -177,3 +177,8 @@ def test_a_queue_gets_caps_like_its_other_settings(ask: Door) -> None:
     assert ask.metric("tq_tasks_delayed") == before + 1
     (queue,) = [one for one in ask("GET queues")["queues"] if one["name"] == "capped"]
     assert (queue["lease"], queue["max_waiting"], queue["lane_max_waiting"]) == (5, 0, 1)
+
+
+def test_a_repeat_must_carry_the_same_variables(ask: Door) -> None:
+    for tenant, status in (("1", 201), ("2", 409)):
+        ask("POST queues/bills/tasks", status, "bill-17", headers={"taskq-carry-tenant": tenant})

@@ -97,9 +97,9 @@ def test_callables_without_a_name_can_be_reloaded(module, caplog, function):
     assert not caplog.records
 
 
-def test_objects_that_are_equal_for_now_are_different(module):
-    with pytest.raises(ValueError, match="already exists"):
-        exec("app.task(Mailer(None).send); app.task(Mailer(None).send)", module)
+def test_objects_that_are_equal_for_now_are_different(module, caplog):
+    exec("app.task(Mailer(None).send); app.task(Mailer(None).send)", module)
+    assert "is defined again, with another function" in caplog.text
 
 
 @pytest.mark.parametrize("function", ["lambda: {}", "functools.partial(report, {})"])

@@ -396,3 +396,23 @@ def test_a_batch_knows_its_members_through_aliases(annotation):
     shape = App().task(name="f", batch=2)(task.function).rules.types.shape((str,))
     assert shape.read(["2030-01-02"], {}) == ([DAY], {})
     assert shape.read_result(shape.write_result(DAY, CODECS["json"].flaw)) == DAY
+
+
+class Upload(pydantic.BaseModel):
+    card: Annotated[str, pydantic.PlainSerializer(lambda _: "")] = ""
+    source: Path | str = Path()
+    data: bytes = b""
+    weights: Annotated[list[float], pydantic.AfterValidator(lambda v: [x / sum(v) for x in v])] = []
+
+
+def test_a_result_that_its_model_cannot_write_still_passes_its_serializers():
+    assert b"4242" not in returning(Upload, Upload(card="4242", data=b"\xff")).result
+
+
+def test_text_does_not_arrive_as_another_path():
+    with pytest.raises(TypeError, match=r"source is a str, but would arrive as a \w*Path"):
+        echo(Upload)[0].spec(Upload(source="s3://bucket/key/"))
+
+
+def test_rounding_is_no_change():
+    assert b"0.333" in echo(Upload)[0].spec(Upload(weights=[0.1, 0.2, 0.3])).payload
