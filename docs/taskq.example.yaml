@@ -28,7 +28,7 @@ broker:
   # against delayed_max. Further submits are refused with QUEUE_FULL. Allowed: an integer
   # from 1 to 1000000000.
   #queue_depth_threshold: 100000
-  # Maximum number of tasks that were scheduled more than 10 minutes ahead. Further submits
+  # Maximum number of tasks that were scheduled more than 30 minutes ahead. Further submits
   # of such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold. Allowed:
   # an integer from 1 to 1000000000.
   #delayed_max:

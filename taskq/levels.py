@@ -28,7 +28,8 @@ FEATURES = {
     " stopping workers, and counts by task name; rates of lanes; workflows; output, progress and"
     " kept logs",
     4: "caps of queues and lanes; a bound of their own for delayed tasks; new workflows wait at"
-    " steps_max_bytes; short tasks with lanes or limits are claimed ahead",
+    " steps_max_bytes; short tasks with lanes or limits are claimed ahead; a restart keeps unread"
+    " signals in place; a repeated change of a map may have another TTL",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

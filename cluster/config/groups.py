@@ -116,7 +116,7 @@ class Broker(Group):
     )
     delayed_max: Whole | None = count(
         None,
-        "Maximum number of tasks that were scheduled more than 10 minutes ahead. Further submits of"
+        "Maximum number of tasks that were scheduled more than 30 minutes ahead. Further submits of"
         " such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold.",
         1,
         1_000_000_000,

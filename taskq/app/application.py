@@ -411,9 +411,7 @@ class App:
         made = await on_client_loop(client, client.core.submit_spec(spec))
         return self._handle(AsyncHandle, client, made, arguments.result)
 
-    def pipeline(
-        self, *, timeout: Duration | None = None, retry_full: bool | None = None
-    ) -> Pipeline:
+    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with app.pipeline():` makes the submits of the app's tasks in the block return at once.
         All are on disk when the block ends; see `Client.pipeline`."""
         refuse_in_workflow("pipeline")
@@ -424,7 +422,7 @@ class App:
         specs: Iterable[TaskSpec],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> list[Handle | TaskqError]:
         """Submits many tasks, made by `Task.spec`, in few frames; for each, in order, its handle or
         what went wrong. `timeout` (default: the app's) is for all of them together; `retry_full`
@@ -439,7 +437,7 @@ class App:
         specs: Iterable[TaskSpec],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> list[AsyncHandle | TaskqError]:
         """`submit_many` for asyncio code."""
         refuse_in_workflow("submit_many_async")

@@ -202,7 +202,7 @@ class AsyncClient:
         *,
         name: str = "",
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
         **options: Any,
     ) -> AsyncTaskHandle:
         return await self._submit(make_command(queue, payload, name, options), timeout, retry_full)
@@ -212,13 +212,13 @@ class AsyncClient:
         task: TaskSpec | Mapping[str, Any],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> AsyncTaskHandle:
         """Submits a task that a `TaskSpec` describes; see `submit`."""
         return await self._submit(as_spec(task).command(), timeout, retry_full)
 
     async def _submit(
-        self, command: Submit, timeout: Duration | None, retry_full: bool | None
+        self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
         refuse_in_workflow("Client.submit")
         with sending([command], self.channel.name) as sent:
@@ -242,7 +242,7 @@ class AsyncClient:
         tasks: Iterable[TaskSpec | Mapping[str, Any]],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> list[AsyncTaskHandle]:
         """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
         refuse_in_workflow("Client.submit_atomic")
@@ -265,7 +265,7 @@ class AsyncClient:
         tasks: Iterable[TaskSpec | Mapping[str, Any]],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> list[AsyncTaskHandle | TaskqError]:
         """Submits many tasks in few requests. Returns, for each task in order, its handle or the
         error that kept it out.

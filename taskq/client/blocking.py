@@ -144,7 +144,7 @@ class Client:
         *,
         name: str = "",
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
         **options: Any,
     ) -> TaskHandle:
         return self._submit(make_command(queue, payload, name, options), timeout, retry_full)
@@ -155,13 +155,11 @@ class Client:
         task: TaskSpec | Mapping[str, Any],
         *,
         timeout: Duration | None = None,
-        retry_full: bool | None = None,
+        retry_full: bool = False,
     ) -> TaskHandle:
         return self._submit(as_spec(task).command(), timeout, retry_full)
 
-    def _submit(
-        self, command: Submit, timeout: Duration | None, retry_full: bool | None
-    ) -> TaskHandle:
+    def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
         refuse_in_workflow("Client.submit")
         channel = self.core.channel
         given = None if timeout is None else seconds_of(timeout, "timeout")
@@ -180,9 +178,7 @@ class Client:
                 raise with_upgrade_hint(error) from None
         return TaskHandle(self, *task_in(reply))
 
-    def pipeline(
-        self, *, timeout: Duration | None = None, retry_full: bool | None = None
-    ) -> Pipeline:
+    def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They
         are sent in batches, in order, and all are on disk when the block ends. If any has failed,
         it raises PipelineFailed.

@@ -58,9 +58,9 @@ current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 
 
-def waits_for_room(retry_full: bool | None) -> bool:
-    """Inside a task a submit waits by default: if it failed, the retry would repeat the others."""
-    return current_run.get(None) is not None if retry_full is None else bool(retry_full)
+def waits_for_room(retry_full: bool) -> bool:
+    """Inside a task a submit always waits: if it failed, the retry would repeat the others."""
+    return bool(retry_full) or current_run.get(None) is not None
 
 
 def refuse_in_workflow(caller: str) -> None:

@@ -56,7 +56,7 @@ class SubmitArguments(SubmitOptions, _Content):
 
     `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
     limits one run of the task. With `retry_full`, the request waits for room within `timeout`
-    before it raises QueueFull; inside a task that is the default. The other keywords are the
+    before it raises QueueFull; inside a task it always does. The other keywords are the
     [options of a task](reference.md#options-of-a-task).
 
     Raises ValueError or TypeError if an argument is invalid.
@@ -65,7 +65,7 @@ class SubmitArguments(SubmitOptions, _Content):
     queue: str = field(kw_only=False)
     payload: bytes = field(default=b"", kw_only=False)
     timeout: Duration | None = None
-    retry_full: bool | None = None
+    retry_full: bool = False
 
 
 @dataclass(slots=True, kw_only=True)

@@ -88,6 +88,11 @@ SENTENCES = [
         "lane rate used: acme",
     ),
     (
+        Cause("steps_full"),
+        "It is waiting until open workflows take less than broker.steps_max_bytes.",
+        "steps full",
+    ),
+    (
         HELD._replace(code="limit_full"),
         "It is waiting for its limit acme (2 of 2 running).",
         "limit full: acme",

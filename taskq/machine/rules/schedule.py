@@ -26,7 +26,7 @@ from taskq.machine.store.task import (
 )
 
 _FAMILY = {BY_ELAPSED: keys.DUE_ELAPSED, BY_WALL: keys.DUE_WALL}
-_FAR_MS = 600_000
+_FAR_MS = 30 * 60_000
 
 
 def is_far(state: State, delay_ms: int, at_wall_ms: int | None) -> bool:

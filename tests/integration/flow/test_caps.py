@@ -48,7 +48,7 @@ def stepped():
 @app.task(max_retries=0)
 def in_vain():
     spec = later("unserved").spec()
-    answers = app.submit_many([spec], retry_full=False) + hasty.submit_many([spec])
+    answers = app.submit_many([spec], timeout=1) + hasty.submit_many([spec])
     return [type(one).__name__ for one in answers]
 """
 WAYS = ["loop", "awaited", "many", "piped", "stepped"]

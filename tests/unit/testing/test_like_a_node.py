@@ -106,6 +106,7 @@ REQUESTS: list[Any] = [
     commands.ListTasks(newest=True),
     commands.GetHistory(["q", "s"]),
     commands.RedriveDead([task_id(8), task_id(1)]),
+    commands.PutQueue("r", max_waiting=100),
     commands.PauseQueue("r"),
     claim(4, "r", wait_ms=0),
     commands.ClaimTask(WORKER, 5, 6, ["q"]),

@@ -392,7 +392,8 @@ def test_create_pause_resume(fake: Any, taskq: Any) -> None:
     assert taskq("queues", "pause", "mails").stdout == "Queue mails paused.\n"
     resumed = taskq("queues", "resume", "mails", "--json").stdout
     assert json.loads(resumed) == {"queue": "mails", "done": "resumed"}
-    assert fake.calls[0] == ("create_queue", ("mails",), {"ageing": 60.0, "lease": 10.0})
+    caps = {"max_waiting": None, "lane_max_waiting": None}
+    assert fake.calls[0] == ("create_queue", ("mails",), {"ageing": 60.0, "lease": 10.0, **caps})
 
 
 def test_stats(fake: Any, taskq: Any) -> None:

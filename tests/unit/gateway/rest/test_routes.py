@@ -42,6 +42,7 @@ LEFT_OUT = {
         ),
         "only the run of a workflow sends it",
     ),
+    commands.CreateQueue: "PutQueue without caps",
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,
     commands.ReadBackup: _BACKUP,

@@ -98,7 +98,7 @@ def test_woken_workflows_leave_room_for_their_children(runs, cap):
 def test_delayed_tasks_have_a_bound_of_their_own(runs, far):
     runs.configure(queue_depth_threshold=2)
     assert [code(runs.submit(unique=key, **far)) for key in "abc"] == [None, None, FULL]
-    assert [code(runs.submit(delay_ms=ms)) for ms in (0, 600_000, 0)] == [None, None, FULL]
+    assert [code(runs.submit(delay_ms=ms)) for ms in (0, HOUR // 2, 0)] == [None, None, FULL]
     runs.configure(delayed_max=3)
     last = runs.submit(unique="d", **far)
     assert "(delayed_max)" in runs.submit(unique="e", **far).message
@@ -204,7 +204,7 @@ def test_all_work_ends_under_every_bound(seed):
     def new():
         terms = chance.choice([{}, {"lane": "a", "lane_concurrency": 2}, {"lane": "b"}])
         terms |= chance.choice([{}, {"limits": "l"}, {"limits": "l,m"}])
-        return runs.new(name="flow", delay_ms=chance.choice([0, 0, 700_000]), **terms)
+        return runs.new(name="flow", delay_ms=chance.choice([0, 0, 2_000_000]), **terms)
 
     roots = [runs.send(new()).task_id for _ in range(20)]
     runs.configure(steps_size_max=3_000, queue_depth_threshold=4, delayed_max=30)
@@ -222,7 +222,7 @@ def test_all_work_ends_under_every_bound(seed):
                 runs.suspend(run, 1)
             else:
                 runs.finish(run)
-        runs.wait(200_000)
+        runs.wait(500_000)
         if runs.stats().states["completed"] == 60:
             break
     assert runs.stats().states["completed"] == 60
