@@ -19,6 +19,9 @@ from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 CLAIM_TIMEOUT_SECS = 500.0
 # How long a workflow is suspended if the cluster has no room for its children.
 FULL_PAUSE_MS = 1_000
+# Each further try runs the workflow again. So that many such workflows leave the worker time for
+# other tasks, their tries are spaced by the number of their children, up to the longest pause.
+_SPACING_MS, _SPACING_MS_OF_FAN_OUT, _FULL_PAUSE_MS_MAX = 10, 500, 60_000
 
 
 class Unstarted(NamedTuple):
@@ -121,6 +124,7 @@ class SessionLink:
         )
         self.session.on_cancel = self._cancelled
         self._client = client
+        self._next_try_ms = 0
         self._lease_secs = lease_secs
 
     def _cancelled(self, push: CancelRequested) -> None:
@@ -164,13 +168,21 @@ class SessionLink:
             return [TaskState.READY] * len(tokens)
         return [await self._release(release) for release in releases]
 
-    async def _release(self, release: Release) -> TaskState:
+    async def _release(
+        self, release: Release, spacing_ms: int = _SPACING_MS_OF_FAN_OUT
+    ) -> TaskState:
+        if isinstance(release, Wait) and release.pause_ms:
+            now_ms = int(asyncio.get_running_loop().time() * 1000)
+            pause_ms = min(max(release.pause_ms, self._next_try_ms - now_ms), _FULL_PAUSE_MS_MAX)
+            self._next_try_ms = now_ms + pause_ms + spacing_ms
+            release = release._replace(pause_ms=pause_ms)
         try:
             return state_of((await self._client.send(release)).state)
         except QueueFull:
             if not (isinstance(release, Wait) and release.children):
                 raise
-            return await self._release(without_children(release))
+            spacing_ms = _SPACING_MS + len(release.children)
+            return await self._release(without_children(release), spacing_ms)
 
     def request(self, command: Any) -> asyncio.Future[Any]:
         return self._client.send(command)

@@ -1,4 +1,4 @@
-"""A task that submits into a capped queue, on a real node with a real worker."""
+"""Tasks and workflows that submit into a capped queue."""
 
 import json
 import subprocess
@@ -9,6 +9,10 @@ import pytest
 
 from taskq import App, QueueFull
 from taskq.cli.main import run
+from taskq.client.leases.link import SessionLink
+from taskq.messages.flow import NewTask
+from taskq.messages.steps import Child, Wait
+from taskq.testing import Broker
 from tests.integration.gateway.rest_node import rest_node
 
 JOBS = """
@@ -80,3 +84,19 @@ def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
                 assert [one.result(timeout=50) for one in handles] == [3] * 5 + [["QueueFull"] * 2]
             finally:
                 worker.terminate()
+
+
+async def test_workflows_that_wait_for_room_do_not_all_come_back_at_once():
+    with Broker() as broker:
+        async with broker.async_client() as client:
+            await client.submit_many([{"queue": "full"}] * 2)
+            await client.create_queue("full", max_waiting=1)
+            await client.submit_many([{"queue": "parents"}] * 10)
+            link = SessionLink(client, "worker", 10, 3_600, None)
+            children = [Child(str(one), NewTask(one.to_bytes(16), "full")) for one in range(990)]
+            runs = await link.session.claim(["parents"], max_tasks=10)
+            await link.release([Wait(*run[:2], 1, 1, children=children) for run in runs])
+            broker.advance(1)
+            assert 0 < (await client.stats()).suspended < 10
+            broker.advance(10)
+            assert (await client.stats()).suspended == 0
