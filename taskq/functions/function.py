@@ -51,7 +51,8 @@ from taskq.functions.rules import Pause, Retry, Rules
 from taskq.functions.soft_limit import await_within, call_within, soft_limit_ms
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.telemetry.points import running
-from taskq.typed.shape import Mismatch, is_secret
+from taskq.typed.shape import Mismatch, is_secret, log
+from taskq.warning import warn_once
 
 # A larger result fits no frame, whatever the broker's `result_size_max` allows.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -205,6 +206,9 @@ class Call:
             return Ended(True)
         elif isinstance(value, bytes | bytearray | memoryview):
             packed = bytes(value)
+        elif isinstance(value, str):  # the work is done
+            warn_once(log, "A raw function has returned text, which is stored as UTF-8.")
+            packed = value.encode(errors="backslashreplace")
         else:
             text = f"A raw function must return bytes or None, not {type(value).__name__}."
             self.failures.append((self.run, PayloadError(text)))

@@ -33,7 +33,7 @@ class Untyped(Shape):
         if isinstance(value, Enum):
             return self.write(value.value)
         if shape := textual(type(value)):
-            return shape.write(value)
+            return "NaT" if type(value).__name__ == "NaTType" else shape.write(value)  # of pandas
         if isinstance(value, str | int | float):
             return exact(value)
         if field_names(value) is not None or model_shape(type(value)):

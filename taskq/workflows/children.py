@@ -21,7 +21,6 @@ from taskq.functions.function import is_raw
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
 from taskq.telemetry.points import sending
-from taskq.typed.signature import Types
 from taskq.workflows.apps import find_task
 from taskq.workflows.blocking import blocking_run, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
@@ -36,8 +35,6 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 H = TypeVar("H", bound="Handle[Any] | AsyncHandle[Any]")
-
-_NO_TYPES = Types(None)
 
 
 def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
@@ -111,8 +108,10 @@ def form_of(run: Run, spec: TaskSpec[Any]) -> Form:
         return source._arguments.form
     codec = codec_of(sealed.clear_type(spec.headers or {}))
     task = find_task(run.definition.app, spec.name)
-    types = _NO_TYPES if task is None or is_raw(task.function) else task.rules.types
-    form = Form(None) if codec is None else form_of_task(codec, types)
+    if codec is None or task is None or is_raw(task.function):
+        form = Form(codec)
+    else:
+        form = form_of_task(codec, task.rules.types)
     if not sealed.is_encrypted(spec.headers or {}):
         return form
     if task is None or find_key(run.encryption, sealed.key_id_of(spec.payload)):

@@ -17,7 +17,7 @@ CANCEL: Final = StepKind.CANCEL.value
 CANCEL_POINT: Final = StepKind.CANCEL_POINT.value
 OK: Final = StepOutcome.OK.value
 STEP: Final = "step"
-# Its function has returned something else than its annotation says.
+# Its function has returned something else than its plain annotation says.
 UNTYPED_STEP: Final = "untyped step"
 # Its value is the number of its children, and a checksum of their task names.
 GATHER: Final = "gather"

@@ -207,9 +207,8 @@ class Run:
         packed = stored.value
         if self.encryption or form.encryption or (packed and packed[0] == _MARKED):
             packed = self.clear_value(stored, form)
-        must_fit = stored.kind not in (CHILD, UNTYPED_STEP)
         try:
-            return form.read(packed, stored.number, self.history.scalars, must_fit=must_fit)
+            return form.read(packed, stored.number, self.history.scalars)
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None

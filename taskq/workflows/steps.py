@@ -22,7 +22,6 @@ from taskq.functions.soft_limit import SoftTimeout
 from taskq.messages.steps import VALUE_SIZE_MAX, Step, StepResult
 from taskq.telemetry.points import stepping
 from taskq.typed.shape import Mismatch
-from taskq.typed.untyped import UNTYPED
 from taskq.workflows.blocking import blocking_run, exchange, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
 from taskq.workflows.errors import Suspended, step_failed, stored_text
@@ -33,6 +32,7 @@ from taskq.workflows.values import (
     Form,
     form_of_result,
     form_of_type,
+    is_misannotated,
     problem_of,
 )
 from taskq.workflows.waits import Sleep, Turn
@@ -72,7 +72,7 @@ def step(
     if stored is not None:
         return _result(run, stored, form)
     _begin(run, name)
-    with _Attempt(run, name, form) as attempt:
+    with _Attempt(run, name, form, returns) as attempt:
         attempt.value = function(*args, **kwargs)
     return _end(run, attempt, form)
 
@@ -86,7 +86,7 @@ async def step_on_own_loop(name: str, function: Callable[[], Awaitable[Any]]) ->
     if stored is not None:
         return _result(run, stored, form)
     _begin(run, name)
-    with _Attempt(run, name, form) as attempt:
+    with _Attempt(run, name, form, UNSET) as attempt:
         attempt.value = await function()
     return _end(run, attempt, form)
 
@@ -143,7 +143,7 @@ async def step_async(
         await conductor.exchange()
         run.check_cancel(name, is_in_turn=True)
         with conductor.working():
-            with _Attempt(run, name, form) as attempt:
+            with _Attempt(run, name, form, returns) as attempt:
                 attempt.value = await _call(function, args, kwargs)
             if attempt.error is not None:
                 await conductor.answers()
@@ -186,14 +186,15 @@ def _result(run: Run, stored: Step, form: Form) -> Any:
     if stored.outcome != OK:
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    return run.value(stored, form)
+    return run.value(stored, form if stored.kind == STEP else Form(form.codec))
 
 
 class _Attempt:
     """One call of a step's function. As a context manager it keeps the function's exception."""
 
-    def __init__(self, run: Run, name: str, form: Form) -> None:
+    def __init__(self, run: Run, name: str, form: Form, returns: Any) -> None:
         self._run, self._name, self._form = run, name, form
+        self._is_strict = returns is not UNSET
         self.value: Any = None
         self.error: BaseException | None = None
 
@@ -271,12 +272,12 @@ class _Attempt:
     def _write(self) -> tuple[str, bytes]:
         try:
             return STEP, self._form.write(self.value)
-        except Mismatch:
-            if self._form.lenient is None or self._form.shape is UNTYPED:
+        except Mismatch as mismatch:
+            if self._form.shape.converts and (packed := self._form.write_misfit(self.value)):
+                return STEP, packed
+            if self._is_strict or not is_misannotated(self._form, mismatch):
                 raise
-        codec = self._run.codec  # the work is done, so the result is stored as that of a task is
-        data = self._form.lenient.write_result(self.value, codec.flaw)
-        return UNTYPED_STEP, codec.encode_result(data)
+        return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
 
     def stored(self) -> Step:
         """The step as a later run will read it."""

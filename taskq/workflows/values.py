@@ -14,9 +14,9 @@ from taskq.functions.encryption import DecryptionError, Encrypted, opened
 from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
-from taskq.typed.misfits import is_marked
-from taskq.typed.shape import Mismatch, Shape, is_secret, kind_of, whole
-from taskq.typed.signature import CallShape, Types
+from taskq.typed.misfits import Anything, is_marked
+from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole
+from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
 
 
@@ -40,8 +40,6 @@ class Form(NamedTuple):
     shape: Shape = UNTYPED
     # For the result of a child, the keys of its app. `read` takes it decrypted.
     encryption: Encrypted | None = None
-    # Writes a result that does not fit `shape`. None if such a result is an error.
-    lenient: CallShape | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
         """Raises Mismatch; if `is_exact` also for a value that would lose its type because it has
@@ -61,13 +59,19 @@ class Form(NamedTuple):
                     raise found.error()
         return packed
 
-    def read(
-        self, packed: bytes | None, name: Any, scalars: dict[Any, Any], *, must_fit: bool = True
-    ) -> Any:
-        """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
-        Without `must_fit`, a plain annotation is not enforced. One that converts always is: with a
-        dict in place of a record, a workflow would take the wrong branch.
+    def write_misfit(self, value: Any) -> bytes | None:
+        """The bytes of a value that does not fit the type, if `read` refuses them, too. Stored,
+        they keep the work from being repeated, and are read once the annotation is corrected."""
+        assert self.codec is not None, "only children return bytes as they are"
+        packed = None
+        with suppress(Mismatch):
+            packed = Form(self.codec, Anything(self.codec.key_types)).write(value, is_exact=False)
+            self.read(packed, "", {})
+            return None
+        return packed
 
+    def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
+        """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
         Raises Mismatch, or what the codec or the value's class raises."""
         data = scalars.get(name, UNSET)
         if data is UNSET:
@@ -76,11 +80,11 @@ class Form(NamedTuple):
             data = self.codec.decode_result(packed) if packed else None
             if type(data) in _SCALARS:
                 scalars[name] = data
-        if is_marked(data) and not must_fit:
-            if self.shape.converts:
-                raise Mismatch("would be changed by the return annotation of its function")
-            data = data[1]
-        return self.shape.read(data) if must_fit or self.shape.converts else data
+            elif is_marked(data):
+                if self.shape.converts:
+                    raise Mismatch("would be changed by the return annotation of its task")
+                data = data[1]
+        return self.shape.read(data)
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
@@ -89,6 +93,11 @@ def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, nam
     with suppress(DecryptionError):
         return opened(encryption, data, *place, task_id)
     return opened(encryption, data, *place, b"")  # its sender did not know the receiver
+
+
+def is_misannotated(form: Form, mismatch: Mismatch) -> bool:
+    """Whether a value only differs from a plain annotation, which Python does not enforce."""
+    return not (form.shape.converts or form.shape is UNTYPED or isinstance(mismatch, Changed))
 
 
 def problem_of(error: Exception) -> str:
@@ -106,8 +115,7 @@ def form_of_type(codec: Codec, annotation: Any) -> Form:
     if found is not None and found[1] == annotation:
         return found[0]
     shape = Shapes(codec.key_types).of(type(None) if annotation is None else annotation)
-    lenient = CallShape(shape.title, codec.key_types, result=shape) if shape.converts else None
-    return _keep(key, Form(codec, shape, lenient=lenient), annotation)
+    return _keep(key, Form(codec, shape), annotation)
 
 
 def form_of_result(codec: Codec, function: Any) -> Form:
@@ -123,13 +131,14 @@ def form_of_result(codec: Codec, function: Any) -> Form:
     key = codec.name, id(code)
     if (found := _forms.get(key)) is not None and found[1][1] == annotation:
         return found[0]
-    return _keep(key, form_of_task(codec, Types(function)), (code, annotation))
+    shape = Types(function).shape(codec.key_types).result
+    return _keep(key, Form(codec, shape), (code, annotation))
 
 
 def form_of_task(codec: Codec, types: Types) -> Form:
-    """The form for the result of a function with these types."""
-    call = types.shape(codec.key_types)
-    return Form(codec, call.result, lenient=call)
+    """The form for the result of a task. As everywhere, its plain annotations are not enforced."""
+    shape = types.shape(codec.key_types).result
+    return Form(codec, shape if shape.converts else UNTYPED)
 
 
 def _form_of_callable(codec: Codec, function: Any) -> Form:

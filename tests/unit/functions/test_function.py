@@ -91,7 +91,8 @@ def test_no_result_is_null() -> None:
         (bytearray(b"x"), Ended(True, b"x")),
         (memoryview(b"x"), Ended(True, b"x")),
         (None, Ended(True, None)),
-        ("x", Ended(False, None, "A raw function must return bytes or None, not str.")),
+        ("x", Ended(True, b"x")),
+        (1, Ended(False, None, "A raw function must return bytes or None, not int.")),
     ],
 )
 def test_raw_function_gets_the_payload_untouched(value: Any, expected: Ended) -> None:
