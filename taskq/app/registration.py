@@ -21,6 +21,7 @@ from types import CodeType, FrameType
 from typing import Any
 
 from taskq.typed.decorators import innermost
+from taskq.typed.difference import is_equal
 
 _log = logging.getLogger("taskq.client")
 
@@ -36,13 +37,15 @@ class Registration:
 
     def replace_task(self, known: Registration, name: str) -> bool:
         """Raises ValueError or warns, as the table says. Returns whether it has warned."""
-        is_same = is_equal = _are_same(self._function, known._function)
+        is_same = is_alike = _are_same(self._function, known._function)
         if inspect.ismethod(self._function) and not self._is_rerun_of(known):
             is_same = self._function == known._function  # equal objects may be configured later
+            owner, other = self._function.__self__, getattr(known._function, "__self__", None)
+            is_alike = is_alike or (not isinstance(owner, type) and is_equal(owner, other))
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
         is_other = not is_again and self._place != known._place
-        if is_other or (is_clash and self._code is known._code and not is_equal):
+        if is_other or (is_clash and self._code is known._code and not is_alike):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
                 f"name: a task named {name!r} already exists; pass another name= to one of"

@@ -114,7 +114,8 @@ def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
 def _change_of(sent: Any, came: Any) -> Change:
     if isinstance(sent, Enum) and isinstance(came, Enum):
         return Change.CLASS if type(sent) is not type(came) else Change.VALUE
-    if type(sent) is str and isinstance(came, PurePath | Decimal) and str(came) != sent:
+    is_lossy = isinstance(came, Decimal) or (isinstance(came, PurePath) and "//" in str(sent))
+    if is_lossy and type(sent) is str and str(came) != sent:
         return Change.CLASS  # a URL would lose a slash, and "007" its zeros
     is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
     is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})

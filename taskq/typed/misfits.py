@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
+from types import SimpleNamespace
 from typing import Any
 
 from taskq.typed.annotations import ByClass
@@ -39,6 +40,8 @@ class Anything(ByClass):
     def _write_object(self, value: Any) -> Any:
         if isinstance(value, COLLECTIONS):
             return self.write(list(value))
+        if isinstance(value, SimpleNamespace):
+            return self.write(vars(value))
         if hasattr(value, "tolist"):  # an array or a number of NumPy
             return self.write(value.tolist())
         try:

@@ -82,6 +82,7 @@ class BatchCall(Call):
     def returned(self, value: Any) -> Ended:
         """See `Call`."""
         count = len(self._members)
+        value = value.tolist() if hasattr(value, "tolist") else value  # an array of NumPy
         results = [None] * count if value is None else value
         if not isinstance(results, list | tuple) or len(results) != count:
             came = f"{len(value)} results" if isinstance(value, list | tuple) else kind_of(value)

@@ -11,6 +11,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path, PurePath, PureWindowsPath
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal, NamedTuple, NewType, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -370,6 +371,7 @@ RESULTS = [
     (date, NOW, NOW.isoformat()),
     (datetime, DAY, str(DAY)),
     (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}]),
+    (Any, SimpleNamespace(id=1), {"id": 1}),
     (bytes, "text", ["taskq:plain", "text"]),
     (None, Pen(Dog()), {"animal": {"weight": None}}),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
