@@ -436,7 +436,7 @@ class ListQueues(NamedTuple):
 
 
 Ageing = Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"]
-QueueLease = Annotated[Lease, "length of leases of this queue; nil: that of the broker"]
+OwnLease = Annotated[Lease, "length of leases of this queue; nil: that of the broker"]
 Cap = Annotated[int | None, Maybe(Int(0, 1_000_000_000))]
 
 
@@ -447,7 +447,7 @@ class CreateQueue(NamedTuple):
 
     queue: QueueName
     ageing_ms: Ageing = 0
-    lease_ms: QueueLease = None
+    lease_ms: OwnLease = None
 
 
 @route("PUT /v1/queues/{queue}", "Create a queue, or change its caps")
@@ -458,7 +458,7 @@ class PutQueue(NamedTuple):
 
     queue: QueueName
     ageing_ms: Ageing = 0
-    lease_ms: QueueLease = None
+    lease_ms: OwnLease = None
     max_waiting: Annotated[Cap, "most tasks that may wait in it; 0: no cap; nil: unchanged"] = None
     lane_max_waiting: Annotated[Cap, "the same for each of its lanes"] = None
 

@@ -39,7 +39,8 @@ def rolled(old: str, home: Path) -> Run:
     assert run.raised == Upgraded(level, LEVEL_MAX)
     if level < LEVEL_MAX:
         assert f"stays at {level}: n2 is taskq {old}" in why
-        assert f"start a version that runs level {LEVEL_MAX}" in run.old_said
+        verb = "runs" if level < 3 else "supports"
+        assert f"start a version that {verb} level {LEVEL_MAX}" in run.old_said
     return run
 
 

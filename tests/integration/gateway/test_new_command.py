@@ -155,7 +155,7 @@ def test_three_files_bring_a_command_and_a_question_to_rest_and_grpc(copy: Path)
     [
         (ROWS["HANDLERS"], "", MACHINE),
         (ROWS["QUESTIONS"], "", MACHINE),
-        (f"@message({SET},", "@message(0x10,", COMMANDS),
+        (f"{SET}, Sort.COMMAND", "0x10, Sort.COMMAND", COMMANDS),
         (", role=Role.ADMIN", "", COMMANDS),
         (", reply=Done", "", COMMANDS),
         (", scope=By.QUEUE", "", COMMANDS),

@@ -89,6 +89,7 @@ def test_the_logs_use_every_command_and_reach_the_limits(logs):
 
 
 def test_another_outcome_is_noticed(logs, monkeypatch):
-    monkeypatch.setattr("taskq.machine.live.state.State.runs", lambda state, level: level < 2)
+    """The rules of later levels apply too early."""
+    monkeypatch.setattr("taskq.machine.live.state.State.runs", lambda state, level: True)
     with pytest.raises(AssertionError, match="of entry"):
         replay(logs[SEEDS[0]][0], restart_every=10)

@@ -272,6 +272,8 @@ PIECES = {
 # Runs of deleted keys that are not known yet are short, but a listing may pass one in each of the
 # seven sets that it reads. They end at a sample, so their lengths vary by chance.
 DELETED_SPARE = 7 * 2 * SAMPLE_COUNT
+# With random ids a listing of tasks passes from 0 to about 1,000 by chance; without gaps, 15,000.
+LISTING_SPARE = 7 * 3 * SAMPLE_COUNT
 
 
 def make_pieces_small(patch):
@@ -323,7 +325,8 @@ def growing(make_id, level, patch, kind=World):
         place: (low, high)
         for place, (low, high) in both.items()
         if high.keys > 2 * low.keys + 100
-        or high.deleted > low.deleted + DELETED_SPARE
+        or high.deleted
+        > low.deleted + (LISTING_SPARE if "ListTasks" in place[1] else DELETED_SPARE)
         or high.lines > 2 * low.lines + 1_000
     }
 
