@@ -86,8 +86,8 @@ class Hands:
     def claimable(self) -> int:
         return CONCURRENCY - len(self._running)
 
-    def waiting_since(self) -> float | None:
-        return None
+    def has_overdue(self) -> bool:
+        return False
 
     def give_back(self) -> None:
         """Nothing waits here."""

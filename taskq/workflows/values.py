@@ -73,7 +73,7 @@ class Form(NamedTuple):
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
         """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
         Raises Mismatch, or what the codec or the value's class raises."""
-        data = scalars.get(name, UNSET)
+        data: Any = scalars.get(name, UNSET)
         if data is UNSET:
             if self.codec is None:
                 return packed
