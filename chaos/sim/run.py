@@ -32,7 +32,7 @@ MUST_HAPPEN = (
     *("keys met", "rate used up", "concurrency used up", "lane used up", "due times checked"),
     *("lane rate used up", "BlockTasks ok", "PauseRun ok", "ReturnTasks ok", "RedriveDead ok"),
     *("AddToKey ok", "SetKey ok"),
-    "entries with held workflows",
+    *("entries with held workflows", "waits for room"),
     *("workflows completed", "workflows dead", "workflows cancelled", "workflow runs lost"),
     *("Restart ok", "RedriveFrom ok"),
     *("output compared", "output again", "output gap"),

@@ -280,6 +280,9 @@ class Wait(NamedTuple):
     counts has reached the number given here; if one has already, it is ready at once.
 
     Count from the answer to the run's last LoadSteps, and always ask for one more `told`.
+
+    If its children find no room, it is refused with `QUEUE_FULL`. From feature level 4 on, only its
+    results are stored instead, and the task is ready when there is room or `told` is reached.
     """
 
     task_id: TaskId
@@ -295,6 +298,12 @@ class Wait(NamedTuple):
     timers: Timers = []
     until: Annotated[MaybeName, "the timer that ends this wait at the latest; it is shown"] = ""
     pause_ms: Annotated[DurationMs, "also ready after this long, without a step; 0: never"] = 0
+
+
+def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
+    """The wait of a task whose children found no room. Its next run makes them again."""
+    note = "room for its children"
+    return wait._replace(ended=0, children=[], timers=[], until="", note=note, pause_ms=pause_ms)
 
 
 @route("POST /v1/tasks/{task_id}/signals/{name}", "Send a signal to a workflow")

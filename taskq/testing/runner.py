@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.client.leases.held import Holding, Phase
 from taskq.client.leases.holder import Report
-from taskq.client.leases.link import without_children
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import ExtendLease
-from taskq.errors import QueueFull, TaskqError
+from taskq.errors import TaskqError
 from taskq.functions.context import Extend, TaskContext, enter
 from taskq.functions.function import Ended
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX
-from taskq.messages.steps import Wait
 from taskq.results import ClaimedTask, TaskState
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.shared_loop import SharedLoop
@@ -120,9 +118,6 @@ class Runner:
     def _report(self, task: ClaimedTask, report: Report | None) -> None:
         while report is not None:
             reply = self._ask(report)
-            if isinstance(reply, QueueFull) and isinstance(report, Wait) and report.children:
-                report = without_children(report)
-                continue
             answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
             report = answered(Counter(), Holding(task, Phase.SENDING, None), report, answer)
 

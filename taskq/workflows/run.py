@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from taskq import sealed
-from taskq.client.leases.link import without_children
 from taskq.commands import Nack
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.codec import Codec
@@ -512,7 +511,10 @@ class Run:
 
     def _rides_along(self) -> bool:
         """Whether the last batch goes with the command that ends the run."""
-        return self.is_concluded and isinstance(self.report, Wait) and not self.report.cancelled
+        wait = self.report
+        return (
+            self.is_concluded and isinstance(wait, Wait) and not (wait.cancelled or wait.children)
+        )
 
     def answered(self, command: PutSteps | LoadSteps, reply: Any) -> None:
         """Takes the reply to a request, or the exception that came instead."""
@@ -533,8 +535,9 @@ class Run:
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
+            # The wait offers them again, and so waits for room. If they fit now, it ends at once.
             self.pending.keep_results(command.results)
-            self._halt(without_children(self._wait(0, self._counts[1] + 1)))
+            self._halt(self._wait(0, self._counts[1] + 1, children=command.children, pause_ms=1))
         else:
             self.cut_off(reply)
         if self.is_concluded:

@@ -17,15 +17,16 @@ from chaos.sim.lines import LOST, NOT_SENT
 from chaos.sim.world import World
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
+from chaos.workflows.programs import QUEUE
 from chaos.workflows.worker import Ask
-from taskq.commands import QueryStatus, SubmitTask
+from taskq.commands import PutQueue, QueryStatus, SubmitTask
 from taskq.errors import ErrorCode, Refusal, as_exception
 from taskq.machine.flow.memory import Flow
 from taskq.machine.machine import Machine
 from taskq.machine.output import ring
 from taskq.machine.steps import memory, questions
 from taskq.messages import output
-from taskq.messages.steps import ReadSteps, Wait
+from taskq.messages.steps import ReadSteps, Wait, without_children
 from taskq.results import TaskState
 
 WORKER_COUNT = 4
@@ -60,6 +61,9 @@ class Sleepers:
         for command, result in zip(commands, results, strict=True):
             if isinstance(command, Wait) and not isinstance(result, Refusal):
                 self._waits[command.task_id] = command
+                if command.children and _has_no_room(machine, command.task_id):
+                    self._waits[command.task_id] = without_children(command)
+                    self._world.note("waits for room")
         for task_id, wait in list(self._waits.items()):
             page = machine.ask(ReadSteps(task_id, after=2**62))
             if page.state != TaskState.SCHEDULED:
@@ -85,7 +89,7 @@ class WorkflowActors(Crowd):
     def _actors(self) -> list[Actor]:
         load = self._load
         lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
-        lives += [self._output.read, self._output.work]
+        lives += [self._output.read, self._output.work, _cap]
         return [partial(_live, life) for life in lives]
 
     @property
@@ -103,6 +107,17 @@ class WorkflowActors(Crowd):
         self._sleepers.check(self._machine, commands, results)
         if self._machine.state.memory(Flow).held_names:
             self._world.note("entries with held workflows")
+
+
+def _has_no_room(machine: Machine, task_id: bytes) -> bool:
+    head = machine.state.memory(memory.Workflows).read_head(task_id)
+    return head is not None and head.note.startswith("room for")
+
+
+async def _cap(ask: Ask, chance: random.Random) -> None:
+    """In one seed of three, parents have to wait for room for their children."""
+    if chance.random() < 1 / 3:
+        await ask(PutQueue(QUEUE, max_waiting=1))
 
 
 def _waits_for_room(request: Any, refusal: Refusal) -> bool:

@@ -11,17 +11,12 @@ from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult, TaskResults
 from taskq.errors import QueueFull, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
-from taskq.messages.steps import Restart, Wait
+from taskq.messages.steps import Restart, Wait, without_children
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
 # Nearly as long as the cluster recognises repeats. Until then the client repeats a claim under its
 # number, and so gets the tasks of an answer that was lost with the leader.
 CLAIM_TIMEOUT_SECS = 500.0
-# How long a workflow is suspended if the cluster has no room for its children.
-FULL_PAUSE_MS = 1_000
-# Each further try runs the workflow again. So that many such workflows leave the worker time for
-# other tasks, their tries are spaced by the number of their children, up to the longest pause.
-_SPACING_MS, _SPACING_MS_OF_FAN_OUT, _FULL_PAUSE_MS_MAX = 10, 500, 60_000
 
 
 class Unstarted(NamedTuple):
@@ -33,14 +28,6 @@ class Unstarted(NamedTuple):
 
 # Ends a lease without an outcome.
 Release = Nack | PauseRun | Wait | Restart | Unstarted
-
-
-def without_children(wait: Wait) -> Wait:
-    """What to send after QueueFull. The next run makes the children again."""
-    note = "room for its children"
-    return wait._replace(
-        ended=0, children=[], timers=[], until="", note=note, pause_ms=FULL_PAUSE_MS
-    )
 
 
 class WorkerLink(Protocol):
@@ -124,7 +111,6 @@ class SessionLink:
         )
         self.session.on_cancel = self._cancelled
         self._client = client
-        self._next_try_ms = 0
         self._lease_secs = lease_secs
 
     def _cancelled(self, push: CancelRequested) -> None:
@@ -168,21 +154,13 @@ class SessionLink:
             return [TaskState.READY] * len(tokens)
         return [await self._release(release) for release in releases]
 
-    async def _release(
-        self, release: Release, spacing_ms: int = _SPACING_MS_OF_FAN_OUT
-    ) -> TaskState:
-        if isinstance(release, Wait) and release.pause_ms:
-            now_ms = int(asyncio.get_running_loop().time() * 1000)
-            pause_ms = min(max(release.pause_ms, self._next_try_ms - now_ms), _FULL_PAUSE_MS_MAX)
-            self._next_try_ms = now_ms + pause_ms + spacing_ms
-            release = release._replace(pause_ms=pause_ms)
+    async def _release(self, release: Release) -> TaskState:
         try:
             return state_of((await self._client.send(release)).state)
         except QueueFull:
             if not (isinstance(release, Wait) and release.children):
                 raise
-            spacing_ms = _SPACING_MS + len(release.children)
-            return await self._release(without_children(release), spacing_ms)
+            return await self._release(without_children(release))
 
     def request(self, command: Any) -> asyncio.Future[Any]:
         return self._client.send(command)

@@ -152,5 +152,6 @@ FLOW = Feature(
         startable_count=traffic.startable_count,
         awaits_claim=lambda state, queue: queue in state.memory(Flow).asking,
         room_of=questions.room_of,
+        held=hooks.held,
     ),
 )

@@ -72,6 +72,12 @@ def concerns(state: State, queue: str) -> bool:
     return bool(flow.blocks) or flow.holds_workflows or queue in flow.bands
 
 
+def held(state: State, queue: str) -> tuple[int, int]:
+    """See `Lines`. Once new workflows are accepted again, those that were held count as waiting."""
+    flow = state.memory(Flow)
+    return (flow.held_counts.get(queue, 0), flow.held_size) if flow.holds_workflows else (0, 0)
+
+
 def leave(state: State, task: Task) -> None:
     """See `Lines`."""
     step_out(state, task).rerank()

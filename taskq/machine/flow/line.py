@@ -98,8 +98,8 @@ class Band:
 
 
 class Named:
-    """The kinds of one task name, in all queues. A block of the name closes its barrier. Held kinds
-    have one of their own, which `steps_max_bytes` closes, too."""
+    """The kinds of one task name, in all queues. A block of the name closes its barrier. The held
+    kinds of each queue have one of their own, which `steps_max_bytes` closes, too."""
 
     def __init__(self) -> None:
         self.barrier = Barrier()
@@ -172,6 +172,7 @@ class Line:
         self.tasks = 0  # that have not ended
         self.ready = 0
         self.woken = 0  # as `Queue.woken`
+        self.held_size = 0  # bytes of its ready tasks, if it is a line of held workflows
         self.running = 0
         # Place and id of the first ready tasks: at least of one, if there is one.
         self.front: list[bytes] = []
@@ -193,9 +194,9 @@ class Line:
         name: Any = self.name
         if not self.kind.name.is_held:
             name = name[: -2 if self.rate is None else -1]
-        if self.is_marked or self.woken:
+        if self.is_marked or self.woken or self.held_size:
             more = [self.overtaken, self.missed, self.lapses, self.reserved_until]
-            more += [self.woken] if self.woken else []
+            more += [self.woken, self.held_size] if self.woken or self.held_size else []
             return pack(name, self.tasks, self.ready, self.running, first, *more)
         return pack(name, self.tasks, self.ready, self.running, first)
 
@@ -205,7 +206,7 @@ class Line:
         if len(fields) > 5:
             self.overtaken, self.missed, self.lapses, self.reserved_until = fields[5:9]
         if len(fields) > 9:
-            self.woken = fields[9]
+            self.woken, self.held_size = fields[9:]
 
     def push(self, place: bytes, task_id: bytes, front_max: int) -> None:
         """A task became ready."""

@@ -19,6 +19,7 @@ from taskq.machine.flow.shares import Share
 from taskq.machine.flow.waits import Waits
 from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.view import View
+from taskq.machine.store.counters import open_count
 from taskq.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
@@ -53,8 +54,11 @@ class Flow:
         self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
         self.task_names: dict[str, Named] = {}
-        self.held_names: dict[str, Named] = {}  # the same for held kinds
+        self.held_names: dict[str, dict[str, Named]] = {}  # the same for held kinds, by queue
         self.holds_workflows = view.get(records.HOLDS) is not None
+        # The ready tasks of held lines: by queue, where "" stands for all, and their bytes.
+        self.held_counts: dict[str, int] = {}
+        self.held_size = 0
         self.lanes: dict[str, dict[str, Lane]] = {}  # by name and queue
         self.lane_names: list[tuple[str, str]] = []  # queue and name of each, sorted
         self.idle: list[tuple[int, str, int, str]] = []  # kept until, queue, priority, lane; sorted
@@ -109,6 +113,8 @@ class Flow:
         line.decode(fields)
         if line.ready:
             line.count_ready(line.ready)
+            if line.name.is_held:
+                self._count_held(line.name.queue, line.ready, line.held_size)
         line.lane.running += line.running
         for limit in line.kind.limits:
             limit.running += line.running
@@ -165,21 +171,43 @@ class Flow:
         if not limit.number and not limit.kind_count:
             del self.limits[limit.name]
 
-    def follow_name(self, name: str) -> None:
-        """A task name may have been blocked or unblocked, or its new workflows held or let go."""
-        is_open = (name, "") not in self.blocks
-        if name in self.task_names:
-            self._set("", self.task_names[name].barrier, is_open)
-        if name in self.held_names:
-            self._set("", self.held_names[name].barrier, is_open and not self.holds_workflows)
-
-    def kinds_named(self, name: str) -> list[Named]:
-        """Those of a task name, held or not."""
-        return [names[name] for names in (self.task_names, self.held_names) if name in names]
+    def follow_name(self, name: str, queue: str = "") -> list[Named]:
+        """A task name may have been blocked or unblocked, or its new workflows held or let go.
+        Returns its kinds that this concerns; with `queue` only the held ones of that queue."""
+        is_open, held = (name, "") not in self.blocks, self.held_names.get(name, {})
+        followed = []
+        if name in self.task_names and not queue:
+            followed.append(self.task_names[name])
+            self._set("", followed[-1].barrier, is_open)
+        for one in [queue] if queue else sorted(held):
+            if one in held:
+                followed.append(held[one])
+                self._set("", held[one].barrier, is_open and not self.holds(one, name))
+        return followed
 
     def blocks_lane(self, name: str, lane: str) -> bool:
         """Whether a block that names a lane holds back tasks of this name and lane."""
         return bool(lane) and (("", lane) in self.blocks or (name, lane) in self.blocks)
+
+    # --- held workflows ---------------------------------------------------------------------------
+
+    def holds(self, queue: str, name: str) -> bool:
+        """Whether new workflows of a name have to wait. They begin if none of their name is open:
+        those that take the room may be waiting for their signals."""
+        return self.holds_workflows and open_count(self.records.view, queue, name) > 0
+
+    def count_held(self, line: Line, sign: int, size: int) -> None:
+        """A task of this size has entered (`sign` 1) or left (-1) the ready ones of a held line."""
+        # A debounce may have changed the size of a task meanwhile.
+        growth = max(sign * size, -line.held_size) if line.ready else -line.held_size
+        line.held_size += growth
+        self._count_held(line.name.queue, sign, growth)
+
+    def _count_held(self, queue: str, count: int, size: int) -> None:
+        self.held_size += size
+        for one in ("", queue):
+            if total := self.held_counts.pop(one, 0) + count:
+                self.held_counts[one] = total
 
     # --- reservations -----------------------------------------------------------------------------
 
@@ -296,16 +324,20 @@ class Flow:
         kind = band.kinds.get(name)
         if kind is None:
             limits = [self.limit(one) for one in limit_names(name.limits)]
-            names = self.held_names if name.is_held else self.task_names
-            named = names.get(name.name)
-            if named is None:
-                named = names[name.name] = Named()
-                self.follow_name(name.name)
-            kind = band.kinds[name] = Kind(band, name, named, limits)
+            kind = band.kinds[name] = Kind(band, name, self._named(line), limits)
             for limit in limits:
                 limit.kind_count += 1
         kind.line_count += 1
         return kind
+
+    def _named(self, line: LineName) -> Named:
+        names, key = self.task_names, line.name
+        if line.is_held:
+            names, key = self.held_names.setdefault(line.name, {}), line.queue
+        if key not in names:
+            names[key] = Named()
+            self.follow_name(line.name, line.queue if line.is_held else "")
+        return names[key]
 
     def _leave_kind(self, band: Band, kind: Kind) -> None:
         kind.line_count -= 1
@@ -313,8 +345,13 @@ class Flow:
             return
         del band.kinds[kind.name]
         kind.barrier.remove(kind)
-        if not kind.barrier.gates:
-            del (self.held_names if kind.name.is_held else self.task_names)[kind.name.name]
+        name = kind.name.name
+        if not kind.barrier.gates and kind.name.is_held:
+            del self.held_names[name][kind.queue]
+            if not self.held_names[name]:
+                del self.held_names[name]
+        elif not kind.barrier.gates:
+            del self.task_names[name]
         kind.gate.leave()
         for limit in kind.limits:
             limit.kind_count -= 1

@@ -65,7 +65,7 @@ def fronts_of(state: State, queue: str) -> list[bytes]:
 
 def _of_line(state: State, line: Line) -> Cause | None:
     cause = _of_block(state, line.name.name, line.name.lane)
-    if line.name.is_held and state.memory(Flow).holds_workflows:
+    if line.name.is_held and state.memory(Flow).holds(line.name.queue, line.name.name):
         return cause or _STEPS_FULL
     for limit in line.kind.limits:
         cause = cause or _of_limit(state, limit)
@@ -230,6 +230,8 @@ def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> Bloc
 def _held_count(state: State, name: str, lane: str) -> int:
     """Ready tasks in the lines that a block holds back."""
     if not lane:
-        return sum(named.ready for named in state.memory(Flow).kinds_named(name))
+        flow = state.memory(Flow)
+        found = [flow.task_names.get(name), *flow.held_names.get(name, {}).values()]
+        return sum(named.ready for named in found if named is not None)
     lines = (line for one in state.memory(Flow).lanes.get(lane, {}).values() for line in one.lines)
     return sum(line.ready for line in lines if name in ("", line.name.name))

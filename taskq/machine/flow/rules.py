@@ -234,7 +234,7 @@ def _follow_block(state: State, name: str, lane: str) -> None:
             if line.is_blocked:
                 start_anew(flow, line)
     if not lane:
-        _follow_name(flow, name)
+        follow_name(flow, name)
 
 
 def follow_steps(state: State) -> None:
@@ -249,13 +249,13 @@ def follow_steps(state: State) -> None:
         flow.records.add(HOLDS, pack)
     else:
         flow.records.remove(HOLDS)
-    for name in list(flow.held_names):
-        _follow_name(flow, name)
+    for name in sorted(flow.held_names):
+        follow_name(flow, name)
 
 
-def _follow_name(flow: Flow, name: str) -> None:
-    flow.follow_name(name)
-    for named in flow.kinds_named(name):
+def follow_name(flow: Flow, name: str, queue: str = "") -> None:
+    """As `Flow.follow_name`. Lines that may not start lose their reservations."""
+    for named in flow.follow_name(name, queue):
         for line in [] if named.barrier.is_open else list(named.reserved):
             start_anew(flow, line)
 

@@ -69,7 +69,7 @@ def must_step_aside(state: State, task: Task) -> bool:
 def is_held(state: State, task: Task) -> bool:
     """Whether a task is a new workflow that has to wait for room under `steps_max_bytes`."""
     flow = state.memory(Flow)
-    if not flow.holds_workflows or task.id in flow.waits.for_task:
+    if not flow.holds(task.queue, task.name) or task.id in flow.waits.for_task:
         return False
     return state.steps.can_wait(state, task)
 
@@ -97,6 +97,8 @@ def _line_up(state: State, task: Task, held: bool) -> None:
         line.woken += 1
     state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
+    if held:
+        flow.count_held(line, 1, task.size)
     line.rerank()
     flow.records.changed[line.key] = line.encode
 
@@ -109,6 +111,8 @@ def step_out(state: State, task: Task) -> Line:
         line.woken -= 1
     state.tasks.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
+    if line.name.is_held:
+        flow.count_held(line, -1, task.size)
     flow.records.changed[line.key] = line.encode
     if not line.ready:
         start_anew(flow, line)

@@ -89,6 +89,8 @@ class Lines(NamedTuple):
     awaits_claim: Callable[[State, str], bool]
     # How many runs a limit lets start.
     room_of: Callable[[State, str], int]
+    # How many workflows of a queue are held, and the bytes of all held ones. "" is every queue.
+    held: Callable[[State, str], tuple[int, int]]
 
 
 class Steps(NamedTuple):
@@ -104,7 +106,7 @@ class Steps(NamedTuple):
     cancel: Callable[[State, Task], None]
     # Whether tasks with the name and queue of a new task have had steps.
     is_workflow: Callable[[State, Task], bool]
-    # Whether a task is such a workflow, has not begun, and no other workflow needs it.
+    # Whether a task has not begun its steps, and no other workflow needs it.
     can_wait: Callable[[State, Task], bool]
 
 

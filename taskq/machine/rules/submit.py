@@ -133,7 +133,9 @@ def is_delayed(state: State, draft: Draft) -> bool:
 def why_capped(state: State, name: str, count: int) -> Refusal | None:
     """Why `count` more tasks do not fit under the cap of a queue. Schedules store the text."""
     queue = state.queues.find(name)
-    if queue is None or not queue.max_waiting or queue.waiting + count <= queue.max_waiting:
+    if queue is None or not queue.max_waiting:
+        return None
+    if queue.waiting - state.lines.held(state, name)[0] + count <= queue.max_waiting:
         return None
     text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
@@ -141,16 +143,17 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
 
 def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:
     """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts.
-    Delayed tasks and workflows that have begun are each counted apart."""
+    Delayed tasks, and workflows that have begun or are held, do not take that room."""
     if delayed:
         return _why_no_delayed(state, count, size)
     settings, steps, counters = state.settings, state.step_counts, state.counters
-    waiting = counters.by_state.waiting - steps.begun - counters.delayed
+    held, held_size = state.lines.held(state, "") if steps.is_used else (0, 0)
+    waiting = counters.by_state.waiting - steps.begun - counters.delayed - held
     excess = waiting + count - settings.queue_depth_threshold
     if excess > 0 and excess > _waiting_deliveries(state):
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    waiting_size = counters.waiting_size - steps.begun_size - counters.delayed_size
+    waiting_size = counters.waiting_size - steps.begun_size - counters.delayed_size - held_size
     if waiting_size + size > settings.queue_bytes_threshold:
         text = f"{waiting_size} bytes are waiting (queue_bytes_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)

@@ -13,6 +13,7 @@ from taskq.machine.steps import hooks, questions, records, rewinding, runs, send
 from taskq.machine.steps.children import store_ends
 from taskq.machine.steps.chores import do_chores, erase
 from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.room import look_for_room
 from taskq.machine.steps.tally import StepTally
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, no_task
 from taskq.messages import steps
@@ -25,15 +26,16 @@ def _next_due(state: State) -> tuple[int, int]:
         return _NOTHING_DUE
     memory = state.memory(Workflows)
     elapsed = min(memory.timers[BY_ELAPSED].next(), memory.chores.next(), memory.erasures.next())
-    return elapsed, memory.timers[BY_WALL].next()
+    return min(elapsed, memory.looks.next()), memory.timers[BY_WALL].next()
 
 
 def _advance(state: State, limit: int) -> int:
-    """Timers take half of an entry's deadlines at most: other tasks are due, too."""
+    """Takes about three quarters of an entry's deadlines at most: other tasks are due, too."""
     count = waking.fire_timers(state, (limit + 1) // 2)
+    count += look_for_room(state, (limit + 3) // 4)
     do_chores(state)
     erase(state)
-    return count
+    return min(count, limit)
 
 
 def _settle(state: State) -> None:
@@ -86,7 +88,7 @@ STEPS = Feature(
     settle=_settle,
     families=(
         *(records.HEAD, records.STEP, records.CHORE, records.ERASURE, keys.STEP_COUNTS),
-        *records.TIMERS.values(),
+        *(*records.TIMERS.values(), records.ROOM, records.LOOK),
     ),
     tally=StepTally,
     redrive=hooks.why_no_redrive,

@@ -5,12 +5,16 @@ from __future__ import annotations
 from typing import Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.rules import follow_name
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
+from taskq.machine.records.record import pack
 from taskq.machine.rules.cancel import BY_FORCE_REASON
 from taskq.machine.steps.children import note_end
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import ALL, BY_FORCE, ERASED, workflow_key
+from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
+from taskq.machine.store.counters import open_count, workflow_key
 from taskq.machine.store.task import (
     BEGUN,
     CANCELLED,
@@ -40,6 +44,7 @@ def moved(state: State, task: Task, origin: int, to: int) -> None:
         sign = (to in WAITING_STATES) - (origin in WAITING_STATES)
         counts.begun += sign
         counts.begun_size += sign * task.size
+        count_open(state, task, (origin >= COMPLETED) - (to >= COMPLETED))
         if READY in (origin, to) and state.runs(4):
             queue = state.queues.of(task)
             queue.woken = max(0, queue.woken + (1 if to == READY else -1))
@@ -54,6 +59,14 @@ def moved(state: State, task: Task, origin: int, to: int) -> None:
     if origin >= COMPLETED or to >= COMPLETED:
         memory = state.memory(Workflows)
         memory.set_phase(state, memory.head_of(state, task), phase_of(to))
+
+
+def count_open(state: State, task: Task, step: int) -> None:
+    """So many more workflows of this task's name are open; see `Flow.holds`."""
+    if step and state.runs(4) and is_workflow(state, task):
+        count = max(0, open_count(state.view, task.queue, task.name) + step)
+        state.view.put(workflow_key(task.queue, task.name), pack(count))
+        follow_name(state.memory(Flow), task.name, task.queue)
 
 
 def ended(state: State, task: Task, result: bytes | None) -> None:
@@ -112,7 +125,7 @@ def is_workflow(state: State, task: Task) -> bool:
 def can_wait(state: State, task: Task) -> bool:
     """See `Steps`. A parent that is dead may be redriven, and then needs its children."""
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
-    if (head is not None and head.phase != EARLY) or not is_workflow(state, task):
+    if head is not None and head.phase != EARLY:
         return False
     parent = state.tasks.load(task.parent) if task.parent else None
     return parent is None or parent.state == COMPLETED

@@ -16,6 +16,7 @@ from taskq.machine.steps.records import (
     CHORE,
     ERASURE,
     HEAD,
+    LOOK,
     SIGNAL,
     STEP,
     TIMER,
@@ -52,11 +53,11 @@ class Workflows:
 
     def __init__(self, view: View) -> None:
         self.view = view
-        lows = StepCounts(view.get(keys.STEP_COUNTS)).lows
-        families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE)
+        lows = [*StepCounts(view.get(keys.STEP_COUNTS)).lows, 0][:5]
+        families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE, LOOK)
         self._indices = [DueIndex(view, *one) for one in zip(families, lows, strict=True)]
         self.timers = {BY_ELAPSED: self._indices[0], BY_WALL: self._indices[1]}
-        self.chores, self.erasures = self._indices[2:]
+        self.chores, self.erasures, self.looks = self._indices[2:]
         # Keys of the names of workflows that were seen since the start.
         self.names: set[bytes] = set()
         # Of the present entry.
@@ -115,7 +116,9 @@ class Workflows:
             write(HEAD + head.id, head.encode())
         self._heads.clear()
         self.has_new_chores, self.work_left = False, WORK_MAX
-        state.step_counts.lows = [index.low for index in self._indices]
+        state.step_counts.lows = [
+            index.low for index in self._indices[: 5 if self.looks.low else 4]
+        ]
         state.step_counts.save(self.view)
 
     # --- steps ---

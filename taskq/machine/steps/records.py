@@ -1,4 +1,4 @@
-"""The records of steps. A start reads only `X`, and the first deadlines of C, D, V and W.
+"""The records of steps. A start reads only `X`, and the first deadlines of C, D, V, W and 1.
 
 H <id>                     head of a task's steps
 H <id> n <name>            position of a step       H <id> s <name/key>   position of a signal
@@ -7,7 +7,10 @@ Y <id> <position 8>        step; its position is the number of its result, or el
 V <due 8> <id> <made 8>    open timer in cluster time        W ...        in wall time
 C <since 8> <id>           the task has children to cancel, or steps to drop
 D <since 8> <id>           the task is gone, and its steps are to be deleted
-X                          counts (`StepCounts`)    X <queue> 00 <name>   a name of workflows
+X                          counts (`StepCounts`)
+X <queue> 00 <name>        a name of workflows, and how many of them are open
+0 <bound>                  a line of parents that wait for room    1 <due 8> <bound>   its next look
+0 <bound> <since 8> <id>   a parent in that line
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ HEAD: Final = b"H"
 STEP: Final = b"Y"
 CHORE: Final = b"C"
 ERASURE: Final = b"D"
+ROOM: Final = b"0"
+LOOK: Final = b"1"
 TIMERS: Final = {BY_ELAPSED: b"V", BY_WALL: b"W"}
 
 CHILD: Final[str] = StepKind.CHILD.value
@@ -165,8 +170,3 @@ def child_key(task_id: bytes, child_id: bytes) -> bytes:
 def timer_rest(task_id: bytes, step: Stored) -> bytes:
     """What follows the time in the key of a timer."""
     return task_id + keys.u64(step.made)
-
-
-def workflow_key(queue: str, name: str) -> bytes:
-    """The key that says that tasks of this name have had steps in this queue."""
-    return keys.STEP_COUNTS + queue.encode() + b"\0" + name.encode()

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow.submits.room import why_no_children
+from taskq.machine.flow.submits.room import Bound, passed_bound, why_passed
 from taskq.machine.live.state import State
 from taskq.machine.records.record import pack
 from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
 from taskq.machine.rules.outcome import end_lease, repeated, stale
 from taskq.machine.steps.children import add_child, redrive_child
+from taskq.machine.steps.hooks import count_open
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -26,9 +27,10 @@ from taskq.machine.steps.records import (
     size_of,
     step_key,
     timer_rest,
-    workflow_key,
 )
+from taskq.machine.steps.room import wait_for_room
 from taskq.machine.steps.waking import is_reached, store_cancel, suspend
+from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, OPEN, Task
 from taskq.messages import steps
@@ -42,6 +44,7 @@ from taskq.messages.steps import (
     StepsStored,
     Timer,
     Wait,
+    without_children,
 )
 from taskq.results import OutcomeReply
 
@@ -91,7 +94,9 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
         return stale(state, command.task_id)
     task = state.leases.task_of(lease)
     wanted = _Wanted(state, task, command)
-    refusal = _why_refused(state, task, wanted, count_in(command))
+    refusal = _why_refused(task, wanted, count_in(command))
+    if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
+        refusal = why_passed(state, bound)
     if refusal is not None:
         return refusal
     is_first = not task.steps & BEGUN
@@ -108,13 +113,19 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
 
 
 def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
-    """Refused: as `put_steps`."""
+    """Refused: as `put_steps`. From feature level 4 on, it waits for room instead."""
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_WAIT)
     task = state.leases.task_of(lease)
     wanted = _Wanted(state, task, command)
-    refusal = _why_refused(state, task, wanted, count_in(command))
+    refusal = _why_refused(task, wanted, count_in(command))
+    if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
+        refusal = why_passed(state, bound)
+        if state.runs(4) and not command.cancelled:
+            wait_for_room(state, task, bound, [child.task for child in wanted.children])
+            wanted.children, wanted.timers, refusal = [], [], None  # the next run makes them again
+            command = without_children(command, 0)
     if refusal is not None:
         return refusal
     head = _store(state, task, wanted)
@@ -175,9 +186,17 @@ def why_no_workflow(task: Task) -> Refusal | None:
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
-def _why_refused(state: State, task: Task, wanted: _Wanted, count: int) -> Refusal | None:
-    refusal = why_no_workflow(task) or _why_invalid(wanted, count) or _why_too_large(wanted)
-    return refusal or why_no_children(state, [child.task for child in wanted.children])
+def _why_refused(task: Task, wanted: _Wanted, count: int) -> Refusal | None:
+    return why_no_workflow(task) or _why_invalid(wanted, count) or _why_too_large(wanted)
+
+
+def _lacks_room(state: State, task: Task, wanted: _Wanted) -> Bound | None:
+    """Children that are made before a cancel is noticed need no room: they are cancelled."""
+    head = wanted.head
+    is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
+    if not wanted.children or (is_cancelled and state.runs(4)):
+        return None
+    return passed_bound(state, [child.task for child in wanted.children])
 
 
 def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
@@ -237,6 +256,7 @@ def begin(state: State, task: Task) -> Head:
         if state.view.get(key) is None:
             state.view.create(key, pack())
             counts.names += 1
+    count_open(state, task, 1)
     if task.cancel_requested:
         task.cancel_requested = False
         state.tasks.save(task)

@@ -13,6 +13,8 @@ from taskq.machine.steps.records import (
     ERASED,
     ERASURE,
     HEAD,
+    LOOK,
+    ROOM,
     SIGNAL,
     STEP,
     TIMER,
@@ -36,6 +38,8 @@ from taskq.machine.store.task import (
     phase_of,
 )
 
+_NO_LOOK = "the parents that wait for room do not match their deadlines"
+
 
 class StepTally:
     """Keeps only sums: of what is asked for, less what is there."""
@@ -44,6 +48,7 @@ class StepTally:
         self._counts = StepCounts(None)
         self._found = StepCounts(None)
         self._left: Counter[str] = Counter()
+        self._line = LOOK
 
     def take(self, key: bytes, record: bytes) -> None:
         """The next record."""
@@ -58,6 +63,12 @@ class StepTally:
             left["the pending work on steps does not match its tasks"] -= hash(family + key[9:])
         elif family in TIMERS.values():
             left["the timers do not match their steps"] -= hash(key)
+        elif family == LOOK:
+            left[_NO_LOOK] -= hash(ROOM + key[9:])
+        elif family == ROOM:
+            if not key.startswith(self._line):  # its parents follow a line's record
+                self._line = key
+                left[_NO_LOOK] += hash(key)
         elif key == keys.STEP_COUNTS:
             self._counts = StepCounts(record)
         else:

@@ -38,8 +38,6 @@ def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
     """A task that neither runs nor is ready any more is suspended. The caller saves it."""
     state.tell("suspended", task)
     task.steps |= SUSPENDED
-    if pause_ms and state.runs(4):
-        task.place = b""  # it waits for room, so it must not come back before those that make room
     wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
 
 

@@ -113,6 +113,18 @@ class Counters:
         assert min(self.waiting_size, self.finished_size, self.dead_size) >= 0
 
 
+def workflow_key(queue: str, name: str) -> bytes:
+    """The key that says that tasks of this name have had steps in this queue."""
+    return keys.STEP_COUNTS + queue.encode() + b"\0" + name.encode()
+
+
+def open_count(view: View, queue: str, name: str) -> int:
+    """How many workflows of a name have begun and not ended. It may lack those that began before
+    feature level 4."""
+    record = view.get(workflow_key(queue, name))
+    return 0 if record is None else sum(unpack(record))
+
+
 class StepCounts:
     """Counts of workflows. `steps/` keeps and saves them; limits and retention read them.
 

@@ -7,11 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from taskq import App, QueueFull
+from taskq import App, QueueFull, gather
 from taskq.cli.main import run
-from taskq.client.leases.link import SessionLink
-from taskq.messages.flow import NewTask
-from taskq.messages.steps import Child, Wait
 from taskq.testing import Broker
 from tests.integration.gateway.rest_node import rest_node
 
@@ -86,17 +83,30 @@ def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
                 worker.terminate()
 
 
-async def test_workflows_that_wait_for_room_do_not_all_come_back_at_once():
-    with Broker() as broker:
-        async with broker.async_client() as client:
-            await client.submit_many([{"queue": "full"}] * 2)
-            await client.create_queue("full", max_waiting=1)
-            await client.submit_many([{"queue": "parents"}] * 10)
-            link = SessionLink(client, "worker", 10, 3_600, None)
-            children = [Child(str(one), NewTask(one.to_bytes(16), "full")) for one in range(990)]
-            runs = await link.session.claim(["parents"], max_tasks=10)
-            await link.release([Wait(*run[:2], 1, 1, children=children) for run in runs])
-            broker.advance(1)
-            assert 0 < (await client.stats()).suspended < 10
+@pytest.mark.parametrize("count", [3, 600])
+def test_a_fan_out_is_not_run_again_until_there_is_room(count):
+    with Broker() as broker, App(broker.url) as app:
+        runs = []
+
+        @app.task(queue="full")
+        def item():
+            return 1
+
+        @app.workflow
+        def parent():
+            runs.append(1)
+            return sum(gather("items", [item.spec() for _ in range(count)]))
+
+        app.client.submit_many([{"queue": "full", "delay": 600}] * 2)
+        app.client.create_queue("full", max_waiting=1)
+        handle = parent.submit()
+        for _ in range(5):
+            broker.run(app)
             broker.advance(10)
-            assert (await client.stats()).suspended == 0
+        assert len(runs) == 1
+        app.client.purge_queue("full")
+        for _ in range(5):
+            broker.advance(1)
+            broker.run(app)
+        assert handle.result(timeout=1) == count
+        assert len(runs) == 2 + -(-count // 256)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import NamedTuple
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.memory import Flow
@@ -37,24 +38,30 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     return refusal
 
 
-def why_no_children(state: State, children: list[NewTask]) -> Refusal | None:
-    """Children fit until a bound is passed. Producers are refused one task earlier, so children get
-    the room that becomes free. Held workflows do not count: they wait for the parent's end."""
-    if not children:
-        return None
-    flow, refusal = state.memory(Flow), None
-    held: Counter[str] = Counter()
-    for named in flow.held_names.values():
-        for kind in named.barrier.gates:
-            held[kind.queue] += kind.ready
-    for queue, name in sorted({(one.queue, one.terms.get("lane", "")) for one in children}):
-        lane = flow.find_lane(queue, name)
-        in_lane = sum([one.ready for one in lane.lines if one.name.is_held]) if lane else 0
-        refusal = refusal or why_capped(state, queue, -held[queue])
-        refusal = refusal or _why_lane_capped(state, queue, name, -in_lane)
-    for delayed in sorted({is_far(state, one.delay_ms, one.run_at_wall_ms) for one in children}):
-        refusal = refusal or why_full(state, 0 if delayed else -held.total(), 0, delayed)
-    return refusal
+class Bound(NamedTuple):
+    """The cap of a queue or lane. Without a queue it is one of the cluster's two bounds."""
+
+    queue: str = ""
+    lane: str = ""
+    is_for_delayed: bool = False
+
+
+def passed_bound(state: State, children: list[NewTask]) -> Bound | None:
+    """The bound under which these children do not fit, or None. They fit until it is passed.
+    Producers are refused one task earlier, so children get the room that becomes free."""
+    bounds = {Bound(one.queue, one.terms.get("lane", "")) for one in children}
+    bounds |= {Bound(one.queue) for one in bounds}
+    bounds |= {Bound("", "", is_far(state, one.delay_ms, one.run_at_wall_ms)) for one in children}
+    return next((one for one in sorted(bounds, reverse=True) if why_passed(state, one)), None)
+
+
+def why_passed(state: State, bound: Bound, count: int = 0, size: int = 0) -> Refusal | None:
+    """Why `count` more tasks, of `size` bytes in all, would pass a bound."""
+    if bound.lane:
+        return _why_lane_capped(state, bound.queue, bound.lane, count)
+    if bound.queue:
+        return why_capped(state, bound.queue, count)
+    return why_full(state, count, size, bound.is_for_delayed)
 
 
 def _lane_of(task: Task) -> str:
@@ -67,8 +74,11 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
     cap = found.lane_max_waiting if found is not None and name else 0
     if not cap:
         return None
-    if (lane := state.memory(Flow).find_lane(queue, name)) is not None:
-        count += sum([line.tasks - line.running - line.woken for line in lane.lines])
+    flow = state.memory(Flow)
+    lane = flow.find_lane(queue, name)
+    for line in [] if lane is None else lane.lines:
+        count += line.tasks - line.running - line.woken
+        count -= line.ready if line.name.is_held and flow.holds_workflows else 0
     if count <= cap:
         return None
     text = f"lane {name} of queue {queue} may have at most {cap} waiting tasks (lane_max_waiting)"

@@ -7,6 +7,7 @@ import pytest
 from taskq import commands
 from taskq.commands import PutQueue
 from taskq.machine.flow.memory import Flow
+from taskq.machine.steps.records import LOOK, ROOM
 from taskq.messages.flow import BlockTasks, Enqueue, NoteWait, PutLimit, UnblockTasks
 from taskq.messages.steps import Child, SendSignal, StepResult
 from tests.unit.machine.flow.twins import WALL
@@ -84,9 +85,79 @@ def test_woken_workflows_leave_room_for_their_children(runs, cap):
     first = runs.run()
     assert code(runs.put(first, children=[runs.child(n, "q", lane="a") for n in "ab"])) is None
     assert cap in runs.put(first, children=[runs.child("c", "q", lane="a")]).message
-    runs.suspend(first, pause_ms=1)
-    runs.wait(1)
-    assert ids_of(runs.claim()).index(first.task_id) == 5
+
+
+# --- parents that wait for room ---
+
+# Each with the fields of the tasks that it bounds.
+BOUNDS = {
+    "queue": (PutQueue("full", max_waiting=2), {}),
+    "lane": (PutQueue("full", lane_max_waiting=2), {"lane": "a"}),
+    "cluster": (commands.Configure({"queue_depth_threshold": 2}), {}),
+    "delayed": (commands.Configure({"delayed_max": 2}), {"delay_ms": 2 * HOUR}),
+}
+
+
+def parents_without_room(runs, count, bound="queue"):
+    """Returns their ids, and those of the three tasks that are in the way."""
+    command, fields = BOUNDS[bound]
+    started = [runs.start() for _ in range(count)]
+    in_the_way = runs.fill(3, queue="full", **fields)
+    runs.do(command)
+    for run in reversed(started):
+        children = [runs.child(name, "full", **fields) for name in "ab"]
+        runs.suspend(run, 2, results=[StepResult("paid")], children=children)
+    return ids_of(started), in_the_way
+
+
+def claimed_after(runs, seconds):
+    for _ in range(seconds):
+        runs.wait(1_000)
+    return runs.claim()
+
+
+@pytest.mark.parametrize("bound", BOUNDS)
+def test_as_many_parents_are_woken_as_there_is_room_for(runs, bound):
+    parents, in_the_way = parents_without_room(runs, 4, bound)
+    assert runs.outcomes(parents[0]) == {"paid": "ok"}
+    assert "room for its children" in runs.why(parents[0])
+    assert not claimed_after(runs, 5)
+    runs.cancel(in_the_way[0])
+    (first,) = claimed_after(runs, 3)
+    assert first.task_id == parents[0]
+    runs.put(first, "it has changed its mind")
+    for task_id in in_the_way[1:]:
+        runs.cancel(task_id)
+    assert ids_of(claimed_after(runs, 3)) == parents[1:3]
+
+
+def test_a_parent_that_cannot_start_keeps_no_room_for_good(runs):
+    parents, in_the_way = parents_without_room(runs, 2)
+    runs.cancel(in_the_way[0])
+    runs.do(commands.PauseQueue("q"))
+    claimed_after(runs, 15)
+    runs.do(commands.ResumeQueue("q"))
+    assert ids_of(runs.claim()) == parents
+
+
+def test_a_cancel_does_not_wait_for_room(runs):
+    (parent,), in_the_way = parents_without_room(runs, 1)
+    runs.cancel(parent)
+    run = runs.run()
+    assert code(runs.put(run, children=[runs.child("a", "full")])) is None
+    assert runs.outcomes(parent)["a"] == "cancelled"
+    runs.finish(run)
+    runs.cancel(in_the_way[0])
+    runs.wait(1_000)
+    assert not [key for key in runs.view.values if key[:1] in (ROOM, LOOK)]
+
+
+def test_below_the_level_a_wait_without_room_is_refused():
+    runs = Runs(level=3)
+    run = runs.start()
+    runs.fill(2)
+    runs.configure(queue_depth_threshold=1)
+    assert code(runs.suspend(run, 1, children=[runs.child("a")])) == FULL
 
 
 # --- delayed tasks ---
@@ -154,6 +225,48 @@ def test_new_workflows_wait_in_their_order(runs, terms):
     assert ids_of(runs.claim()) == held[1:]
 
 
+def test_workflows_begin_if_none_of_their_name_is_open(runs):
+    """Those that take the room may wait for their signals."""
+    runs.submit(name="payment")
+    first = runs.run()
+    runs.put(first, "paid")
+    order, orders = runs.start(), runs.fill(1, name="flow")
+    payments = runs.fill(2, name="payment")
+    pass_the_limit(runs, order)
+    for payment in payments:
+        assert not runs.claim()
+        runs.finish(first)
+        first = runs.run()
+        assert first.task_id == payment
+        runs.put(first, "paid")
+    runs.finish(first)
+    assert not runs.claim()
+    runs.finish(order)
+    assert ids_of(runs.claim()) == orders
+
+
+@pytest.mark.parametrize(
+    "bound",
+    [
+        commands.Configure({"queue_depth_threshold": 3}),
+        commands.Configure({"queue_bytes_threshold": 4_500}),
+        PutQueue("q", max_waiting=3),
+        PutQueue("q", lane_max_waiting=3),
+    ],
+)
+def test_held_workflows_leave_room_for_what_steps_submit(runs, bound):
+    run, payload = runs.start(), bytes(1_000)
+    for _ in range(3):
+        runs.submit(payload, name="flow", lane="a")
+    runs.do(bound)
+    pass_the_limit(runs, run)
+    assert not runs.claim()
+    assert [code(runs.submit(payload, lane="a")) for _ in range(4)] == [None, None, None, FULL]
+    runs.complete(*runs.claim())
+    runs.finish(run)
+    assert code(runs.submit(payload, lane="a")) == FULL
+
+
 def test_a_block_outlasts_the_hold(runs):
     run, held = runs.start(), runs.fill(1, name="flow")
     pass_the_limit(runs, run)
@@ -217,7 +330,7 @@ def test_all_work_ends_under_every_bound(seed):
             if chance.random() < 0.2:
                 runs.do(commands.Nack(run.task_id, run.token))
             elif code(runs.put(run, children=children)) == FULL:
-                runs.suspend(run, pause_ms=1_000)
+                runs.suspend(run, 1, children=children)
             elif runs.load(run).ended < len(children) and chance.random() < 0.8:
                 runs.suspend(run, 1)
             else:
@@ -227,4 +340,4 @@ def test_all_work_ends_under_every_bound(seed):
             break
     assert runs.stats().states["completed"] == 60
     flow = runs.machine.state.memory(Flow)
-    assert not any([flow.lines, flow.held_names, flow.holds_workflows])
+    assert not any([flow.lines, flow.held_names, flow.held_counts, flow.held_size])
