@@ -38,6 +38,8 @@ _EXPIRED_MAX: Final = 100
 # The same for blocked tasks that it moves out of the way, and for limits whose time has come.
 _SET_ASIDE_MAX: Final = 1_000
 _OPENED_MAX = 100
+# Moving a task into a line takes about this many times as long as other work on a task.
+_SET_ASIDE_WORK: Final = 8
 # Compiled code would look both up for each task.
 _NEW: Final[Any] = tuple.__new__
 _CLAIMED_TASK: Final[Any] = ClaimedTask
@@ -103,7 +105,8 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     room = FRAME_SIZE_MAX - FRAME_MARGIN
     spare = max(state.spare_work, 1)
-    expired_max, aside_max = min(_EXPIRED_MAX, spare), min(_SET_ASIDE_MAX, spare)
+    expired_max = min(_EXPIRED_MAX, spare)
+    aside_max = min(_SET_ASIDE_MAX, max(spare // _SET_ASIDE_WORK, 1))
     if state.watches_all:
         state.spare_work -= state.lines.open_due(state, min(_OPENED_MAX, spare))
     for name in command.queues:
@@ -118,12 +121,14 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         while len(claim.leases) < count_max and expired_max and aside_max:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
             if has_lines:
-                if task is None or not state.lines.wants(state, task):
-                    task = _in_turn(state, queue, task)
-                if task is not None and state.lines.wants(state, task):
+                plain = task
+                steps_aside = task is not None and state.lines.wants(state, task)
+                if not steps_aside and (task := _in_turn(state, queue, plain)) is not plain:
+                    steps_aside = task is not None and state.lines.wants(state, task)
+                if steps_aside and task is not None:
                     _set_aside(state, task)
                     aside_max -= 1
-                    state.spare_work -= 1
+                    state.spare_work -= _SET_ASIDE_WORK
                     continue
             if task is None:
                 break
