@@ -38,7 +38,7 @@ from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
 from cluster.replication.raft.transfer import Done
 from cluster.replication.state.applier import Applier
-from cluster.replication.state.packing import Proposal, Sink, pack
+from cluster.replication.state.packing import Overtaking, Proposal, Sink, pack
 from cluster.replication.state.state_writer import StateWriter
 from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
@@ -129,6 +129,7 @@ class Driver:
         self._proposals: list[Proposal] = []
         self._lingering: asyncio.TimerHandle | None = None  # set while all of them may wait
         self._proposed: dict[int, list[Proposal]] = {}
+        self._overtaking = Overtaking()
         self._commit_secs = 0.0  # from the proposal of the last entry to its answers
         self._awaited_index = 0  # short rounds pack nothing until this entry is applied
         self._round_scheduled = False
@@ -412,11 +413,16 @@ class Driver:
             return
         if not self.raft.is_leader or self.consensus.transfer.holding:
             return  # they wait for the no-op (A6), or for the next leader (A7)
+        later: list[Proposal] = []
         if not self._stopping:
+            self._proposals, later = self._overtaking.split(self._proposals, self._proposed)
+            if not self._proposals:
+                self._proposals = later
+                return
             self.on_packing([proposal[0] for proposal in self._proposals])
         elapsed, wall = self.clock.elapsed_ms, self.clock.wall_ms
         parts = pack(elapsed, wall, self._proposals, self.applier.machine.level)
-        self._proposals = []
+        self._proposals = later
         for part, entry in parts:
             self._propose(part, entry)
 
@@ -433,6 +439,8 @@ class Driver:
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
             del self._proposed[index]
+            if self._overtaking.holds:
+                self._schedule()
             self._commit_secs = self._loop.time() - began
             self._unapplied_bytes -= size
             reply = self.applier.machine.reply

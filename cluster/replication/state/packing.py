@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT
 from taskq.machine.records.entry import encode_entry
+from taskq.messages.flow import Enqueue
 from taskq.registry import weigh
 
 
@@ -19,6 +20,54 @@ class Sink(Protocol):
 
 Proposal = tuple[Any, Sink, Any]  # command, sink, tag
 Part = tuple[list[Proposal], bytes]
+
+# Large commands make way for single submits for so many splits after the last such submit.
+_MINDFUL_COUNT: Final = 200
+
+
+class Overtaking:
+    """Lets single submits pass large commands.
+
+    A submit waits for every entry before it in the log. So while single submits come, the log gets
+    only one full entry of other commands at a time, and the rest stay behind, in their order.
+    Otherwise nothing stays behind: it is faster to write one entry while another is applied.
+    """
+
+    def __init__(self) -> None:
+        self.holds = False  # whether the last split has left something for later
+        self._mindful = 0
+
+    def split(
+        self, waiting: list[Proposal], unapplied: dict[int, list[Proposal]]
+    ) -> tuple[list[Proposal], list[Proposal]]:
+        """The proposals for the next entries, and those that wait until one has been applied. No
+        command passes an earlier one of its own connection."""
+        singles = [_is_single(one[0]) for one in waiting]
+        self.holds = False
+        self._mindful = _MINDFUL_COUNT if True in singles else self._mindful - 1
+        if self._mindful <= 0 or False not in singles:
+            return waiting, []
+        room = ENTRY_WEIGHT
+        for batch in unapplied.values():
+            room -= sum([weigh(one[0]) for one in batch if not _is_single(one[0])])
+        passing: list[Proposal] = []
+        fitting: list[Proposal] = []
+        later: list[Proposal] = []
+        passed: set[int] = set()
+        for proposal, is_single in zip(waiting, singles, strict=True):
+            if is_single and id(proposal[1]) not in passed:
+                passing.append(proposal)
+            else:
+                passed.add(id(proposal[1]))
+                (fitting if room > 0 else later).append(proposal)
+                room -= weigh(proposal[0])
+        self.holds = bool(later)
+        return (passing + fitting, later) if later or room <= 0 else (waiting, [])
+
+
+def _is_single(command: Any) -> bool:
+    kind = type(command)
+    return kind is commands.SubmitTask or (kind is Enqueue and len(command.tasks) == 1)
 
 
 def pack(elapsed: int, wall: int, waiting: list[Proposal], level: int = LEVEL_FIRST) -> list[Part]:

@@ -85,9 +85,9 @@ def test_one_entry_weighs_so_much_that_it_is_applied_in_milliseconds(rig: Rig) -
     rig.propose(big, "a", settle=False)
     rig.propose(big, "b", settle=False)
     for tag in range(1, half + 1):
-        rig.submit(tag, settle=False)
+        rig.propose(SubmitTasks([SubmitTask(tag.to_bytes(16), "q")]), tag, settle=False)
     rig.settled()
-    # half + 1 | half + 1, half - 1 singles | 1
+    # half + 1 | half + 1, half - 1 small ones | 1
     assert commands_of(rig, first) == [1, half, 1]
     assert len(rig.accepted()) == half + 2
 
