@@ -5,7 +5,7 @@ claim. What one queue cannot use goes to the next.
 
 Two rules decide. A queue keeps the whole slots of its share and gets at most one more, so that long
 tasks cannot take all slots. Within these bounds, the queue that has used the least time for its
-weight goes first.
+weight goes first. The one more is not for a queue that is ahead in time, unless a slot is free.
 """
 
 from __future__ import annotations
@@ -45,6 +45,11 @@ class _Queue:
     def load(self) -> float:
         return round(self.runs + self.asked / self.batch, 6)
 
+    @property
+    def expected(self) -> float:
+        """What `used` will be when its runs have ended."""
+        return self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
+
     def lack(self, slots: float) -> int:
         """How many more tasks fill so many slots, with the short ones that may wait for them."""
         rounds = 1 + (int(HORIZON_SECS / self.typical_secs) if self.typical_secs else 0)
@@ -52,8 +57,7 @@ class _Queue:
 
     def rank(self, own: float, slots: float) -> tuple[bool, bool, float]:
         """The lowest goes first. `own`: its slots; `slots`: with those that idle queues lend it."""
-        expected = self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
-        return self.lack(slots) <= 0, self.load >= math.floor(own), expected
+        return self.lack(slots) <= 0, self.load >= math.floor(own), self.expected
 
 
 class Weights:
@@ -78,12 +82,17 @@ class Weights:
         queues = self._queues.values()
         busy = sum(one.weight for one in queues if not one.is_idle)
         every = sum(one.weight for one in queues)
+        is_full = sum(one.load for one in queues) >= self._concurrency
+        least = min((one.expected for one in queues if not one.is_idle), default=0.0)
 
         def own(one: _Queue) -> float:
             return self._concurrency * one.weight / every
 
         def slots(one: _Queue) -> float:
-            return own(one) if one.is_idle else self._concurrency * one.weight / busy
+            if one.is_idle:
+                return own(one)
+            share = self._concurrency * one.weight / busy
+            return math.floor(share) if is_full and one.expected > least else share
 
         order = sorted(queues, key=lambda one: one.rank(own(one), slots(one)))
         # An idle queue may have tasks again, so the claim must fit all up to the first busy one.

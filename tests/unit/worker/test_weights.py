@@ -69,3 +69,18 @@ def test_an_idle_queue_lends_its_share_and_earns_nothing(concurrency):
 def test_a_batch_takes_one_slot():
     used = Slots({"a": 3, "b": 1}, 4, {"a": 30}).work(30, a=1, b=1)
     assert used == pytest.approx({"a": 3, "b": 1}, rel=0.1)
+
+
+def test_a_light_queue_does_not_get_the_room_for_tasks_that_are_claimed_ahead():
+    weights, line, runs = Weights({"a": 100, "b": 1}, 4, lambda name: 1), [], Counter()
+    for _ in range(1_010):
+        while len(line) < 7 and (plan := weights.plan(7 - len(line), 0)).max_tasks:
+            tasks = [SimpleNamespace(queue=plan.queues[0], name="")] * plan.max_tasks
+            plan.answered(tasks)
+            for task in tasks:
+                weights.taken(task)
+            line += tasks
+        assert len(line) >= 4, "a slot stays free"
+        runs[line[0].queue] += 1
+        weights.ended(line.pop(0), 0.06)
+    assert runs["b"] == pytest.approx(10, abs=1)
