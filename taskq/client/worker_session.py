@@ -14,6 +14,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -33,7 +34,8 @@ from taskq.commands import (
     TaskResults,
 )
 from taskq.errors import ConnectionFailed, TaskqError
-from taskq.limits import ERROR_SIZE_MAX, WAIT_MS_MAX
+from taskq.limits import ERROR_SIZE_MAX, LANE_HEADER, LIMITS_HEADER, WAIT_MS_MAX
+from taskq.messages.flow import ReturnTasks
 from taskq.results import (
     Claimed,
     ClaimedTask,
@@ -48,6 +50,8 @@ from taskq.telemetry.points import receiving, settling
 HEARTBEAT_SECONDS = 2.0
 # The default of the broker's `max_batch_claim`.
 CLAIM_SIZE_DEFAULT = 10
+# How long a deregistration waits for withdrawn claims, and for the return of their tasks.
+_RETURN_SECONDS = 1.0
 
 
 class InCluster(Protocol):
@@ -103,6 +107,8 @@ class AsyncWorkerSession:
         self._unanswered: dict[int, None] = {}  # the lowest first
         # The answers to those of them whose callers were cancelled.
         self._withdrawn: dict[int, asyncio.Future[Claimed]] = {}
+        self._returning: set[asyncio.Future[Any]] = set()
+        self._has_metered = False  # whether it has ever got such a task
 
     @property
     def worker_id(self) -> bytes:
@@ -121,6 +127,7 @@ class AsyncWorkerSession:
         if self._pid != os.getpid():
             self._pid, self._worker_id = os.getpid(), os.urandom(16)
             self._renewing, self._unanswered, self._withdrawn = None, {}, {}
+            self._returning = set()
             self._heard_at = -math.inf, -math.inf  # it registers with its next request
 
     @property
@@ -158,6 +165,11 @@ class AsyncWorkerSession:
         """Removes the worker. Tasks that it still held go back to their places; returns how
         many."""
         self._notice_fork()
+        if self._has_metered:  # tasks that the deregistration releases would count as started
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RETURN_SECONDS):
+                    while requests := [*self._withdrawn.values(), *self._returning]:
+                        await asyncio.wait(requests)
         # Repeated later, these would make the worker known again.
         for request in (self._renewing, *self._withdrawn.values()):
             if request is not None:
@@ -205,6 +217,7 @@ class AsyncWorkerSession:
             if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
                 self.claim_size = claimed.max_tasks
             self._heard_at = _now()
+            self._has_metered = self._has_metered or any(map(is_metered, tasks))
             return tasks
         except asyncio.CancelledError:
             # It may have been granted. Until its answer tells, the cluster must remember it.
@@ -322,13 +335,34 @@ class AsyncWorkerSession:
             self.on_cancel(command)
 
     def _release_late(self, reply: Claimed) -> None:
-        for task in reply.tasks:
-            # Not awaited: if the release is lost, the lease ends by itself.
+        """Gives back tasks that nobody has seen. If that is lost, the leases end by themselves."""
+        if not any(map(is_metered, reply.tasks)):
+            self._release_all(reply.tasks)
+            return
+
+        def answered(future: asyncio.Future[Any]) -> None:
+            self._returning.discard(future)
+            if not future.cancelled() and future.exception():  # below feature level 4
+                self._release_all(reply.tasks)
+
+        with suppress(ConnectionFailed):  # the client was closed
+            tokens = [task.token for task in reply.tasks]
+            future = self._client.send(ReturnTasks(self.worker_id, tokens))
+            self._returning.add(future)
+            future.add_done_callback(answered)
+
+    def _release_all(self, tasks: list[ClaimedTask]) -> None:
+        for task in tasks:
             try:
                 future = self._client.send(Nack(task.task_id, task.token))
             except ConnectionFailed:  # the client was closed
                 return
             future.add_done_callback(_look)
+
+
+def is_metered(task: ClaimedTask) -> bool:
+    """Whether a claimed task has a lane or limits."""
+    return LANE_HEADER in task.headers or LIMITS_HEADER in task.headers
 
 
 def _now() -> tuple[float, float]:

@@ -4,7 +4,7 @@ The cluster counts a claim as the start of a run. If such tasks waited in a work
 in a burst above their rate, or while their limit is closed, or before the task of a tenant whose
 turn it is. So they are claimed ahead only while runs are shorter than a request to the cluster, and
 each must start within a moment. If one does not, the worker returns all tasks that wait, and the
-cluster takes their starts back.
+cluster takes their starts back. The time in which a task lay unread in the socket counts, too.
 
 A cluster below feature level 4 cannot do that. A claim cannot choose its tasks, so there a worker
 that expects metered tasks claims nothing ahead.
@@ -12,10 +12,12 @@ that expects metered tasks claims nothing ahead.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
+from collections import deque
 
-from taskq.limits import LANE_HEADER, LIMITS_HEADER
+from taskq.client.worker_session import is_metered
 from taskq.results import ClaimedTask
 from taskq.worker.executors.executor import Deadline
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
@@ -25,17 +27,15 @@ MEMORY_SECS = 600.0
 # How long a metered task may wait in a worker. Other tasks beside them only delay a lane's turn.
 METERED_WAIT_SECS = 0.025
 PLAIN_WAIT_SECS = 0.2
+# How often the worker notes that its loop runs: while metered tasks keep coming, and otherwise.
+TICK_SECS = 0.005
+IDLE_TICK_SECS = 0.05
 # The window of tasks that are claimed ahead grows while runs are shorter than this on average. A
 # lane is charged for the time that its tasks wait, which would hide the length of longer runs.
 SHORT_SECS = 0.001
 WINDOW_MAX = 256
 # After so many short runs the window opens, and after so many plain tasks it no longer applies.
 STREAK = 64
-
-
-def is_metered(task: ClaimedTask) -> bool:
-    """Whether a claimed task has a lane or limits."""
-    return LANE_HEADER in task.headers or LIMITS_HEADER in task.headers
 
 
 class Metering:
@@ -54,7 +54,27 @@ class Metering:
         self._plain_count = STREAK  # since the last metered task
         # The tasks of this round by token: if one ends after this time, the window is too wide.
         self._prompt_until: dict[int, float] = {}
+        # The last two ticks. The loop has read its sockets between them, so an answer that is taken
+        # now has arrived after the first.
+        self._ticks: deque[float] = deque(maxlen=2)
+        self._is_idle = False  # the ticks are too far apart for a wait of `METERED_WAIT_SECS`
+        self._metered_at = -math.inf
         self._restrain()
+
+    async def keep_time(self) -> None:
+        """Runs for ever, so that a stall of the process or of its loop is noticed."""
+        while True:
+            self._ticks.append(now := time.monotonic())
+            if now < self._metered_at + 2 * IDLE_TICK_SECS:
+                await asyncio.sleep(TICK_SECS)
+                self._is_idle = False
+            else:
+                self._is_idle = True
+                await asyncio.sleep(IDLE_TICK_SECS)
+
+    def delayed(self) -> None:
+        """The tasks that come next may have been claimed long ago."""
+        self._ticks.appendleft(-math.inf)
 
     def claimed(self, tasks: list[ClaimedTask]) -> None:
         """Takes note of the answer to a claim."""
@@ -62,6 +82,9 @@ class Metering:
         self._plain_count += len(tasks)
         if any(map(is_metered, tasks)) and not self._pace.is_fixed:
             self._until, self._plain_count = max(self._until, now + MEMORY_SECS), 0
+            self._metered_at = now
+            if self._is_idle:
+                self.close_window()
         self.is_expected = now < self._until
         self._restrain()
 
@@ -69,11 +92,12 @@ class Metering:
         """By when a task must start. None if the worker expects no metered tasks."""
         if not (self.is_expected and self.can_return):
             return None
-        if is_metered(task) and not self._pace.ahead_max:
-            return None  # it has a free slot, and must start also on a very slow machine
         now, secs = time.monotonic(), METERED_WAIT_SECS if is_metered(task) else PLAIN_WAIT_SECS
+        arrived = self._ticks[0] if self._ticks else now
+        if is_metered(task) and not self._pace.ahead_max and now < arrived + PLAIN_WAIT_SECS:
+            return None  # it has a free slot, and must start also on a very slow machine
         self._prompt_until[task.token] = now + secs / 2
-        return self._round, now + secs
+        return self._round, arrived + secs
 
     def is_of_round(self, token: int) -> bool:
         """Whether a task has a deadline of the current round."""

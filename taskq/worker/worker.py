@@ -33,6 +33,7 @@ from taskq.client.leases.held import Holding, Phase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, Unstarted, WorkerLink
+from taskq.client.worker_session import is_metered
 from taskq.commands import Nack, Ping, TaskResult
 from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.function import Ended
@@ -54,7 +55,7 @@ from taskq.worker.executors.usage import Usage
 from taskq.worker.functions.workload import Work
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.off_loop import OffLoop, replay
-from taskq.worker.metering import Metering, is_metered
+from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
@@ -293,6 +294,7 @@ class Worker:
             usage=lambda: usage.sample(self._executor.child_pids()),
             dismissed=self._dismissed,
             plan=self._weights.plan if self._weights else None,
+            delayed=self._metering.delayed,
         )
         self._keeper = keeper = Keeper(
             self._link, holder, self.name, self._interval_secs, self._inactivity_secs
@@ -333,7 +335,7 @@ class Worker:
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
         metering = self._metering
         metering.claimed(tasks)
-        if metering.is_expected and self._may_probe:
+        if self._may_probe and (metering.is_expected or any(map(is_metered, tasks))):
             self._may_probe, self._unstarted = False, Unstarted
             self._keeper.spawn(self._probe())
         for claimed in tasks:
@@ -373,6 +375,7 @@ class Worker:
             except FAILURES as error:
                 self._unstarted = Nack
                 await asyncio.sleep(REACH_SECS if is_temporary(error) else LEVEL_SECS)
+        await self._metering.keep_time()
 
     def _batch_of(self, name: str) -> int:
         """The size of a task's batches; 0 if it runs alone."""

@@ -42,3 +42,5 @@ class Holder(NamedTuple):
     dismissed: Callable[[], None] | None = None
     # Chooses the order of the queues and the size of each claim; see `Claims`.
     plan: Callable[[int, float], Plan] | None = None
+    # Called right before `take` if a stall or an outage may have delayed the answer to the claim.
+    delayed: Callable[[], None] = lambda: None

@@ -162,6 +162,7 @@ class Keeper:
                 for task in tasks:
                     self.spawn(self._release_unseen(task))
             raise
+        self._holder.delayed()
         return [task for task in tasks if task.token not in reply.invalid]
 
     async def _release_unseen(self, task: ClaimedTask) -> None:

@@ -1,5 +1,6 @@
 """Which functions really start in a worker that claims ahead, or shares its slots by weight."""
 
+import signal
 import time
 from collections import Counter
 
@@ -47,7 +48,7 @@ class Noting:
 
     def work(self, executor, *options):
         options = options or ["--concurrency=1"]
-        self.lab.work("noting:app", f"--executor={executor}", *options, EXECUTOR=executor)
+        return self.lab.work("noting:app", f"--executor={executor}", *options, EXECUTOR=executor)
 
     def starts(self, at_least=0):
         path = self.lab.folder / "starts"
@@ -94,6 +95,34 @@ def test_what_waits_behind_a_long_run_obeys_a_closed_limit_or_a_block(noting, la
     until(lambda: not noting.limit().running)
     assert noting.starts() == [*SHORT, "long"]
     assert noting.limit().started == len(SHORT) + 1
+
+
+def test_a_fixed_prefetch_does_not_count_after_a_stop(noting, lab):
+    noting.app.limits.put(lab.queue, rate="1000/h")
+    noting.submit(["long", *SHORT], limits=[lab.queue])
+    worker = noting.work("thread", "--concurrency=1", "--prefetch=5")
+    noting.starts(1)
+    worker.terminate()
+    until(lambda: noting.limit().running == 1)
+    assert noting.limit().started == 1
+    noting.go()
+
+
+def test_a_stalled_worker_does_not_start_what_lay_in_its_socket(noting, lab):
+    noting.app.limits.put(lab.queue, rate="1000/h")
+    worker = noting.work("thread", "--concurrency=8")
+    for word in "abc":
+        noting.submit([word], limits=[lab.queue])[0].result(timeout=30)
+    worker.send_signal(signal.SIGSTOP)
+    try:
+        noting.submit(["late"], limits=[lab.queue])
+        until(lambda: noting.limit().running)
+        noting.app.limits.close(lab.queue, 600)
+        time.sleep(0.21)  # the least length of the stall
+    finally:
+        worker.send_signal(signal.SIGCONT)
+    until(lambda: not noting.limit().running)
+    assert (noting.starts(), noting.limit().started) == (["a", "b", "c"], 3)
 
 
 @pytest.mark.parametrize("lane", ["large", None])

@@ -1,14 +1,17 @@
 """How far a worker claims ahead beside lanes and limits."""
 
+import asyncio
+import types
 from types import SimpleNamespace
 
 import pytest
 
 from taskq.limits import LANE_HEADER
+from taskq.worker.executors.executor import StartCheck
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
-from taskq.worker.metering import WINDOW_MAX, Metering
+from taskq.worker.metering import METERED_WAIT_SECS, WINDOW_MAX, Metering
 
-PLAIN, IN_LANE = SimpleNamespace(headers={}), SimpleNamespace(headers={LANE_HEADER: "a"})
+PLAIN, IN_LANE = SimpleNamespace(headers={}), SimpleNamespace(headers={LANE_HEADER: "a"}, token=2)
 
 
 @pytest.mark.parametrize("can_return", [True, False])
@@ -31,3 +34,27 @@ def test_only_plain_or_steadily_short_tasks_are_claimed_ahead(runs, ahead, can_r
         metering.ended(1, secs)
         metering.claimed([task])
     assert pace.ahead_max == (ahead if can_return else 0)
+
+
+@pytest.mark.parametrize(("run_secs", "stall_secs"), [(0.0001, METERED_WAIT_SECS + 0.001), (1, 1)])
+def test_the_time_of_a_stall_counts_as_waiting(run_secs, stall_secs, monkeypatch):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("taskq.worker.metering.time", clock)
+    monkeypatch.setattr("taskq.worker.executors.executor.time", clock)
+    monkeypatch.setattr(asyncio, "sleep", types.coroutine(lambda secs: (yield secs)))
+    metering = Metering(Pace(4, None), expected=True)
+    metering.can_return = True
+    for _ in range(500):
+        metering.ended(1, run_secs)
+        metering.claimed([IN_LANE])
+    ticking = metering.keep_time()
+
+    def may_start_after(secs):
+        clock.now += secs
+        ticking.send(None)
+        metering.claimed([IN_LANE])
+        return StartCheck().allows(metering.deadline(IN_LANE))
+
+    assert [may_start_after(secs) for secs in (0, stall_secs, 0.005)] == [True, False, True]
+    metering.delayed()
+    assert not StartCheck().allows(metering.deadline(IN_LANE))
