@@ -81,7 +81,7 @@ async def add_async(
 ) -> Any:
     """`add` for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
 
-    A call that is never awaited is logged as an error.
+    A call that is not awaited at once is logged.
     """
     connection = unwrapped(connection)
     if not is_async(connection):

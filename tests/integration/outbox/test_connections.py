@@ -206,7 +206,7 @@ async def test_a_forgotten_call_that_is_kept_is_logged(shop, url, caplog, monkey
 
 
 @only_sqlite
-async def test_a_call_that_is_cancelled_or_awaited_later_is_not_forgotten(shop, url, caplog):
+async def test_a_call_that_is_cancelled_or_gathered_is_not_forgotten(shop, url, caplog):
     from sqlalchemy.ext.asyncio import AsyncSession
 
     engine = async_engine_of(url)
@@ -214,11 +214,28 @@ async def test_a_call_that_is_cancelled_or_awaited_later_is_not_forgotten(shop, 
         outbox.add(session, shop.ship.spec("closed")).close()
         asyncio.create_task(outbox.add(session, shop.ship.spec("cancelled"))).cancel()
         await asyncio.gather(outbox.add(session, shop.ship.spec(1)))
-        later = outbox.add(session, shop.ship.spec(2))
-        assert inspect.iscoroutine(later)
+        call = outbox.add(session, shop.ship.spec(2))
+        assert inspect.iscoroutine(call)
         assert inspect.iscoroutinefunction(outbox.add_async)
-        await session.commit()
-        await later
+        await asyncio.create_task(call)
         await session.commit()
     await engine.dispose()
     assert (states(url), [one.levelname for one in caplog.records]) == ([0, 0], [])
+
+
+@only_sqlite
+async def test_a_call_that_is_awaited_after_the_commit_is_logged(shop, url, caplog):
+    from sqlalchemy import text
+    from sqlalchemy.ext.asyncio import AsyncSession
+
+    engine = async_engine_of(url)
+    async with AsyncSession(engine) as session:
+        async with session.begin():
+            handle = outbox.add(session, shop.ship.spec(1))
+        await handle
+        handle = outbox.add(session, shop.ship.spec(2))
+        await session.commit()
+        await session.execute(text("SELECT 1"))
+        await asyncio.gather(handle)
+    await engine.dispose()
+    assert (states(url), caplog.text.count("was not awaited at once")) == ([0], 2)
