@@ -22,6 +22,8 @@ from taskq.text.rate import plain_rate
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 # From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
 SUBMITTER = "submitted_by"
+# From feature level 4 on, beside the terms of a task: no cap of its queue or lane refuses it.
+PAST_CAPS = "past_caps"
 # What terms cost beside their texts. For limits in bytes.
 _TERMS_SIZE = 64
 # What the two keys of a tag cost beside its text.

@@ -138,9 +138,10 @@ class Delivery:
         self, rows: list[Row]
     ) -> tuple[list[tuple[Row, Submit]], dict[str, list[tuple[Row, SignalEntry]]]]:
         """The submits, and the signals by subject. They end before a submit that must follow a
-        signal."""
+        signal, or a submit of another lane, which a cap may refuse alone."""
         submits: list[tuple[Row, Submit]] = []
         signals: dict[str, list[tuple[Row, SignalEntry]]] = {}
+        lanes: dict[str, str] = {}  # by subject
         for row in rows:
             if row.is_held or row.subject in self._waiting:
                 self._note(row, Outcome(Fate.WAITS, _HELD))
@@ -153,10 +154,11 @@ class Delivery:
                 continue
             if isinstance(entry, SignalEntry):
                 signals.setdefault(row.subject, []).append((row, entry))
-            elif row.subject in signals:
+                continue
+            lane = entry.terms.get("lane", "") if isinstance(entry, NewTask) else ""
+            if row.subject in signals or lanes.setdefault(row.subject, lane) != lane:
                 break
-            else:
-                submits.append((row, entry))
+            submits.append((row, entry))
         return submits, signals
 
     # --- submits ----------------------------------------------------------------------------------

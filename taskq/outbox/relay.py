@@ -7,6 +7,7 @@ import math
 import threading
 import time
 from collections import Counter
+from collections.abc import Collection
 from contextlib import closing
 from typing import Self
 
@@ -19,7 +20,7 @@ from taskq.outbox.database import Connect, Database, connector, problem_of
 from taskq.outbox.delivery import REQUEST_SECS, Fate
 from taskq.outbox.floor import Floor
 from taskq.outbox.rounds import Round, run_round
-from taskq.outbox.table import Census, State
+from taskq.outbox.table import BATCH_COUNT, Census, State
 from taskq.primitives.tracebacks import hides_variables
 from taskq.telemetry.points import outbox_counted
 
@@ -80,7 +81,9 @@ class Relay:
         self._thread: threading.Thread | None = None
         self._failure_count = 0
         self._retry_at = self._census_at = self._warn_at = self._complain_at = 0.0
-        self._swept_to = 0
+        # The id behind which the sweep of waiting rows goes on, and that at which the last ended.
+        self._after = self._swept_to = 0
+        self._full_caps: set[str] = set()
 
     def __repr__(self) -> str:
         return f"<Relay of {self.name}>"
@@ -158,34 +161,41 @@ class Relay:
                 database.wait(_IDLE_SECS, min(pause, self._poll_secs))
 
     def _retry(self, floor: Floor, client: Client) -> bool:
-        """Tries the oldest waiting rows. If some stay, it also tries one of the later batches, each
-        in turn. Returns whether to go on at once."""
-        last_id = 0
+        """Tries a batch of waiting rows, and returns whether to go on at once.
+
+        A sweep begins with the oldest rows, and passes over those of each cap that it has found
+        full. Other rows that stay end it, and the next sweep goes on behind them.
+        """
+        done = Round(0, Counter(), None)
         if floor.has_rows(State.WAITING):
-            done = self._round(floor, client, State.WAITING)
-            if not done.is_held_up:
-                return True
-            last_id = done.last_id
-        while last_id and not self._stopping.is_set():
-            after = max(last_id, self._swept_to)
-            done = self._round(floor, client, State.WAITING, after)
-            if done.is_held_up:
-                self._swept_to = done.last_id
-                break
-            if floor.has_rows(State.NEW):
-                break
+            done = self._round(floor, client, State.WAITING, self._after, skip=self._full_caps)
+        if not done.is_held_up:
+            return True
+        self._full_caps |= done.caps
+        meets_caps = bool(done.caps) and len(self._full_caps) <= BATCH_COUNT
+        if done.last_id and (meets_caps or not self._after):
+            self._after = max(done.last_id, self._swept_to)
+            return True
+        self._swept_to, self._after, self._full_caps = done.last_id, 0, set()
         self._retry_at = time.monotonic() + _RETRY_SECS
         return False
 
     def _round(
-        self, floor: Floor, client: Client, state: State, after: int = 0, wait: bool = False
+        self,
+        floor: Floor,
+        client: Client,
+        state: State,
+        after: int = 0,
+        wait: bool = False,
+        skip: Collection[str] = (),
     ) -> Round:
         done, database = Round(0, Counter(), None), floor.database
         floor.move()
         with database.turn(wait=wait) as is_ours:
             if is_ours:
                 floor.check()
-                done = run_round(database.table, client.core.channel, state, after, self._max_age)
+                channel = client.core.channel
+                done = run_round(database.table, channel, state, after, self._max_age, skip)
         self.sent_count += done.fates[Fate.SENT]
         if done.fates[Fate.REFUSED]:
             self._census_at = min(self._census_at, time.monotonic() + _IDLE_SECS)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
+from collections.abc import Collection
 from typing import NamedTuple
 
+from taskq.client.features.terms import names_a_cap
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -22,11 +24,13 @@ _LOGGED_COUNT_MAX = 10
 
 
 class Round(NamedTuple):
-    """`last_id`: of the last row that was tried; 0 if there was none."""
+    """`last_id`: of the last row that was tried; 0 if there was none. `caps`: the reasons of rows
+    that the cap of a queue or lane has refused."""
 
     last_id: int
     fates: Counter[Fate]
     failure: TaskqError | None
+    caps: frozenset[str] = frozenset()
 
     @property
     def is_held_up(self) -> bool:
@@ -35,10 +39,16 @@ class Round(NamedTuple):
 
 
 def run_round(
-    table: Table, channel: Channel, state: State, after: int = 0, max_age: float = math.inf
+    table: Table,
+    channel: Channel,
+    state: State,
+    after: int = 0,
+    max_age: float = math.inf,
+    skip: Collection[str] = (),
 ) -> Round:
-    """Sends the first rows of a state behind the id `after`. The caller commits."""
-    rows = table.batch(state, after)
+    """Sends the first rows of a state behind the id `after`, except those that wait for a reason
+    in `skip`. The caller commits."""
+    rows = table.batch(state, after, skip=skip)
     if not rows:
         return Round(0, Counter(), None)
     # Read before the cluster is asked: another relay may send that row meanwhile.
@@ -51,7 +61,8 @@ def run_round(
         return Round(rows[0].id, Counter(), error)
     settled = [(row, delivery.outcomes[row.id]) for row in rows if row.id in delivery.outcomes]
     last = settled[-1][0] if settled else rows[0]
-    return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure)
+    caps = frozenset(filter(names_a_cap, {one.text for _, one in settled}))
+    return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure, caps)
 
 
 def _write(
@@ -68,7 +79,9 @@ def _write(
         fates[fate] += 1
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
-        if fate is not Fate.SENT and not (fate is Fate.WAITS and state is State.WAITING):
+        has_other_cap = names_a_cap(text) and not row.stays_for(text)
+        is_as_before = fate is Fate.WAITS and state is State.WAITING and not has_other_cap
+        if fate is not Fate.SENT and not is_as_before:
             changes.setdefault(Outcome(fate, text), []).append(row.id)
     for (fate, text), ids in changes.items():
         if fate is Fate.PINNED:

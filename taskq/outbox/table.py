@@ -10,7 +10,7 @@ id that one can have (see `floor.py`), and a row that stays gets another state.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import IntEnum
 from typing import Any, NamedTuple
 
@@ -64,6 +64,10 @@ class Row(NamedTuple):
     age: float
     is_held: bool
     body: bytes
+
+    def stays_for(self, error: str) -> bool:
+        """Whether this is the reason that the row has."""
+        return self.error == _stored(error)
 
 
 class Inserted(NamedTuple):
@@ -122,13 +126,18 @@ def _text(value: str | bytes) -> str:
     return value if isinstance(value, str) else value.decode(errors="replace")
 
 
-def _first_of_subject(state: State) -> str:
+def _stored(error: str) -> str:
+    """A reason as ASCII, which every database can hold."""
+    return error.replace("\0", " ").encode("ascii", "backslashreplace").decode()[:_ERROR_SIZE_MAX]
+
+
+def _first_of_subject(state: State, condition: str = "") -> str:
     """The lowest id in a state among the rows with the subject of the row `mine`, or NULL. Only
     the index of subjects can answer this form, however stale the planner's statistics are."""
     return (
         f"(SELECT CASE WHEN state = {state:d} THEN id END FROM {NAME}"
         f" WHERE (subject, state) >= (mine.subject, {state:d}) AND subject <= mine.subject"
-        " ORDER BY subject, state, id LIMIT 1)"
+        f"{condition} ORDER BY subject, state, id LIMIT 1)"
     )
 
 
@@ -174,11 +183,19 @@ class Table:
     def _in_order(self, state: State, after: int = 0) -> str:
         return f"{self._behind(state, after)} ORDER BY state, id"
 
-    def batch(self, state: State, after: int = 0, count: int = BATCH_COUNT) -> list[Row]:
-        """The first rows of a state behind the id `after`."""
+    def batch(
+        self, state: State, after: int = 0, count: int = BATCH_COUNT, skip: Collection[str] = ()
+    ) -> list[Row]:
+        """The first rows of a state behind the id `after`. Rows that stay for a reason in `skip`
+        are left out, and so are the later rows of their subjects."""
         waiting = _first_of_subject(State.WAITING)
         held = f"{waiting} > 0" if state is State.NEW else f"{waiting} <= {after:d}"
-        return self._rows(held, f"{self._in_order(state, after)} LIMIT {count:d}")
+        where = self._behind(state, after)
+        reasons = {f"reason{number}": _stored(one) for number, one in enumerate(skip)}
+        if names := ", ".join([f":{name}" for name in reasons]):
+            first = _first_of_subject(state, f" AND error IN ({names})")
+            where += f" AND error NOT IN ({names}) AND COALESCE({first}, id) >= id"
+        return self._rows(held, f"{where} ORDER BY state, id LIMIT {count:d}", **reasons)
 
     def own(self, ids: Iterable[int]) -> list[Row]:
         """Those of these rows that exist and are new."""
@@ -186,11 +203,12 @@ class Table:
         held = f"({new} NOT IN ({listed}) OR {waiting} > 0)"
         return self._rows(held, f"WHERE id IN ({listed}) AND state + 0 = {State.NEW:d} ORDER BY id")
 
-    def _rows(self, held: str, selection: str) -> list[Row]:
+    def _rows(self, held: str, selection: str, **parameters: str) -> list[Row]:
         found = self.run(
             f"SELECT id, subject, receiver, error, {self._now} - added_ms AS age, {held} AS held,"
             f" CASE WHEN length(body) <= {_SMALL_SIZE} THEN body END AS small"
-            f" FROM {NAME} AS mine {selection}"
+            f" FROM {NAME} AS mine {selection}",
+            **parameters,
         )
         rows, size = [], 0
         for row_id, subject, receiver, error, age_ms, is_held, body in found:
@@ -243,11 +261,10 @@ class Table:
             self.run(f"DELETE FROM {NAME} WHERE {which}")
 
     def mark(self, ids: list[int], state: State, error: str) -> None:
-        """These rows stay, for a reason. It is stored as ASCII, which every database can hold."""
-        text = error.replace("\0", " ").encode("ascii", "backslashreplace").decode()
+        """These rows stay, for a reason."""
         self.run(
             f"UPDATE {NAME} SET state = {state:d}, error = :error WHERE id IN ({_listed(ids)})",
-            error=text[:_ERROR_SIZE_MAX],
+            error=_stored(error),
         )
 
     def pin(self, ids: list[int], receiver: str) -> None:

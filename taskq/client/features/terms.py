@@ -8,9 +8,9 @@ from typing import Any
 from taskq.client.warning import warn_caller
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
-from taskq.messages.flow import NewTask
+from taskq.messages.flow import NewTask, Submit
 from taskq.primitives.exact import exact
-from taskq.terms import read_terms, write_tags
+from taskq.terms import PAST_CAPS, read_terms, write_tags
 from taskq.text.duration import duration_warning
 from taskq.text.rate import plain_rate
 
@@ -33,6 +33,17 @@ def with_upgrade_hint(error: TaskqError) -> TaskqError:
         if "taskq cluster upgrade" not in error.message:
             return InvalidRequest(error.code, f"{error.message}; {hint}")
     return error
+
+
+def names_a_cap(refusal: object) -> bool:
+    """Whether an error or a refusal is about the cap of a queue or of a lane."""
+    return "max_waiting)" in str(refusal)
+
+
+def past_caps(task: Submit) -> NewTask:
+    """The task in a form that no cap refuses. Only clusters that have caps know it."""
+    new = NewTask(*task)
+    return new._replace(terms=new.terms | {PAST_CAPS: "1"})
 
 
 def _may_debounce(command: SubmitTask, terms: dict[str, str]) -> bool:

@@ -200,6 +200,25 @@ def test_a_row_waits_for_an_earlier_one_of_its_key(shop, db, url):
     assert shop.run() == ["a", "b", "fresh"]
 
 
+def test_a_lane_at_its_cap_delays_no_other_lane(shop, db, url, monkeypatch):
+    monkeypatch.setattr("taskq.outbox.relay._RETRY_SECS", 3_600)  # only one sweep
+    monkeypatch.setattr(Table.batch, "__defaults__", (0, 2, *Table.batch.__defaults__[2:]))
+    client, ship = shop.app.client, shop.ship.options
+    client.create_queue("default", lane_max_waiting=1)
+    blocking = [ship(lane=lane).submit(0) for lane in ("a", "bü", "c")]
+    for lane in ["a"] * 8 + ["bü"] * 8:
+        outbox.add(db, ship(lane=lane).spec(lane))
+    outbox.add(db, ship(lane="a", unique="key").spec("first of its key"))
+    outbox.add(db, ship(lane="d", unique="key").spec("second of its key"))
+    last = outbox.add(db, ship(lane="c").spec("c"))
+    db.commit()
+    assert shop.drain(url) == 0
+    blocking[2].cancel()
+    with outbox.Relay(url, shop.app):
+        until(lambda: len(states(url)) < 19)
+    assert (last.status().state, states(url)) == (taskq.TaskState.READY, [WAITING] * 18)
+
+
 def test_refused_rows_block_nothing_and_can_be_dealt_with(shop, db, url, capsys, caplog):
     outbox.add(db, shop.ship.options(limits=["later"]).spec("limited"))
     outbox.add(db, shop.ship.spec("x" * 2**21))
