@@ -130,6 +130,8 @@ INSIDE = {
     "AsyncWorkerSession.lowest_unanswered",
     "TaskContext.wait_begins",
     "TaskContext.wait_ends",
+    "TaskContext.set_stuck",
+    "TaskContext.holds_up",
     "TaskContext.stuck_error",
     "TaskContext.deadlock_error",
 }

@@ -49,7 +49,7 @@ from taskq.client.submission import (
 from taskq.client.views import outcome_of
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
 from taskq.commands import CancelRequested, QueryStatus
-from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown, TaskqError
+from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown, QueueFull, TaskqError
 from taskq.messages.flow import NewTask, Submit
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import FINAL_STATES, TaskView
@@ -167,16 +167,20 @@ class Client:
             ticket = pipeline._put(command, given, bool(retry_full))
             return TaskHandle(self, self.core._read_ahead.submitted(ticket))
         seconds = channel.timeout if given is None else given
-        if type(command) is NewTask and current_run.get(None) is not None:
-            submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
-            return _handle(self, loop_thread().run(submitting, StallTimeout(seconds)))
-        with sending([command], channel.name) as sent:
-            alone = as_request(sent.commands[0])
+        in_run = current_run.get(None) is not None
+        if not (in_run and (retry_full or type(command) is NewTask)):
             try:
-                reply = request(channel, alone, seconds, retry_full=waits_for_room(retry_full))
+                with sending([command], channel.name) as sent:
+                    alone = as_request(sent.commands[0])
+                    reply = request(channel, alone, seconds, retry_full=bool(retry_full))
+                return TaskHandle(self, *task_in(reply))
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
-        return TaskHandle(self, *task_in(reply))
+            except QueueFull:
+                if not in_run:
+                    raise
+        submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
+        return _handle(self, loop_thread().run(submitting, StallTimeout(seconds)))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They

@@ -6,7 +6,8 @@ requests themselves go on in the client's own thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
@@ -35,10 +36,13 @@ class WaitingRun(Protocol):
         """Whether all runs of its worker wait for other tasks."""
 
     def wait_begins(self) -> None:
-        """The run waits for the end of another task."""
+        """The run waits for the end of another task, or for room."""
 
     def wait_ends(self) -> None:
         """It goes on."""
+
+    def holds_up(self, queue: str, terms: Mapping[str, str]) -> bool:
+        """Whether a task with these terms may have to wait for the end of this run."""
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise in the run whose wait for a task has no end. None, after a warning, if
@@ -61,6 +65,18 @@ current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 def waits_for_room(retry_full: bool) -> bool:
     """Inside a task a submit always waits: if it failed, the retry would repeat the others."""
     return bool(retry_full) or current_run.get(None) is not None
+
+
+async def pause_for_room(seconds: float) -> None:
+    """Sleeps between two attempts of a submit. Inside a task, tells the worker that it waits."""
+    if (run := current_run.get(None)) is None:
+        await asyncio.sleep(seconds)
+        return
+    run.wait_begins()
+    try:
+        await asyncio.sleep(seconds)
+    finally:
+        run.wait_ends()
 
 
 def refuse_in_workflow(caller: str) -> None:

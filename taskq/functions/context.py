@@ -28,6 +28,7 @@ from taskq.errors import TaskqError
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
+from taskq.limits import LANE_HEADER
 from taskq.warning import warn_once
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ class TaskContext:
         "_log_level",
         "_output",
         "_steps",
+        "_stuck_on",
         "_waits",
         "args",
         "attempt",
@@ -129,6 +131,8 @@ class TaskContext:
         self.stop_reason = ""
         # Set by the worker while all its runs wait for other tasks.
         self.is_stuck = False
+        # The worker's queues, from the first time that it was stuck.
+        self._stuck_on: Sequence[str] = ()
         self.token = token
         self.queue = queue
         self.name = name
@@ -287,7 +291,7 @@ class TaskContext:
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
     def wait_begins(self) -> None:
-        """The run waits for the end of another task."""
+        """The run waits for the end of another task, or for room."""
         if self._waits is not None:
             self._waits(self.token, True)
 
@@ -296,6 +300,17 @@ class TaskContext:
         self.is_stuck = False
         if self._waits is not None:
             self._waits(self.token, False)
+
+    def set_stuck(self, stuck: bool, queues: Sequence[str]) -> None:
+        """The worker, which serves these queues, says whether all its runs wait."""
+        self.is_stuck = stuck
+        if stuck:
+            self._stuck_on = queues
+
+    def holds_up(self, queue: str, terms: Mapping[str, str]) -> bool:
+        """Whether a task with these terms may have to wait for the end of this run."""
+        is_own_lane = queue == self.queue and terms.get("lane") == self.headers.get(LANE_HEADER)
+        return queue in self._stuck_on or (is_own_lane and terms.get("lane_concurrency") == "1")
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise because the awaited task finds no free slot."""

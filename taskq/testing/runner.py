@@ -85,7 +85,8 @@ class Runner:
         assert found is not None, "an accepted task has a function"
         one = as_one([task]) if found.rules.batch else task
         context = Run(one, 0.0, None).context(self._extend(task), None, self._host)
-        context.is_stuck = True  # no other task runs while this one waits
+        # No other task runs while this one waits.
+        context.set_stuck(True, [task.queue, *self._workload.queues])
         self._running[task.token] = task.task_id
         try:
             ended = self._workload.clean.run(self._call, found, context, one.payload)

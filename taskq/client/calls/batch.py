@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import repeat
 from typing import Any, Final
 
@@ -65,6 +65,7 @@ async def submit_all(
     seconds: float,
     *,
     retry_full: bool,
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> list[Submitted | Enqueued | TaskqError]:
     """For each command, in order, its reply or the error."""
     loop = asyncio.get_running_loop()
@@ -88,7 +89,7 @@ async def submit_all(
             break
         rest = again
         if rest:
-            await asyncio.sleep(pause)
+            await sleep(pause)
     return answers
 
 

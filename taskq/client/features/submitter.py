@@ -1,16 +1,24 @@
-"""Tells the cluster which run makes a submit with a unique key, so that it does not join itself."""
+"""Sends the submits that are made inside a run.
+
+A submit with a unique key names its run, so that it does not join itself. A submit that a cap
+refuses waits for room, unless its own run holds up the tasks that would make the room.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
-from taskq.client.current_run import WaitingRun, current_run, runs_of
-from taskq.errors import InvalidRequest, Refusal
-from taskq.messages.flow import Enqueue
+from taskq.client.calls.batch import RETRY_SECONDS
+from taskq.client.current_run import WaitingRun, current_run, pause_for_room, runs_of
+from taskq.client.features.terms import names_a_cap, past_caps
+from taskq.commands import SubmitTask, SubmitTasks
+from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
+from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import BatchReply
 from taskq.terms import SUBMITTER, write_tokens
 
@@ -34,26 +42,45 @@ class Submitter:
         **how: Any,
     ) -> asyncio.Future[Any]:
         """As `send(command, seconds, **how)`."""
-        run = current_run.get(None)
-        if run is None or type(command) is not Enqueue:
+        if (run := current_run.get(None)) is None:
             return send(command, seconds, **how)
-        if not any("unique" in task.terms for task in command.tasks):
-            return send(command, seconds, **how)
-        return asyncio.ensure_future(self._send_from(run, send, command, seconds, how))
+        attempt = partial(self._attempt, run, send)
+        if how.get("retry_full"):
+            return asyncio.ensure_future(_until_room(attempt, command, seconds))
+        return asyncio.ensure_future(attempt(command, seconds))
+
+    async def _attempt(
+        self, run: WaitingRun, send: Callable[..., asyncio.Future[Any]], command: Any, secs: float
+    ) -> Any:
+        """If a cap refuses tasks that the run holds up, sends them again past the cap."""
+        deadline = time.monotonic() + secs
+        try:
+            reply = await self._send_from(run, send, command, secs)
+            refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
+            if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run))):
+                return reply
+        except QueueFull as error:
+            if not (names_a_cap(error) and (again := _unblocked(command, run))):
+                raise
+        reply = await self._send_from(run, send, again, max(0.0, deadline - time.monotonic()))
+        if type(command) is SubmitTasks:  # its answers have only the id
+            return BatchReply([[ok, one[:1] if ok else one] for ok, one in reply.answers])
+        return reply
 
     async def _send_from(
         self,
         run: WaitingRun,
         send: Callable[..., asyncio.Future[Any]],
-        command: Enqueue,
+        command: Any,
         seconds: float,
-        how: dict[str, Any],
-    ) -> BatchReply:
+    ) -> Any:
+        if type(command) is not Enqueue or not any("unique" in one.terms for one in command.tasks):
+            return await send(command, seconds)
         began = time.monotonic()
         reply: BatchReply
         if began >= self._refused_until:
             try:
-                reply = await send(_with_submitter(command, run), seconds, **how)
+                reply = await send(_with_submitter(command, run), seconds)
                 if not any(_names_it(one) for ok, one in reply.answers if not ok):
                     return reply
             except InvalidRequest as error:
@@ -61,9 +88,37 @@ class Submitter:
                     raise
             self._refused_until = began + REFUSED_SECONDS
         left = max(0.0, seconds - (time.monotonic() - began))
-        reply = await send(command, left, **how)  # the tasks that were taken are repeats
+        reply = await send(command, left)  # the tasks that were taken are repeats
         _warn_if_joined_itself(run, reply)
         return reply
+
+
+async def _until_room(
+    attempt: Callable[[Any, float], Awaitable[Any]], command: Any, seconds: float
+) -> Any:
+    deadline = time.monotonic() + seconds
+    doubt: TaskqError | None = None  # a refusal after an attempt whose answer was lost
+    while True:
+        try:
+            return await attempt(command, max(0.0, deadline - time.monotonic()))
+        except QueueFull as error:
+            refusal, pause = doubt or error, max(error.retry_after, RETRY_SECONDS)
+        except OutcomeUnknown as error:
+            if "_FULL]" not in str(error):
+                raise
+            refusal = doubt = error
+            pause = RETRY_SECONDS
+        if time.monotonic() + pause >= deadline:
+            raise refusal
+        await pause_for_room(pause)
+
+
+def _unblocked(command: Any, run: WaitingRun) -> Enqueue | None:
+    """The request in which the tasks that the run holds up pass the caps; None if it has none."""
+    is_single = type(command) is SubmitTask
+    given = [NewTask(*task) for task in ([command] if is_single else command.tasks)]
+    tasks = [past_caps(one) if run.holds_up(one.queue, one.terms) else one for one in given]
+    return None if tasks == given else Enqueue(tasks, getattr(command, "atomic", is_single))
 
 
 def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
+from taskq.client.current_run import pause_for_room
 from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.read_ahead import Ticket
 from taskq.client.runtime.loop_thread import loop_thread
@@ -263,7 +264,7 @@ class Sender:
             if now() + pause >= deadline:
                 break
             self._changed.set()
-            await asyncio.sleep(pause)
+            await pause_for_room(pause)
         for one, refusal in rest.items():
             self._settle(one, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"

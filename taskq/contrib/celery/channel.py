@@ -10,6 +10,7 @@ import logging
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid4
@@ -38,7 +39,7 @@ from taskq.contrib.celery.members import running_member
 from taskq.contrib.celery.queues import properties
 from taskq.contrib.celery.queues.bindings import Bindings, Exchange
 from taskq.contrib.celery.queues.records import Records
-from taskq.errors import NotFound, TaskqError
+from taskq.errors import NotFound, QueueFull, TaskqError
 from taskq.results import ClaimedTask, QueueView
 
 if TYPE_CHECKING:
@@ -239,10 +240,11 @@ class Channel(virtual.Channel):
 
     def _publish(self, sent: Outgoing, seconds: float) -> bool:
         exchanges = self._session.exchanges
-        if (task := exchanges.direct_task(sent)) is None:
-            return wait_for(exchanges.publish(sent, seconds), seconds)
-        self._location.call(task, seconds, retry_full=True)
-        return True
+        if (task := exchanges.direct_task(sent)) is not None:
+            with suppress(QueueFull):  # `publish` decides whether to wait for room
+                self._location.call(task, seconds)
+                return True
+        return wait_for(exchanges.publish(sent, seconds), seconds)
 
     def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
         return wait_for(request, self._session.seconds())

@@ -14,16 +14,19 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.features.terms import names_a_cap, past_caps
+from taskq.client.submission import as_request
 from taskq.commands import SubmitTask
 from taskq.contrib.celery import streams
 from taskq.contrib.celery.envelope import LIFETIME_HEADER, Outgoing, derived_id
+from taskq.contrib.celery.internals import is_worker
 from taskq.contrib.celery.location import Location
 from taskq.contrib.celery.options import Options
 from taskq.contrib.celery.queues.bindings import Binding, Bindings
 from taskq.contrib.celery.queues.declarations import Declarations
 from taskq.contrib.celery.queues.properties import Properties
 from taskq.contrib.celery.queues.records import Record
-from taskq.errors import TaskqError
+from taskq.errors import QueueFull, TaskqError
 
 # A transient message must not wait for ever in a queue that may never end: it counts as a waiting
 # task, and its reader is probably gone.
@@ -84,8 +87,17 @@ class Exchanges:
         return True
 
     async def submit(self, task: SubmitTask, seconds: float) -> None:
-        """Puts a message into the queue that it names."""
-        await self._location.client.send(task, seconds, retry_full=True)
+        """Puts a message into the queue that it names. A worker does not wait at a cap: the room
+        that it needs for a retry or for the rest of a chain may be its own to make."""
+        send, request = self._location.client.send, as_request(task)
+        if is_worker():
+            try:
+                await send(task, seconds)
+                return
+            except QueueFull as error:
+                if names_a_cap(error):
+                    request = as_request(past_caps(task))
+        await send(request, seconds, retry_full=True)
 
     def publish_event(self, event: Outgoing) -> None:
         """As `publish`, in order, but nobody waits: a worker sends three events for each task."""

@@ -81,9 +81,14 @@ def _has(module: str, name: str) -> bool:
     return hasattr(found, attribute) or attribute in set_by_constructor
 
 
+def is_worker() -> bool:
+    """Whether this process is a worker, or one of its pool."""
+    return "celery.worker.consumer" in sys.modules
+
+
 def is_service() -> bool:
     """Whether this process is a worker or beat. No person waits for it."""
-    return "celery.worker.consumer" in sys.modules or "celery.apps.beat" in sys.modules
+    return is_worker() or "celery.apps.beat" in sys.modules
 
 
 def is_stopping() -> bool:

@@ -78,6 +78,7 @@ class Batches:
         """See `Executor`."""
         self._runs = runs
         self.output = runs.output
+        self.queues = runs.queues
         await self._executor.start(self)
 
     def run(self, run: Run) -> None:

@@ -376,10 +376,10 @@ class PoolChild:
     def _waits(self, token: int, begins: bool) -> None:
         self._parent.send([pipe.WAITS, token, begins])
 
-    def _set_stuck(self, token: int, stuck: bool) -> None:
+    def _set_stuck(self, token: int, stuck: bool, queues: list[str]) -> None:
         context = self._current
         if context is not None and context.token == token:
-            context.is_stuck = stuck
+            context.set_stuck(stuck, queues)
 
     # --- the steps of workflows -----------------------------------------------------------------
 

@@ -98,6 +98,8 @@ class Runs(Protocol):
 
     # Takes what they write.
     output: Sender
+    # The queues that the worker serves.
+    queues: list[str]
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """A run has ended; it took so long."""

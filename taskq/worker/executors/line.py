@@ -105,7 +105,7 @@ class Line:
     def set_stuck(self, token: int, stuck: bool) -> None:
         """Tells a run whether its wait for another task can end. For any thread."""
         if context := self._running.get(token):
-            context.is_stuck = stuck
+            context.set_stuck(stuck, self._runs.queues)
 
     # --- for the threads and the loop that run them ---------------------------------------------
 

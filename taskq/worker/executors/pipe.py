@@ -5,7 +5,7 @@
                        retries left, start by]
                       [CANCEL, token, reason]                the run that goes on should stop
                       [STOP, token]                          raise RunStopped in it
-                      [STUCK, token, stuck]                  whether its wait for a task can end
+                      [STUCK, token, stuck, queues]          whether its wait for a task can end
                       [RECALL]                               give back what has not been started
                       [EXTENDED, token, lease ms or None, code, text]
                       [ANSWER, number, draining, reply or None, code, text]

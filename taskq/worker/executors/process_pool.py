@@ -350,7 +350,7 @@ class ProcessPool:
     def _tell_stuck(self, token: int, stuck: bool) -> None:
         for process in self._processes:
             if process.line and process.line[0].task.token == token:
-                process.send([pipe.STUCK, token, stuck])
+                process.send([pipe.STUCK, token, stuck, self._runs.queues])
                 process.flush()
 
     def _take_back(self, back: list[Run]) -> None:

@@ -1,4 +1,4 @@
-"""Which runs of a worker wait for other tasks. If all of them do, none may ever go on.
+"""Which runs of a worker wait for other tasks or for room. If all do, none may ever go on.
 
 Any thread may call it.
 """
