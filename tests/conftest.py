@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import gc
+import logging
 import os
 import signal
 import socket
@@ -116,3 +117,12 @@ def _pure(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> No
             monkeypatch.setattr(socket.socket, verb, _refuse("use sockets"))
         monkeypatch.setattr(time, "sleep", _refuse("sleep"))
         monkeypatch.setattr(threading.Thread, "start", _refuse("start threads"))
+
+
+@pytest.fixture(autouse=True)
+def _log_levels() -> Generator[None]:
+    """A worker that runs in a test sets them, and later tests would capture more lines."""
+    levels = {one: one.level for one in map(logging.getLogger, (None, "taskq"))}
+    yield
+    for logger, level in levels.items():
+        logger.setLevel(level)
