@@ -125,6 +125,8 @@ class Enqueue(NamedTuple):
     has the tokens of the run that submits, such as `7,9-12`; the submit does not join its task.
     With `fingerprint` (feature level 3; 32 hex digits) the task gets an id that is derived from
     `id` and its queue, and a repeat with another fingerprint is `ALREADY_EXISTS`.
+    With `past_caps` set to 1 (feature level 4) no cap of its queue or lane refuses the task,
+    if the key may also claim tasks.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

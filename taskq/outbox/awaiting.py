@@ -16,6 +16,8 @@ from functools import partial, update_wrapper
 from types import CodeType, CoroutineType
 from typing import Any, TypeVar, cast
 
+from taskq.warning import warn_once
+
 _log = logging.getLogger("taskq.outbox")
 
 _PATIENCE_SECS = 5.0
@@ -51,10 +53,11 @@ class _Watched(Coroutine[Any, Any, Any]):
 
     def _started(self) -> Coroutine[Any, Any, Any]:
         if self._is_late and not self._is_settled:
-            _log.warning(
-                "outbox.add() at %s:%d was not awaited at once. Its row is only written now, and is"
-                " lost unless a commit follows. Write `handle = await outbox.add(...)`.",
-                *(self._code.co_filename, self._line),
+            warn_once(
+                _log,
+                f"outbox.add() at {self._code.co_filename}:{self._line} was not awaited at once."
+                " Its row is only written now, and is lost unless a commit follows. Write"
+                " `handle = await outbox.add(...)`.",
             )
         return self._settled()
 

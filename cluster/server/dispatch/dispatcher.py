@@ -47,6 +47,7 @@ from taskq.messages.steps import LoadSteps, PutSteps, Wait
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
+from taskq.terms import PAST_CAPS
 
 log = structlog.get_logger(__name__)
 
@@ -66,6 +67,7 @@ _COSTLY = (commands.DescribeTask, LoadSteps)
 _DESCRIBE_COST = ROUND_COST // 10
 # The members of a batch are plain lists.
 _ID = commands.SubmitTask._fields.index("id")
+_CLAIM = MESSAGE_OF[commands.ClaimTask].code
 
 # Otherwise the command would stop the node, after it has entered the log.
 for _row in MESSAGES.values():
@@ -268,6 +270,8 @@ class Dispatcher:
             if refusal := self._may_not_notify(terms_in(fields)):
                 session.deliver(tag, refusal)
                 return
+            if _CLAIM not in session.handlers:  # only a key that runs tasks can hold them up
+                terms_in(fields).pop(PAST_CAPS, None)
         self._submit_many(session, tag)
 
     def _put_steps(self, session: Requester, tag: Tag) -> None:

@@ -33,7 +33,7 @@ _SHORT_COUNT: Final[int] = SHORT_COUNT  # compiled code looks other modules' nam
 class Draft:
     """A submit: its task, which is in no state yet, and what the head does not keep."""
 
-    __slots__ = ("delay_ms", "payload", "run_at_wall_ms", "task")
+    __slots__ = ("delay_ms", "is_past_caps", "payload", "run_at_wall_ms", "task")
 
     def __init__(self, fields: list[Any]) -> None:
         """`fields`: those of a `SubmitTask`; the last may be missing, and more may follow."""
@@ -44,6 +44,7 @@ class Draft:
         task.queue, task.name = fields[_QUEUE], fields[_NAME]
         self.payload: bytes = fields[_PAYLOAD]
         self.delay_ms = 0
+        self.is_past_caps = False
         self.run_at_wall_ms: int | None = None
         task.payload_size = len(self.payload)
         # Texts can be large, and stay as long as the record.

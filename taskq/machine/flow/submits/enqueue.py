@@ -47,6 +47,7 @@ from taskq.messages.schedules import DUE_HEADER
 from taskq.results import BatchReply
 from taskq.terms import (
     NO_TERMS,
+    PAST_CAPS,
     REFUSE,
     REPLACE,
     SUBMITTER,
@@ -142,6 +143,9 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
         if SUBMITTER in written and state.runs(3):
             written = dict(written)
             read_tokens(written.pop(SUBMITTER))
+        if PAST_CAPS in written and state.runs(4):
+            written = dict(written)
+            draft.is_past_caps = written.pop(PAST_CAPS) == "1"
         terms = read_terms(written, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")

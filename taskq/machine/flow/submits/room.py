@@ -18,6 +18,8 @@ from taskq.messages.flow import NewTask
 def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | None:
     """Why a task does not fit. Under a cap, it may have the place of the task that it replaces."""
     new, lane = draft.task, _lane_of(draft.task)
+    if draft.is_past_caps:
+        return why_full(state, 1, new.size, is_delayed(state, draft))
     refusal = why_capped(state, new.queue, 1) if replaced is None else None
     if lane and (replaced is None or _lane_of(replaced) != lane):
         refusal = refusal or _why_lane_capped(state, new.queue, lane, 1)
@@ -27,9 +29,10 @@ def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | 
 def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     """Why these tasks do not fit together."""
     refusal = None
-    for queue, count in Counter([one.task.queue for one in drafts]).items():
+    capped = [one.task for one in drafts if not one.is_past_caps]
+    for queue, count in Counter([one.queue for one in capped]).items():
         refusal = refusal or why_capped(state, queue, count)
-    lanes = Counter([(one.task.queue, _lane_of(one.task)) for one in drafts])
+    lanes = Counter([(one.queue, _lane_of(one)) for one in capped])
     for (queue, lane), count in lanes.items():
         refusal = refusal or _why_lane_capped(state, queue, lane, count)
     for delayed in (False, True):

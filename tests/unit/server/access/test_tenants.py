@@ -127,3 +127,13 @@ def test_a_long_cursor_is_sealed_whole() -> None:
     cursors, place = Cursors(["a"]), bytes(100)
     assert bytes(8) not in cursors.seal(place)
     assert cursors.open(cursors.seal(place)) == place
+
+
+@pytest.mark.parametrize("node", [Alone, Behind])
+@pytest.mark.parametrize(("role", "passes"), [("producer", False), ("admin", True)])
+def test_only_a_key_that_runs_tasks_passes_a_cap(node: Any, role: str, passes: bool) -> None:
+    place = node(Access(enabled=True, keys=[KEYS[0], key_of(role, "mail", "mail.*")]))
+    place.ask(place.peer("root"), commands.PutQueue("mail.x", max_waiting=1))
+    tasks = [NewTask(None, "mail.x", terms={"past_caps": "1"}) for _ in range(2)]
+    reply = place.ask(place.peer("mail"), batch(Enqueue, *tasks))
+    assert [is_ok for is_ok, _ in reply.answers] == [True, passes]

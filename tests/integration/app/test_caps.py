@@ -1,0 +1,74 @@
+"""Tasks that submit into a capped queue in which only their own worker can make room."""
+
+import pytest
+
+import taskq
+from taskq.testing import Broker
+from tests.integration.app.conftest import until
+
+JOBS = """
+app = taskq.App(queue=os.environ["Q"], timeout=20)
+item = app.task(name="item")(lambda: None)
+
+@app.task(name="loop")
+def loop(options):
+    return len({item.options(**options).submit().id for _ in range(9)})
+
+@app.task(name="awaited")
+async def awaited(_):
+    return len({(await item.submit_async()).id for _ in range(9)})
+
+@app.task(name="many")
+def many(_):
+    return len({one.id for one in app.submit_many([item.spec() for _ in range(9)])})
+
+@app.task(name="atomic")
+def atomic(_):
+    return len(app.client.submit_atomic([item.spec() for _ in range(9)]))
+
+@app.task(name="piped")
+def piped(_):
+    with app.pipeline():
+        return len({item.submit().id for _ in range(9)})
+
+@app.task(name="elsewhere")
+def elsewhere(queue):
+    try:
+        while True:
+            app.client.submit(queue, timeout=1)
+    except taskq.QueueFull:
+        return "full"
+"""
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+def test_a_worker_whose_runs_all_wait_for_room_passes_its_own_caps(lab, executor):
+    lab.write(jobs=JOBS)
+    ways = ["loop", "awaited", "many", "atomic", "piped", "loop"]
+    handles = [lab.submit(way, {}) for way in ways]
+    other = f"{lab.queue}.other"
+    refused = [lab.submit("elsewhere", other) for _ in range(2)]
+    for queue in (lab.queue, other):
+        lab.client.create_queue(queue, max_waiting=2)
+    lab.work("jobs:app", f"--executor={executor}", "--concurrency=2")
+    assert [one.result(timeout=50) for one in handles] == [9] * len(ways)
+    assert [one.result(timeout=50) for one in refused] == ["full"] * 2
+    until(lambda: len(list(lab.client.tasks(queue=lab.queue, name="item"))) == 9 * len(ways))
+    assert len(list(lab.client.tasks(queue=other))) == 2
+
+
+def test_the_only_run_of_a_lane_passes_its_cap(lab):
+    lab.write(jobs=JOBS)
+    lab.client.create_queue(lab.queue, lane_max_waiting=2)
+    lab.work("jobs:app", "--executor=thread")
+    options = {"lane": "acme", "lane_concurrency": 1}
+    assert lab.result("loop", options, **options) == 9
+
+
+def test_the_broker_in_memory_is_such_a_worker():
+    with Broker() as broker, taskq.App(broker.url) as app:
+        item = app.task(name="item")(lambda: None)
+        loop = app.task(name="loop")(lambda: len([item.submit() for _ in range(3)]))
+        app.client.create_queue("default", max_waiting=1)
+        handle = loop.submit()
+        assert (broker.run(app), handle.result()) == (4, 3)
