@@ -16,6 +16,7 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from types import CodeType, FrameType
 from typing import Any
@@ -42,6 +43,11 @@ class Registration:
             is_same = self._function == known._function  # equal objects may be configured later
             owner, other = self._function.__self__, getattr(known._function, "__self__", None)
             is_alike = is_alike or (not isinstance(owner, type) and is_equal(owner, other))
+        elif not is_alike and inspect.isfunction(self._function):  # a decorator has run again
+            cells, others = _closure(self._function), _closure(known._function)
+            is_alike = (
+                bool(cells) and len(cells) == len(others) and all(map(is_equal, cells, others))
+            )
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
         is_other = not is_again and self._place != known._place
@@ -80,8 +86,9 @@ class Registration:
         ours, theirs = self._module_code, known._module_code
         if self._module != known._module or ours is theirs or ours is None or theirs is None:
             return False
-        # IPython compiles each statement of a cell by itself.
-        return ours.co_filename != theirs.co_filename or min(_lines(ours)) <= max(_lines(theirs))
+        if ours.co_filename != theirs.co_filename:  # else two files, loaded under one name
+            return self._module == "__main__"  # the cells of a notebook
+        return min(_lines(ours)) <= max(_lines(theirs))  # IPython compiles each statement by itself
 
     def _is_edit_of(self, known: Registration) -> bool:
         """Whether the same `def` was compiled again. All lambdas have one name."""
@@ -104,6 +111,12 @@ def _code_of(function: Callable[..., Any]) -> CodeType | None:
     if isinstance(function, partial):
         return _code_of(function.func)
     return getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
+
+
+def _closure(function: Callable[..., Any]) -> list[Any]:
+    with suppress(ValueError):  # a variable has no value yet
+        return [cell.cell_contents for cell in getattr(function, "__closure__", None) or ()]
+    return []
 
 
 def _lines(code: CodeType) -> list[int]:

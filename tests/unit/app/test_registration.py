@@ -122,3 +122,27 @@ def test_two_cells_may_add_one_method_of_two_objects(module):
     for number in (1, 2):
         exec(f"app.on_process_stop(Mailer({number}).send)", module | {"__name__": "__main__"})
     assert len(module["app"].hooks.on_process_stop) == 2
+
+
+def test_a_factory_with_a_decorator_may_run_again(module):
+    exec(
+        """
+import contextlib
+
+@contextlib.contextmanager
+def transaction(): yield
+
+for _ in range(2): app.task(transaction()(report))
+""",
+        module,
+    )
+    assert list(module["app"]._tasks) == ["jobs.report"]
+
+
+def test_two_files_under_one_module_name_are_no_reload(module, caplog):
+    for name in ("backup", "cleanup"):
+        source = f"@app.task\ndef run(): return {name!r}"
+        source += f"\napp.on_process_stop(Mailer({name!r}).send)"
+        exec(compile(source, f"{name}.py", "exec"), module)
+    assert "jobs.run is defined again" in caplog.text
+    assert len(module["app"].hooks.on_process_stop) == 2
