@@ -18,7 +18,7 @@ from typing import Any
 
 import msgpack
 
-from taskq.typed.misfits import PLAIN_MARK, is_marked
+from taskq.typed.misfits import MARK, is_marked
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Mismatch, is_secret
 from taskq.typed.untyped import UNTYPED
@@ -31,8 +31,9 @@ DEPTH_MAX = 100
 # Python neither writes nor reads more than 4,300 digits.
 INT_BITS_MAX = 14_000
 _NAME_LENGTH_MAX = 20
-# `PLAIN_MARK` in JSON: white space at the end, which readers without annotations pass over.
-_JSON_MARK = b"\t \t"
+# The mark of `misfits.py` in JSON, for each value of its flags: white space at the end, which
+# readers without annotations pass over.
+_JSON_MARKS = (b"\t \t  ", b"\t \t \t", b"\t \t\t ", b"\t \t\t\t")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +48,14 @@ class Codec:
 
     def encode_result(self, data: Any) -> bytes:
         """As `encode`, for what `CallShape.write_result` has returned."""
-        if self is JSON and is_marked(data) and data[0] is PLAIN_MARK:  # not the task's own text
-            return self.encode(data[1]) + _JSON_MARK
+        if self is JSON and is_marked(data) and data[0] is MARK:  # not the task's own text
+            return self.encode(data[1]) + _JSON_MARKS[data[2]]
         return self.encode(data)
 
     def decode_result(self, packed: bytes) -> Any:
         """As `decode`, for a reader that converts the result by its annotation."""
-        data = self.decode(packed)
-        return [PLAIN_MARK, data] if self is JSON and packed.endswith(_JSON_MARK) else data
+        data, end = self.decode(packed), packed[-5:]
+        return [MARK, data, _JSON_MARKS.index(end)] if self is JSON and end in _JSON_MARKS else data
 
     def flaw(self, value: Any, where: str) -> str:
         """What of `value` cannot be carried, in words that begin with its place; "" for nothing.

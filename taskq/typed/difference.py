@@ -10,11 +10,11 @@ import dataclasses
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
-from datetime import datetime
+from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum, auto
 from pathlib import PurePath
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from taskq.primitives.exact import exact
 from taskq.typed.shape import Changed, kind_of, log
@@ -33,6 +33,7 @@ class Change(Enum):
     FORM = auto()  # the same data as another type: a date as text, a tuple as a list
     LEFT_OUT = auto()  # its class does not write it
     ORDER = auto()  # of a list, as by `list(set(...))`
+    DEFAULT = auto()  # of a model, which only the receiver validates
     VALUE = auto()
     CLASS = auto()  # a record, or a member of an Enum, becomes one of another class
 
@@ -66,7 +67,8 @@ def judge(found: list[Difference], *, is_stable: bool = True) -> None:
     for one in found:
         if one.change is Change.LEFT_OUT:
             continue
-        if ("***" if one.change is Change.VALUE else _MASK) in repr(one.came):
+        is_secret = hasattr(one.came, "get_secret_value") and one.change is not Change.FORM
+        if is_secret or ("***" if one.change is Change.VALUE else _MASK) in repr(one.came):
             remedy = "pass a key by which the task can look it up"
             raise Changed("holds a secret, which would arrive masked", remedy, one.place)
         if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:
@@ -89,7 +91,9 @@ def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
     names = field_names(sent)
     are_dicts = isinstance(sent, Mapping) and isinstance(came, Mapping)
     are_collections = isinstance(sent, _COLLECTIONS) and isinstance(came, _COLLECTIONS)
-    if _is_record(sent) and _is_record(came) and _title(type(sent)) != _title(type(came)):
+    if isinstance(sent, Iterator):  # writing has used it up
+        yield Difference(Change.FORM, sent, came, place)
+    elif _is_record(sent) and _is_record(came) and _title(type(sent)) != _title(type(came)):
         yield Difference(Change.CLASS, sent, came, place)
     elif names is not None and _is_record(came):
         yield from _of_records(sent, came, names, place)
@@ -115,8 +119,9 @@ def _change_of(sent: Any, came: Any) -> Change:
     if isinstance(sent, Enum) and isinstance(came, Enum):
         return Change.CLASS if type(sent) is not type(came) else Change.VALUE
     is_lossy = isinstance(came, Decimal) or (isinstance(came, PurePath) and "//" in str(sent))
+    is_lossy = is_lossy or (isinstance(came, date) and str(sent).isdigit())
     if is_lossy and type(sent) is str and str(came) != sent:
-        return Change.CLASS  # a URL would lose a slash, and "007" its zeros
+        return Change.CLASS  # a URL would lose a slash, "007" its zeros, and "2030" be in 1970
     is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
     is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})
     is_form = is_text or (is_converted and sent is not None and came is not None)
@@ -148,14 +153,18 @@ def _title(kind: type) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def _excluded(value: Any) -> list[str]:
+def _model_fields(value: Any) -> Mapping[str, Any]:
     kind = type(value)
-    fields = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
-    return [name for name, one in fields.items() if one.exclude]
+    return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
+
+
+def _excluded(value: Any) -> list[str]:
+    return [name for name, one in _model_fields(value).items() if one.exclude]
 
 
 def _of_records(sent: Any, came: Any, names: Iterable[str], place: str) -> Iterator[Difference]:
     received = getattr(came, "__pydantic_fields_set__", names)
+    given, fields = getattr(sent, "__pydantic_fields_set__", names), _model_fields(sent)
     private = getattr(sent, "__pydantic_private__", None) or ()
     related = [
         one for one in getattr(sent, "__sqlmodel_relationships__", ()) if vars(sent).get(one)
@@ -166,7 +175,17 @@ def _of_records(sent: Any, came: Any, names: Iterable[str], place: str) -> Itera
             if name not in received or name in related or name in _excluded(sent):
                 yield one._replace(change=Change.LEFT_OUT, field=(type(sent), f".{name}"))
                 break
+            if one.change is Change.VALUE and name not in given:
+                one = one._replace(change=Change.DEFAULT)
+            elif type(one.came) is dict and _is_record(one.sent) and name in fields:
+                is_named = _names(fields[name].annotation, type(one.sent))
+                one = one._replace(change=Change.CLASS) if is_named else one
             yield one._replace(field=one.field or (type(sent), f".{name}"))
+
+
+def _names(annotation: Any, kind: type) -> bool:
+    """Whether an annotation names a class, for example as one member of a union."""
+    return annotation is kind or any(_names(one, kind) for one in get_args(annotation))
 
 
 def _part(record: Any, name: str) -> Any:

@@ -1,5 +1,8 @@
 """Results that do not fit their annotation. They are stored all the same, because the work is done,
 and a dead letter would invite a redrive that repeats it.
+
+If the annotation would make another value of such a result, it is marked: `[MARK, data, flags]`.
+A workflow then stops instead of going on with that value.
 """
 
 from __future__ import annotations
@@ -12,16 +15,35 @@ from typing import Any
 
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
-from taskq.typed.difference import Change, differences, field_names
-from taskq.typed.shape import Shape
+from taskq.typed.difference import Change, Difference, differences, field_names
+from taskq.typed.shape import Changed, Mismatch, Shape
 
-# A result that its annotation would turn into a wrong value is handled as `[PLAIN_MARK, data]`.
-PLAIN_MARK = "taskq:plain"
+MARK = "taskq:plain"
+# The flags. The annotation does not keep the data, so one that keeps it has been corrected.
+IS_LOST = 1
+# It gives an object of a base class, or of a dict's known keys. Version 0.2.0 returned that.
+IS_CLOSE = 2
 
 
 def is_marked(data: Any) -> bool:
     """Whether a result must not be read by its annotation."""
-    return type(data) is list and len(data) == 2 and data[0] == PLAIN_MARK
+    return type(data) is list and len(data) == 3 and data[0] == MARK
+
+
+def unmarked(shape: Shape, data: Any) -> Any:
+    """The data of a result, if the annotation reads it correctly. Raises Changed."""
+    if not is_marked(data):
+        return data
+    if shape.converts and not (data[2] & IS_LOST and _keeps(shape, data[1])):
+        problem, place = "does not fit the return annotation", ""
+        try:
+            shape.read(data[1])
+        except Exception as error:  # noqa: BLE001 - a class may raise anything
+            if isinstance(error, Mismatch):
+                problem, place = error.problem, error.place
+        how = "correct or remove" if data[2] & IS_LOST else "remove"
+        raise Changed(problem, f"{how} the annotation, and redrive", place)
+    return data[1]
 
 
 class Anything(ByClass):
@@ -42,8 +64,10 @@ class Anything(ByClass):
             return self.write(list(value))
         if isinstance(value, SimpleNamespace):
             return self.write(vars(value))
-        if hasattr(value, "tolist"):  # an array or a number of NumPy
-            return self.write(value.tolist())
+        if hasattr(value, "tolist"):  # an array or a number of NumPy, or a Series of pandas
+            members, table = value.tolist(), dict(getattr(value, "items", dict)())
+            has_labels = list(table) != list(range(len(table))) and len(table) == len(members)
+            return self.write(table if has_labels else members)
         try:
             parts = self._shape_of(type(value)).unchecked(value)
         except (TypeError, ValueError):  # a field has no JSON form; serializers may hide others
@@ -56,23 +80,49 @@ class Anything(ByClass):
         return str(value) if has_text else value
 
 
-def misreads(shape: Shape, value: Any, data: Any) -> bool:
-    """Whether the annotation would make another value of it. A base class with fields does not
-    count, nor does a field that is new at each read, such as a time stamp."""
+def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> Any:
+    """The data of a value that does not fit, with a mark unless the annotation gives the value
+    back. If it `is_exact`, not even a date may become a datetime, or a time stamp be new."""
     if not shape.converts:
-        return False
+        return data
+    flags = 0 if _keeps(shape, data) else IS_LOST
     try:
         came = shape.read(data)
         stamps = {one.place for one in differences(came, shape.read(data))}
-        found = list(differences(value, came))
-    except Exception:  # noqa: BLE001 - a class may raise anything; readers then get the data
+        found = [one for one in differences(value, came) if one.place not in stamps]
+    except Exception:  # noqa: BLE001 - a class may raise anything
+        return [MARK, data, flags] if isinstance(data, dict | list) else data
+    if is_exact or any(map(_is_wrong, found)):
+        return [MARK, data, flags]
+    return [MARK, data, flags | IS_CLOSE] if any(map(_is_close, found)) else data
+
+
+def _is_close(one: Difference) -> bool:
+    is_base = type(one.came) in type(one.sent).__mro__[1:]
+    return (is_base or isinstance(one.sent, Mapping)) and bool(field_names(one.came))
+
+
+def _is_wrong(one: Difference) -> bool:
+    kinds = type(one.sent), type(one.came)
+    if kinds == (str, bytes):  # text that is valid base64 by chance
+        return True
+    is_harmless = _is_close(one) or kinds == (date, datetime) or one.came is None
+    return one.change in (Change.VALUE, Change.CLASS) and not is_harmless
+
+
+def _keeps(shape: Shape, data: Any) -> bool:
+    """Whether the value that is read from this data has all of it."""
+    try:
+        return _contains(Anything((str, int, bytes)).write(shape.read(data)), data)
+    except Exception:  # noqa: BLE001 - a class may raise anything
         return False
-    for one in found:
-        ours, theirs = type(one.sent), type(one.came)
-        is_base = theirs in ours.__mro__[1:] and field_names(one.came) not in ([], ())
-        is_related = is_base or (ours, theirs) == (date, datetime)
-        is_harmless = is_related or one.came is None or one.place in stamps
-        is_decoded = (ours, theirs) == (str, bytes)  # text that is valid base64 by chance
-        if is_decoded or (one.change in (Change.VALUE, Change.CLASS) and not is_harmless):
-            return True
-    return False
+
+
+def _contains(kept: Any, data: Any) -> bool:
+    """Equality, except that dicts in `kept` may have further keys. JSON makes text of keys."""
+    if isinstance(data, dict) and isinstance(kept, dict):
+        kept = {str(key): one for key, one in kept.items()}
+        return all(str(key) in kept and _contains(kept[str(key)], data[key]) for key in data)
+    if isinstance(data, list | tuple) and isinstance(kept, list | tuple):
+        return len(kept) == len(data) and all(map(_contains, kept, data))
+    return bool(kept == data)

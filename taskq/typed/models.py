@@ -10,7 +10,7 @@ import importlib
 import inspect
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from taskq.typed.difference import differences, is_equal, judge
@@ -66,6 +66,8 @@ class _Model(ClassShape):
             found = list(differences(value, came))
             if not found or is_equal(value, came):
                 break
+            if any(isinstance(one.sent, Iterator) for one in found):
+                break  # it would be empty in the next form
             if "exclude" not in form:
                 inexact.append((found, form, data, came))
         else:

@@ -17,7 +17,7 @@ from typing import Any
 from taskq.typed.annotations import ByClass, Shapes, evaluate
 from taskq.typed.containers import Nullable
 from taskq.typed.decorators import callee_of, innermost
-from taskq.typed.misfits import PLAIN_MARK, Anything, is_marked, misreads
+from taskq.typed.misfits import IS_CLOSE, Anything, is_marked, marked, unmarked
 from taskq.typed.scalars import Derived
 from taskq.typed.shape import Changed, Mismatch, Shape, log, whole
 from taskq.typed.untyped import UNTYPED, Unresolved
@@ -190,12 +190,16 @@ class CallShape:
             place, _, problem = left.partition(" ")
             raise Mismatch(problem, f"the result{place}")
         self.warn_once("the result", f"{problem}. It is stored as plain data")
-        return [PLAIN_MARK, data] if misreads(self.result, value, data) else data
+        return marked(self.result, value, data)
 
     def read_result(self, data: Any) -> Any:
         """The result. Data that does not fit is returned as it is: another version of the function
         may have made it."""
-        if is_marked(data):
+        try:
+            data = (
+                data[1] if is_marked(data) and data[2] & IS_CLOSE else unmarked(self.result, data)
+            )
+        except Changed:
             self.warn_once("a read", "the annotation would change the result; it is plain data")
             return data[1]
         try:

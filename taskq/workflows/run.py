@@ -48,7 +48,7 @@ from taskq.messages.steps import (
     is_name,
 )
 from taskq.telemetry.points import waited
-from taskq.typed.shape import Mismatch
+from taskq.typed.shape import Changed, Mismatch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import (
     CANCEL_POINT,
@@ -208,6 +208,9 @@ class Run:
             packed = self.clear_value(stored, form)
         try:
             return form.read(packed, stored.number, self.history.scalars)
+        except Changed as error:
+            text = f"The step {stored.name!r} cannot be decoded: its value{error}."
+            raise self.fail(NoRetry(text)) from None
         except (ValueError, TypeError, RecursionError, Mismatch) as error:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None

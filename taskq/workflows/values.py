@@ -14,7 +14,7 @@ from taskq.functions.encryption import DecryptionError, Encrypted, opened
 from taskq.messages.steps import SEPARATOR
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
-from taskq.typed.misfits import Anything, is_marked
+from taskq.typed.misfits import Anything, marked, unmarked
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
@@ -60,15 +60,14 @@ class Form(NamedTuple):
         return packed
 
     def write_misfit(self, value: Any) -> bytes | None:
-        """The bytes of a value that does not fit the type, if `read` refuses them, too. Stored,
-        they keep the work from being repeated, and are read once the annotation is corrected."""
+        """The bytes of a value that does not fit the type; None if it has none. `read` refuses
+        them until the annotation is corrected, and they keep the work from being repeated."""
         assert self.codec is not None, "only children return bytes as they are"
-        packed = None
         with suppress(Mismatch):
-            packed = Form(self.codec, Anything(self.codec.key_types)).write(value, is_exact=False)
-            self.read(packed, "", {})
-            return None
-        return packed
+            data = whole("", Anything(self.codec.key_types).write, value)
+            if not self.codec.flaw(data, ""):
+                return self.codec.encode(marked(self.shape, value, data, is_exact=True))
+        return None
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
         """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
@@ -80,10 +79,8 @@ class Form(NamedTuple):
             data = self.codec.decode_result(packed) if packed else None
             if type(data) in _SCALARS:
                 scalars[name] = data
-            elif is_marked(data):
-                if self.shape.converts:
-                    raise Mismatch("would be changed by the return annotation of its task")
-                data = data[1]
+            else:
+                data = unmarked(self.shape, data)
         return self.shape.read(data)
 
 

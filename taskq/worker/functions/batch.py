@@ -6,7 +6,7 @@ An executor sees a batch as one run. Its payload holds the tasks, and its result
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgpack
@@ -14,7 +14,8 @@ import msgpack
 from taskq.functions.context import TaskContext
 from taskq.functions.function import Call, Ended, PayloadError
 from taskq.results import ClaimedTask
-from taskq.typed.shape import kind_of
+from taskq.typed.shape import kind_of, log
+from taskq.warning import warn_once
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
@@ -83,12 +84,15 @@ class BatchCall(Call):
         """See `Call`."""
         count = len(self._members)
         value = value.tolist() if hasattr(value, "tolist") else value  # an array of NumPy
-        results = [None] * count if value is None else value
-        if not isinstance(results, list | tuple) or len(results) != count:
-            came = f"{len(value)} results" if isinstance(value, list | tuple) else kind_of(value)
+        is_list = isinstance(value, Sequence | Iterator) and not isinstance(value, str | bytes)
+        results = list(value) if is_list else [value] * count
+        if value is not None and not is_list:  # the work is done
+            text = f"returns {kind_of(value)}, not a list. Each task of the batch gets that result."
+            warn_once(log, f"The batch function {self.run.name} {text}")
+        if len(results) != count:
             raise PayloadError(
                 f"A batch function returns None or a list with a result for each task; it got "
-                f"{count} tasks and returned {came}."
+                f"{count} tasks and returned {len(results)} results."
             )
         pairs = zip(self._members, results, strict=True)
         return Ended(ok=True, result=self._pack([_end(*pair) for pair in pairs]))

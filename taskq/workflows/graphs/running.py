@@ -23,6 +23,7 @@ from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
 from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
+from taskq.typed.misfits import is_marked, unmarked
 from taskq.typed.scalars import Base64
 from taskq.typed.shape import Mismatch
 from taskq.typed.signature import Call, Types
@@ -238,12 +239,19 @@ class _Progress:
         """The same as an argument. Codecs write bytes and the keys of dicts in different ways, so
         between two of them it is converted by the part's annotation."""
         data = self._data(part, codec)
-        if part.codec is None or part.codec is codec:
+        if part.codec is None or (part.codec is codec and not is_marked(data)):
             return data
         task = find_task(self._run.definition.app, part.name)
         if task is None or is_raw(task.function):
+            if is_marked(data):
+                raise ValueError(f"the result of {part.name} does not fit its return annotation")
             return data
-        value = task.rules.types.shape(part.codec.key_types).read_result(data)
+        shape = task.rules.types.shape(part.codec.key_types)
+        try:
+            data = unmarked(shape.result, data)
+        except Mismatch as error:
+            raise ValueError(f"the result of {part.name}{error}") from None
+        value = shape.read_result(data)
         try:
             return task.rules.types.shape(codec.key_types).result.write(value) if codec else value
         except Mismatch:

@@ -157,3 +157,16 @@ def test_the_test_broker_goes_before_the_url_of_an_app(
                 monkeypatch.setenv("TASKQ_APP_URL", other.url)
                 assert other.client().status(app.submit("f").id).name == "f"
     assert not list(broker.client().queues())
+
+
+@pytest.mark.parametrize(("make", "wanted"), [(len, 1), (lambda orders: map(abs, orders), 7)])
+def test_a_batch_that_returns_no_list_has_done_its_work(make, wanted):
+    with Broker() as broker, taskq.App(broker.url) as app:
+
+        @app.task(batch=2)
+        def charge(orders):
+            return make(orders)
+
+        handle = charge.submit(-7)
+        broker.run(app)
+        assert handle.result(timeout=0) == wanted

@@ -454,6 +454,56 @@ class Declined:
     order: int
 
 
+@dataclass
+class Pending(Paid):
+    reason: str
+
+
+@dataclass
+class Refunded:
+    order: int
+    cents: int
+
+
+@pytest.mark.parametrize("value", [Pending(17, "no funds"), Refunded(17, 5)])
+@pytest.mark.parametrize("way", ["step", "child", "graph"])
+def test_a_result_is_read_once_its_annotation_names_its_class(broker, way, value):
+    charges, shipped = [], []
+
+    def deployed(annotation):
+        app = taskq.App(broker.url)
+
+        def charge():
+            charges.append(1)
+            return value
+
+        def ship(payment):
+            shipped.append(payment)
+
+        charge.__annotations__, ship.__annotations__ = (
+            {"return": annotation},
+            {"payment": annotation},
+        )
+        child, shipping = app.task(name="charge")(charge), app.task(name="ship")(ship)
+
+        @app.workflow(name="order")
+        def order():
+            ship(taskq.step("charge", charge) if way == "step" else child.submit().result())
+
+        return app, taskq.chain(child.spec(), shipping) if way == "graph" else order
+
+    app, work = deployed(Paid)
+    with app:
+        task_id = work.submit().id
+        broker.run(app)
+        assert (state_of(app.handle(task_id)), shipped) == ("DEAD", [])
+    app, _ = deployed(Paid | type(value))
+    with app:
+        app.client.redrive([task_id])
+        broker.run(app)
+    assert (charges, shipped) == ([1], [value])
+
+
 def test_a_result_is_never_read_as_another_class(app, work):
     @app.task
     def charge() -> Paid | Declined:
@@ -466,5 +516,5 @@ def test_a_result_is_never_read_as_another_class(app, work):
     alone, parent = charge.submit(), order.submit()
     work()
     assert alone.result() == {"order": 17}
-    assert "would be changed by the return annotation" in error_of(parent)
+    assert "does not fit the return annotation" in error_of(parent)
     assert json.loads(app.client.result(alone.id)) == {"order": 17}

@@ -5,9 +5,9 @@ import math
 import os
 from array import array
 from collections import UserList
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path, PurePath, PureWindowsPath
@@ -192,7 +192,42 @@ def test_it_arrives_equal(annotation, value):
         assert repr(travel(annotation, value, codec)) == repr([value, value])
 
 
+class Reminder(pydantic.BaseModel):
+    due: datetime | str = ""
+    to: dict | Charge | None = None
+    copies: Iterable[str] = []
+    note: Any = None
+
+
+class Token(pydantic.Secret[str]):
+    def _display(self):
+        return "<hidden>"
+
+
+class Account(pydantic.BaseModel):
+    token: Token
+
+
+class Dated(pydantic.BaseModel):
+    made: Annotated[datetime, pydantic.AfterValidator(lambda one: one.replace(tzinfo=UTC))] = (
+        datetime(2030, 1, 2)  # noqa: DTZ001
+    )
+
+
+class Labelled:
+    """Like a Series of pandas."""
+
+    def tolist(self):
+        return [20]
+
+    def items(self):
+        return [("ann", 20)]
+
+
 REFUSED = [
+    (Reminder, Reminder(due="20300101"), ".due is a str, but would arrive as a datetime"),
+    (Reminder, Reminder(to=Charge(cents=1)), ".to is a Charge, but would arrive as a dict"),
+    (Account, Account(token="x"), ".token holds a secret"),
     (Booking, Booking(entries=[Refund(cents=1)]), ".entries[0] is a Refund, but would arrive as a"),
     (Booking, Booking(entries=[CardCharge(cents=1)]), ".entries[0] is a CardCharge, but"),
     (Booking, Booking(ratio=math.inf), "['ratio'] is inf"),
@@ -260,6 +295,7 @@ def test_it_arrives_as_plain_data_without_a_warning(annotation, value, came, cap
 
 
 LOST = [
+    (Dated, Dated(), "Dated.made changes"),
     (Server, Server(hosts=["a", "b"]), "Server.hosts changes"),
     (list[Booking], [Booking(dry_run=True)] * 2, "Booking.dry_run is left out"),
     (Booking | str, WITH_TOKEN, "Booking._token is left out"),
@@ -288,6 +324,12 @@ def test_what_its_class_does_not_write_is_named_once(annotation, value, text, ca
 def test_what_has_no_data_is_refused(value, text):
     with pytest.raises(TypeError, match=text):
         travel(type(value), value)
+
+
+def test_an_iterator_in_a_model_is_read_once():
+    sent = Reminder(copies=["ann"], note=[DAY, map(str.lower, ["Bob"])])
+    (data,) = CODECS["json"].decode(echo(Reminder)[0].spec(sent).payload)["args"]
+    assert (data["copies"], data["note"][1]) == (["ann"], ["bob"])
 
 
 def test_a_submit_by_name_is_checked_too():
@@ -360,22 +402,23 @@ class Stamped:
 RESULTS = [
     (Stamped, stamped := Stamped(), {"stamp": stamped.stamp}),
     (Any, UserList([IPv4Address(1)]), ["0.0.0.1"]),
-    (Price, Price(cents=5), ["taskq:plain", {"cents": 500}]),
-    (Tags, Tags(tags="a,b"), {"tags": ["a", "b"]}),
-    (Doubled, Doubled(1), ["taskq:plain", {"count": 2}]),
-    (Charge | Refund, Refund(cents=1), ["taskq:plain", {"cents": 1}]),
+    (Price, Price(cents=5), ["taskq:plain", {"cents": 500}, 1]),
+    (Tags, Tags(tags="a,b"), ["taskq:plain", {"tags": ["a", "b"]}, 1]),
+    (Doubled, Doubled(1), ["taskq:plain", {"count": 2}, 1]),
+    (Charge | Refund, Refund(cents=1), ["taskq:plain", {"cents": 1}, 0]),
     (Event, Event(data=b"\xff"), {"data": "/w=="}),
     (list[int], array("i", [1]), [1]),
-    (list[Charge], [CardCharge(cents=1)], [{"cents": 1}]),
-    (Invoice, Invoice("soon", 1), {"_due": "soon", "price": "1", "parts": []}),
+    (list[Charge], [CardCharge(cents=1)], ["taskq:plain", [{"cents": 1}], 2]),
+    (Invoice, Invoice("soon", 1), ["taskq:plain", {"_due": "soon", "price": "1", "parts": []}, 1]),
     (date, NOW, NOW.isoformat()),
     (datetime, DAY, str(DAY)),
-    (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}]),
+    (Charge.__base__, Charge(cents=1), ["taskq:plain", {"cents": 1}, 1]),
     (Any, SimpleNamespace(id=1), {"id": 1}),
-    (bytes, "text", ["taskq:plain", "text"]),
+    (bytes, "text", ["taskq:plain", "text", 1]),
     (None, Pen(Dog()), {"animal": {"weight": None}}),
     (Any, {1: {2}, DAY: b"a"}, {"1": [2], str(DAY): "YQ=="}),
     ("Missing", Charge(cents=1), {"cents": 1}),
+    (dict[str, int], Labelled(), {"ann": 20}),
 ]
 
 
