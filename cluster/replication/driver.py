@@ -415,7 +415,10 @@ class Driver:
             return  # they wait for the no-op (A6), or for the next leader (A7)
         later: list[Proposal] = []
         if not self._stopping:
-            self._proposals, later = self._overtaking.split(self._proposals, self._proposed)
+            is_writing = self._state_writer.has_just_begun()
+            self._proposals, later = self._overtaking.split(
+                self._proposals, self._proposed, is_writing
+            )
             if not self._proposals:
                 self._proposals = later
                 return
@@ -439,8 +442,6 @@ class Driver:
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
             del self._proposed[index]
-            if self._overtaking.holds:
-                self._schedule()
             self._commit_secs = self._loop.time() - began
             self._unapplied_bytes -= size
             reply = self.applier.machine.reply
@@ -453,6 +454,8 @@ class Driver:
             except BaseException:
                 self._proposed[index] = batch[count:]  # `fail` answers them "unknown"
                 raise
+            if self._overtaking.holds:  # behind the callbacks that send those answers
+                self._schedule()
 
         self.raft.propose(entry, done)
 

@@ -38,18 +38,19 @@ class Overtaking:
         self._mindful = 0
 
     def split(
-        self, waiting: list[Proposal], unapplied: dict[int, list[Proposal]]
+        self, waiting: list[Proposal], unapplied: dict[int, list[Proposal]], is_writing: bool
     ) -> tuple[list[Proposal], list[Proposal]]:
-        """The proposals for the next entries, and those that wait until one has been applied. No
-        command passes an earlier one of its own connection."""
+        """The proposals for the next entries, and those that wait. No command passes an earlier one
+        of its own connection. While the state `is_writing`, large commands all wait: the two
+        threads would pass the interpreter lock to and fro, and both take several times as long."""
         singles = [_is_single(one[0]) for one in waiting]
         self.holds = False
         self._mindful = _MINDFUL_COUNT if True in singles else self._mindful - 1
         if self._mindful <= 0 or False not in singles:
             return waiting, []
-        room = ENTRY_WEIGHT
+        used = 0
         for batch in unapplied.values():
-            room -= sum([weigh(one[0]) for one in batch if not _is_single(one[0])])
+            used += sum([weigh(one[0]) for one in batch if not _is_single(one[0])])
         passing: list[Proposal] = []
         fitting: list[Proposal] = []
         later: list[Proposal] = []
@@ -57,12 +58,17 @@ class Overtaking:
         for proposal, is_single in zip(waiting, singles, strict=True):
             if is_single and id(proposal[1]) not in passed:
                 passing.append(proposal)
+                continue
+            passed.add(id(proposal[1]))
+            weight = weigh(proposal[0])
+            if is_writing:
+                fits = used + weight <= ENTRY_WEIGHT // 2
             else:
-                passed.add(id(proposal[1]))
-                (fitting if room > 0 else later).append(proposal)
-                room -= weigh(proposal[0])
+                fits = used + weight <= ENTRY_WEIGHT or used < ENTRY_WEIGHT // 4
+            (fitting if fits and not later else later).append(proposal)
+            used += weight
         self.holds = bool(later)
-        return (passing + fitting, later) if later or room <= 0 else (waiting, [])
+        return (passing + fitting, later) if later or used >= ENTRY_WEIGHT else (waiting, [])
 
 
 def _is_single(command: Any) -> bool:

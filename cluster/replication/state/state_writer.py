@@ -19,6 +19,9 @@ from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
 
+# A write that takes longer than this is waiting for the disk. Seconds.
+BUILD_SECS = 0.15
+
 
 class StateWriter:
     """See the module.
@@ -74,6 +77,10 @@ class StateWriter:
         self.write = self._loop.run_in_executor(self._executor, write)
         self._frozen = None
         self.write.add_done_callback(self._written)
+
+    def has_just_begun(self) -> bool:
+        """Whether a write probably still builds its batch, which takes the interpreter lock."""
+        return self.write is not None and self._loop.time() < self._written_at + BUILD_SECS
 
     def _written(self, future: asyncio.Future[None]) -> None:
         self.write = None
