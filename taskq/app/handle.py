@@ -25,6 +25,7 @@ from taskq.client.submission import Result
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.codec import codec_of
 from taskq.functions.encryption import opened
+from taskq.typed.signature import Types
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -95,9 +96,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         if codec is None:
             return bytes
         task = None if self._app is None else self._app.tasks.get(status.name)
-        if task is None:
-            return codec.decode
-        return lambda data: read_result(data, codec, task.rules.types)
+        return partial(read_result, codec=codec, types=task.rules.types if task else Types(None))
 
     async def _result(self, timeout: Duration | None) -> Result:
         stall = result_stall_timeout(self._client.core.channel.timeout, timeout)

@@ -518,3 +518,7 @@ def test_a_result_is_never_read_as_another_class(app, work):
     assert alone.result() == {"order": 17}
     assert "does not fit the return annotation" in error_of(parent)
     assert json.loads(app.client.result(alone.id)) == {"order": 17}
+    packed = app.task(name="packed", codec="msgpack")(charge.function).submit()
+    work()
+    del app._tasks["packed"]
+    assert app.handle(packed.id).result() == {"order": 17}
