@@ -16,7 +16,7 @@ from taskq.machine.store.task import Task
 def watches_all(state: State) -> bool:
     """Tasks without terms take turns with lanes, and may be blocked or held, or wait."""
     flow = state.memory(Flow)
-    return bool(flow.bands or flow.blocks or flow.waits.count or flow.holds_workflows)
+    return bool(flow.bands or flow.blocks or flow.waits.count or flow.name_share)
 
 
 def submitted(state: State, task: Task) -> None:
@@ -69,13 +69,13 @@ def redrive(state: State, task: Task) -> Refusal | None:
 def concerns(state: State, queue: str) -> bool:
     """See `Lines`."""
     flow = state.memory(Flow)
-    return bool(flow.blocks) or flow.holds_workflows or queue in flow.bands
+    return bool(flow.blocks or flow.name_share) or queue in flow.bands
 
 
 def held(state: State, queue: str) -> tuple[int, int]:
     """See `Lines`. Once new workflows are accepted again, those that were held count as waiting."""
     flow = state.memory(Flow)
-    return (flow.held_counts.get(queue, 0), flow.held_size) if flow.holds_workflows else (0, 0)
+    return (flow.held_counts.get(queue, 0), flow.held_size) if flow.name_share else (0, 0)
 
 
 def leave(state: State, task: Task) -> None:

@@ -18,8 +18,9 @@ from taskq.machine.flow.rates import LaneRate, LaneRates, Rate
 from taskq.machine.flow.shares import Share
 from taskq.machine.flow.waits import Waits
 from taskq.machine.records.due import NEVER, DueIndex
+from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View
-from taskq.machine.store.counters import open_count
+from taskq.machine.store.counters import name_size
 from taskq.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
@@ -55,7 +56,9 @@ class Flow:
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
         self.task_names: dict[str, Named] = {}
         self.held_names: dict[str, dict[str, Named]] = {}  # the same for held kinds, by queue
-        self.holds_workflows = view.get(records.HOLDS) is not None
+        # While `steps_max_bytes` is passed: the bytes that each name of workflows may take.
+        record = view.get(records.HOLDS)
+        self.name_share: int = 0 if record is None else unpack(record)[0]
         # The ready tasks of held lines: by queue, where "" stands for all, and their bytes.
         self.held_counts: dict[str, int] = {}
         self.held_size = 0
@@ -192,9 +195,9 @@ class Flow:
     # --- held workflows ---------------------------------------------------------------------------
 
     def holds(self, queue: str, name: str) -> bool:
-        """Whether new workflows of a name have to wait. They begin if none of their name is open:
-        those that take the room may be waiting for their signals."""
-        return self.holds_workflows and open_count(self.records.view, queue, name) > 0
+        """Whether new workflows of a name have to wait. They begin if their name takes little room:
+        those that take much may be waiting for their signals."""
+        return self.name_share > 0 and name_size(self.records.view, queue, name) >= self.name_share
 
     def count_held(self, line: Line, sign: int, size: int) -> None:
         """A task of this size has entered (`sign` 1) or left (-1) the ready ones of a held line."""

@@ -4,7 +4,7 @@ F                              head: numbers given out, how many records there a
 F b <name, lane>               block              F c <name>    limit      F w <lane>  weight
 F p <queue, priority>          band               F s <queue, priority, lane>          share
 F l <number>                   line; its ready tasks are `r <queue>/<number> 00 <place>`
-F h                            new workflows are held, because of `steps_max_bytes`
+F h                            `steps_max_bytes` is passed: the share of each name of workflows
 F a <token, task id>           a run waits for a task
 F r <queue, lane, rate>        the recent starts of a lane's tasks with that `lane_rate`
 K <queue> 00 <key>             who has a unique key

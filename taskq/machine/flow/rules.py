@@ -36,6 +36,9 @@ from taskq.messages.flow import (
 from taskq.results import Done, OutcomeReply
 from taskq.text.waiting_text import block_words
 
+# The shares of all names of workflows add up to this part of `steps_max_bytes`.
+_SHARES_DIVISOR = 4
+
 
 def put_limit(state: State, command: PutLimit) -> Done | Refusal:
     """Makes or changes a limit. The starts that it has counted go on counting."""
@@ -240,15 +243,17 @@ def _follow_block(state: State, name: str, lane: str) -> None:
 def follow_steps(state: State) -> None:
     """After each entry: new workflows are held while those that have begun pass `steps_max_bytes`.
     Signals to the new ones do not count, because only their start can free that room."""
-    flow, counts = state.memory(Flow), state.step_counts
-    holds = counts.live_size - counts.early_size >= state.settings.steps_size_max and state.runs(4)
-    if holds == flow.holds_workflows:
+    flow, counts, size_max = state.memory(Flow), state.step_counts, state.settings.steps_size_max
+    share = 0
+    if counts.live_size - counts.early_size >= size_max and state.runs(4):
+        share = max(size_max // (_SHARES_DIVISOR * max(counts.names, 1)), 1)
+    if share == flow.name_share:
         return
-    flow.holds_workflows, state.watches_all = holds, True
-    if holds:
-        flow.records.add(HOLDS, pack)
-    else:
+    if flow.name_share:
         flow.records.remove(HOLDS)
+    if share:
+        flow.records.add(HOLDS, partial(pack, share))
+    flow.name_share, state.watches_all = share, True
     for name in sorted(flow.held_names):
         follow_name(flow, name)
 

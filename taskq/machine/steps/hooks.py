@@ -9,12 +9,12 @@ from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.rules import follow_name
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
-from taskq.machine.records.record import pack
+from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.cancel import BY_FORCE_REASON
 from taskq.machine.steps.children import note_end
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
-from taskq.machine.store.counters import open_count, workflow_key
+from taskq.machine.steps.records import ALL, BY_FORCE, ERASED, Head
+from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.task import (
     BEGUN,
     CANCELLED,
@@ -44,7 +44,6 @@ def moved(state: State, task: Task, origin: int, to: int) -> None:
         sign = (to in WAITING_STATES) - (origin in WAITING_STATES)
         counts.begun += sign
         counts.begun_size += sign * task.size
-        count_open(state, task, (origin >= COMPLETED) - (to >= COMPLETED))
         if READY in (origin, to) and state.runs(4):
             queue = state.queues.of(task)
             queue.woken = max(0, queue.woken + (1 if to == READY else -1))
@@ -58,15 +57,21 @@ def moved(state: State, task: Task, origin: int, to: int) -> None:
             state.tell("resumed", task)
     if origin >= COMPLETED or to >= COMPLETED:
         memory = state.memory(Workflows)
-        memory.set_phase(state, memory.head_of(state, task), phase_of(to))
+        head = memory.head_of(state, task)
+        memory.set_phase(state, head, phase_of(to))
+        count_for_name(state, task, head, 0)
 
 
-def count_open(state: State, task: Task, step: int) -> None:
-    """So many more workflows of this task's name are open; see `Flow.holds`."""
-    if step and state.runs(4) and is_workflow(state, task):
-        count = max(0, open_count(state.view, task.queue, task.name) + step)
-        state.view.put(workflow_key(task.queue, task.name), pack(count))
-        follow_name(state.memory(Flow), task.name, task.queue)
+def count_for_name(state: State, task: Task, head: Head, size: int) -> None:
+    """A workflow takes so many bytes of its name's share from now on; see `Flow.holds`."""
+    if size == head.counted or not state.runs(4):
+        return
+    key = workflow_key(task.queue, task.name)
+    if (record := state.view.get(key)) is not None:
+        state.view.put(key, pack(sum(unpack(record)) + size - head.counted))
+        head.counted = size
+        if (flow := state.memory(Flow)).name_share:
+            follow_name(flow, task.name, task.queue)
 
 
 def ended(state: State, task: Task, result: bytes | None) -> None:

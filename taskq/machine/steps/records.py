@@ -8,14 +8,14 @@ V <due 8> <id> <made 8>    open timer in cluster time        W ...        in wal
 C <since 8> <id>           the task has children to cancel, or steps to drop
 D <since 8> <id>           the task is gone, and its steps are to be deleted
 X                          counts (`StepCounts`)
-X <queue> 00 <name>        a name of workflows, and how many of them are open
+X <queue> 00 <name>        a name of workflows, and the bytes of its open ones
 0 <bound>                  a line of parents that wait for room    1 <due 8> <bound>   its next look
 0 <bound> <since 8> <id>   a parent in that line
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
@@ -113,10 +113,12 @@ class Head:
         # By name, the number of the last signal that was dropped after the generation `read_since`.
         self.read_to: dict[str, int] = {}
         self.read_since = 0
+        self.counted = 0  # its part of `name_size`
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
-        backlog = [self.kept_to, self.read_to, self.read_since] if self.kept_to else []
+        later: list[Any] = [self.counted] if self.counted or self.kept_to else []
+        later += [self.kept_to, self.read_to, self.read_since] if self.kept_to else []
         # fmt: off
         return pack(
             self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
@@ -124,7 +126,7 @@ class Head:
             self.open_children, self.wanted_ended, self.wanted_told, self.note, self.until,
             self.cancel, self.cancel_point, self.marked_by, self.fatal_runs, self.has_chore,
             self.cursor, self.sweep, self.drop_from, self.read_signals, self.change_id,
-            self.waited_wall, self.waited_attempt, *backlog,
+            self.waited_wall, self.waited_attempt, *later,
         )
         # fmt: on
 
@@ -140,11 +142,13 @@ class Head:
             head.open_children, head.wanted_ended, head.wanted_told, head.note, head.until,
             head.cancel, head.cancel_point, head.marked_by, head.fatal_runs, head.has_chore,
             head.cursor, head.sweep, head.drop_from, head.read_signals, head.change_id,
-            head.waited_wall, head.waited_attempt, *backlog,
+            head.waited_wall, head.waited_attempt, *later,
         ) = unpack(record)
         # fmt: on
-        if backlog:
-            head.kept_to, head.read_to, head.read_since = backlog
+        if later:
+            head.counted = later[0]
+        if len(later) > 1:
+            head.kept_to, head.read_to, head.read_since = later[1:]
         return head
 
     def is_dropped(self, step: Stored) -> bool:

@@ -11,7 +11,7 @@ from taskq.machine.records.record import pack
 from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
 from taskq.machine.rules.outcome import end_lease, repeated, stale
 from taskq.machine.steps.children import add_child, redrive_child
-from taskq.machine.steps.hooks import count_open
+from taskq.machine.steps.hooks import count_for_name
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -256,7 +256,6 @@ def begin(state: State, task: Task) -> Head:
         if state.view.get(key) is None:
             state.view.create(key, pack())
             counts.names += 1
-    count_open(state, task, 1)
     if task.cancel_requested:
         task.cancel_requested = False
         state.tasks.save(task)
@@ -281,6 +280,7 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
     if wanted.children and head.cancel and not head.cancel_point:
         memory.add_sweep(state, head, SPARING)
     state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
+    count_for_name(state, task, head, head.size + task.size)
     return head
 
 

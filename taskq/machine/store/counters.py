@@ -118,9 +118,9 @@ def workflow_key(queue: str, name: str) -> bytes:
     return keys.STEP_COUNTS + queue.encode() + b"\0" + name.encode()
 
 
-def open_count(view: View, queue: str, name: str) -> int:
-    """How many workflows of a name have begun and not ended. It may lack those that began before
-    feature level 4."""
+def name_size(view: View, queue: str, name: str) -> int:
+    """The bytes of the open workflows of a name, each as of its last step or wait at feature
+    level 4."""
     record = view.get(workflow_key(queue, name))
     return 0 if record is None else sum(unpack(record))
 

@@ -81,7 +81,7 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
     lane = flow.find_lane(queue, name)
     for line in [] if lane is None else lane.lines:
         count += line.tasks - line.running - line.woken
-        count -= line.ready if line.name.is_held and flow.holds_workflows else 0
+        count -= line.ready if line.name.is_held and flow.name_share else 0
     if count <= cap:
         return None
     text = f"lane {name} of queue {queue} may have at most {cap} waiting tasks (lane_max_waiting)"

@@ -8,6 +8,7 @@ from taskq import commands
 from taskq.commands import PutQueue
 from taskq.machine.flow.memory import Flow
 from taskq.machine.steps.records import LOOK, ROOM
+from taskq.machine.store.counters import name_size
 from taskq.messages.flow import BlockTasks, Enqueue, NoteWait, PutLimit, UnblockTasks
 from taskq.messages.steps import Child, SendSignal, StepResult
 from tests.unit.machine.flow.twins import WALL
@@ -225,24 +226,21 @@ def test_new_workflows_wait_in_their_order(runs, terms):
     assert ids_of(runs.claim()) == held[1:]
 
 
-def test_workflows_begin_if_none_of_their_name_is_open(runs):
+def test_workflows_begin_while_their_name_takes_little_room(runs):
     """Those that take the room may wait for their signals."""
-    runs.submit(name="payment")
-    first = runs.run()
-    runs.put(first, "paid")
     order, orders = runs.start(), runs.fill(1, name="flow")
-    payments = runs.fill(2, name="payment")
+    payments, begun = runs.fill(9, name="payment"), []
     pass_the_limit(runs, order)
-    for payment in payments:
-        assert not runs.claim()
-        runs.finish(first)
-        first = runs.run()
-        assert first.task_id == payment
-        runs.put(first, "paid")
-    runs.finish(first)
-    assert not runs.claim()
+    while claimed := runs.claim(1):
+        runs.put(claimed[0], "paid")
+        begun += claimed
+    assert 1 < len(begun) < 9
+    assert ids_of(begun) == payments[: len(begun)]
+    assert runs.machine.state.step_counts.live_size < 5_000 * 1.25
+    runs.finish(begun[0])
+    assert runs.run().task_id == payments[len(begun)]
     runs.finish(order)
-    assert ids_of(runs.claim()) == orders
+    assert ids_of(runs.claim()) == orders + payments[len(begun) + 1 :]
 
 
 @pytest.mark.parametrize(
@@ -341,3 +339,4 @@ def test_all_work_ends_under_every_bound(seed):
     assert runs.stats().states["completed"] == 60
     flow = runs.machine.state.memory(Flow)
     assert not any([flow.lines, flow.held_names, flow.held_counts, flow.held_size])
+    assert name_size(runs.view, "q", "flow") == 0
