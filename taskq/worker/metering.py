@@ -59,6 +59,7 @@ class Metering:
         self._ticks: deque[float] = deque(maxlen=2)
         self._is_idle = False  # the ticks are too far apart for a wait of `METERED_WAIT_SECS`
         self._metered_at = -math.inf
+        self._has_run = True  # whether a run has ended in this round
         self._restrain()
 
     async def keep_time(self) -> None:
@@ -94,8 +95,9 @@ class Metering:
             return None
         now, secs = time.monotonic(), METERED_WAIT_SECS if is_metered(task) else PLAIN_WAIT_SECS
         arrived = self._ticks[0] if self._ticks else now
-        if is_metered(task) and not self._pace.ahead_max and now < arrived + PLAIN_WAIT_SECS:
-            return None  # it has a free slot, and must start also on a very slow machine
+        may_be_stale = is_metered(task) and now >= arrived + PLAIN_WAIT_SECS and self._has_run
+        if not (self._pace.ahead_max or may_be_stale):
+            return None  # it has a free slot, and must start also in a worker that always stalls
         self._prompt_until[task.token] = now + secs / 2
         return self._round, arrived + secs
 
@@ -106,6 +108,7 @@ class Metering:
     def ended(self, token: int, secs: float) -> None:
         """A run took so long; 0 if it never started."""
         prompt_until = self._prompt_until.pop(token, math.inf)
+        self._has_run |= secs > 0
         if secs and self.is_expected:
             step = (1 if time.monotonic() < prompt_until else -0.5) - secs / SHORT_SECS
             self._window = max(-STREAK, min(self._window + step, WINDOW_MAX))
@@ -113,6 +116,7 @@ class Metering:
     def end_round(self) -> None:
         """All waiting tasks are about to be returned."""
         self._round += 1
+        self._has_run = False
         self._prompt_until.clear()
         self.close_window()
 

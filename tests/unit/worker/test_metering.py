@@ -58,3 +58,5 @@ def test_the_time_of_a_stall_counts_as_waiting(run_secs, stall_secs, monkeypatch
     assert [may_start_after(secs) for secs in (0, stall_secs, 0.005)] == [True, False, True]
     metering.delayed()
     assert not StartCheck().allows(metering.deadline(IN_LANE))
+    metering.end_round()
+    assert [may_start_after(1) for _ in range(2)] == [True, True], "a worker that always stalls"
