@@ -15,7 +15,13 @@ from uuid import UUID
 from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
-from taskq.client.current_run import current_run, pause_for_room, refuse_in_workflow, waits_for_room
+from taskq.client.current_run import (
+    current_run,
+    pause_for_room,
+    refuse_in_workflow,
+    room_seconds,
+    waits_for_room,
+)
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
 from taskq.client.features.limits import AsyncLimits
@@ -282,7 +288,7 @@ class AsyncClient:
                     sent.commands,
                     self._send_submits,
                     seconds,
-                    retry_full=waits_for_room(retry_full),
+                    room_seconds=room_seconds(seconds) if waits_for_room(retry_full) else 0.0,
                     sleep=pause_for_room,
                 )
             )

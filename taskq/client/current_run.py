@@ -7,8 +7,10 @@ requests themselves go on in the client's own thread.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
+from datetime import datetime
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
 
@@ -32,6 +34,10 @@ class WaitingRun(Protocol):
         """The runs of its batch, with itself; empty if it is no batch."""
 
     @property
+    def deadline(self) -> datetime | None:
+        """When its time limit ends."""
+
+    @property
     def is_stuck(self) -> bool:
         """Whether all runs of its worker wait for other tasks."""
 
@@ -41,8 +47,9 @@ class WaitingRun(Protocol):
     def wait_ends(self) -> None:
         """It goes on."""
 
-    def holds_up(self, queue: str, terms: Mapping[str, str]) -> bool:
-        """Whether a task with these terms may have to wait for the end of this run."""
+    def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
+        """Whether a task with these terms may have to wait for the end of this run. `is_last`:
+        the run has waited for room in vain."""
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise in the run whose wait for a task has no end. None, after a warning, if
@@ -65,6 +72,15 @@ current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 def waits_for_room(retry_full: bool) -> bool:
     """Inside a task a submit always waits: if it failed, the retry would repeat the others."""
     return bool(retry_full) or current_run.get(None) is not None
+
+
+def room_seconds(seconds: float) -> float:
+    """How long of its time-out a submit waits for room. A run keeps half of the time that it has
+    left, so that it can still handle `QueueFull`."""
+    run = current_run.get(None)
+    if run is None or run.deadline is None:
+        return seconds
+    return min(seconds, (run.deadline.timestamp() - time.time()) / 2)
 
 
 async def pause_for_room(seconds: float) -> None:

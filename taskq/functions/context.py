@@ -28,7 +28,8 @@ from taskq.errors import TaskqError
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
-from taskq.limits import LANE_HEADER
+from taskq.limits import LANE_HEADER, LIMITS_HEADER
+from taskq.terms import limit_names
 from taskq.warning import warn_once
 
 if TYPE_CHECKING:
@@ -80,6 +81,7 @@ class TaskContext:
     __slots__ = (
         "_deadline_wall",
         "_extend",
+        "_has_starved",
         "_host",
         "_id",
         "_key",
@@ -133,6 +135,7 @@ class TaskContext:
         self.is_stuck = False
         # The worker's queues, from the first time that it was stuck.
         self._stuck_on: Sequence[str] = ()
+        self._has_starved = False
         self.token = token
         self.queue = queue
         self.name = name
@@ -307,10 +310,15 @@ class TaskContext:
         if stuck:
             self._stuck_on = queues
 
-    def holds_up(self, queue: str, terms: Mapping[str, str]) -> bool:
-        """Whether a task with these terms may have to wait for the end of this run."""
+    def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
+        """Whether a task with these terms may have to wait for the end of this run. If they share
+        a limit or a wider lane, that shows only when the run has waited for room in vain."""
         is_own_lane = queue == self.queue and terms.get("lane") == self.headers.get(LANE_HEADER)
-        return queue in self._stuck_on or (is_own_lane and terms.get("lane_concurrency") == "1")
+        concurrency = terms.get("lane_concurrency") if is_own_lane else None
+        ours, theirs = self.headers.get(LIMITS_HEADER, ""), terms.get("limits", "")
+        shares = bool(concurrency or set(limit_names(ours)) & set(limit_names(theirs)))
+        self._has_starved |= shares and is_last
+        return queue in self._stuck_on or concurrency == "1" or (shares and self._has_starved)
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise because the awaited task finds no free slot."""

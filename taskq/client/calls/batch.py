@@ -64,12 +64,13 @@ async def submit_all(
     send: Callable[..., asyncio.Future[Any]],
     seconds: float,
     *,
-    retry_full: bool,
+    room_seconds: float = 0.0,
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> list[Submitted | Enqueued | TaskqError]:
-    """For each command, in order, its reply or the error."""
+    """For each command, in order, its reply or the error. Those that find no room are sent again
+    for `room_seconds`."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + seconds
+    deadline, room_until = loop.time() + seconds, loop.time() + room_seconds
     answers: list[Any] = list(commands)  # errors stay, the others are replaced
     legal: list[Any] = commands
     rest = [n for n, command in enumerate(commands) if isinstance(command, tuple)]
@@ -85,7 +86,7 @@ async def submit_all(
             if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
                 again.append(position)
                 pause = max(pause, reply.retry_after, RETRY_SECONDS)
-        if not retry_full or loop.time() + pause >= deadline:
+        if loop.time() + pause >= room_until:
             break
         rest = again
         if rest:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from taskq.client.calls.batch import RETRY_SECONDS
-from taskq.client.current_run import WaitingRun, current_run, pause_for_room, runs_of
+from taskq.client.current_run import WaitingRun, current_run, pause_for_room, room_seconds, runs_of
 from taskq.client.features.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
@@ -26,6 +26,8 @@ _log = logging.getLogger("taskq.client")
 
 # After a cluster below feature level 3 has refused the term, it is left out for so many seconds.
 REFUSED_SECONDS = 30.0
+# With less time left to wait for room, an attempt may be the last.
+_LAST_SECONDS = 1.0
 
 
 class Submitter:
@@ -57,10 +59,10 @@ class Submitter:
         try:
             reply = await self._send_from(run, send, command, secs)
             refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
-            if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run))):
+            if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run, secs))):
                 return reply
         except QueueFull as error:
-            if not (names_a_cap(error) and (again := _unblocked(command, run))):
+            if not (names_a_cap(error) and (again := _unblocked(command, run, secs))):
                 raise
         reply = await self._send_from(run, send, again, max(0.0, deadline - time.monotonic()))
         if type(command) is SubmitTasks:  # its answers have only the id
@@ -96,7 +98,7 @@ class Submitter:
 async def _until_room(
     attempt: Callable[[Any, float], Awaitable[Any]], command: Any, seconds: float
 ) -> Any:
-    deadline = time.monotonic() + seconds
+    deadline, room_until = time.monotonic() + seconds, time.monotonic() + room_seconds(seconds)
     doubt: TaskqError | None = None  # a refusal after an attempt whose answer was lost
     while True:
         try:
@@ -108,16 +110,17 @@ async def _until_room(
                 raise
             refusal = doubt = error
             pause = RETRY_SECONDS
-        if time.monotonic() + pause >= deadline:
+        if time.monotonic() + pause >= room_until:
             raise refusal
         await pause_for_room(pause)
 
 
-def _unblocked(command: Any, run: WaitingRun) -> Enqueue | None:
+def _unblocked(command: Any, run: WaitingRun, secs: float) -> Enqueue | None:
     """The request in which the tasks that the run holds up pass the caps; None if it has none."""
     is_single = type(command) is SubmitTask
     given = [NewTask(*task) for task in ([command] if is_single else command.tasks)]
-    tasks = [past_caps(one) if run.holds_up(one.queue, one.terms) else one for one in given]
+    holds_up = partial(run.holds_up, is_last=secs < _LAST_SECONDS)
+    tasks = [past_caps(one) if holds_up(one.queue, one.terms) else one for one in given]
     return None if tasks == given else Enqueue(tasks, getattr(command, "atomic", is_single))
 
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
-from taskq.client.current_run import pause_for_room
+from taskq.client.current_run import pause_for_room, room_seconds
 from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.read_ahead import Ticket
 from taskq.client.runtime.loop_thread import loop_thread
@@ -249,7 +249,7 @@ class Sender:
         # A refusal is unknown if the answer to an earlier attempt was lost.
         passing = (QueueFull, OutcomeUnknown) if retry_full else ()
         rest: dict[Pipelined, Any] = dict.fromkeys(self._batch)  # with the last refusal
-        deadline = now() + seconds
+        deadline = now() + room_seconds(seconds)
         while True:
             answers = await self._request([one.command for one in rest], seconds)
             for (one, before), answer in zip(list(rest.items()), answers, strict=True):
@@ -257,7 +257,7 @@ class Sender:
                 rest[one] = before if is_doubted else answer
                 if not isinstance(answer, passing):
                     self._settle(one, rest.pop(one))
-                    deadline = now() + seconds
+                    deadline = now() + room_seconds(seconds)
             if not rest or self.stop_reason:
                 break
             pause = max(RETRY_SECONDS, *(getattr(one, "retry_after", 0.0) for one in answers))
@@ -284,7 +284,7 @@ class Sender:
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
         try:
-            return await submit_all(commands, self._core._send_submits, seconds, retry_full=False)
+            return await submit_all(commands, self._core._send_submits, seconds)
         except ConnectionFailed as error:  # the client is closed
             return [error] * len(commands)
 

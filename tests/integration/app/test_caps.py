@@ -65,6 +65,22 @@ def test_the_only_run_of_a_lane_passes_its_cap(lab):
     assert lab.result("loop", options, **options) == 9
 
 
+def test_a_run_that_fills_a_limit_passes_the_cap_instead_of_failing(lab):
+    lab.write(jobs=JOBS.replace("timeout=20", "timeout=2"))
+    lab.client.create_queue(lab.queue, max_waiting=2)
+    lab.client.limits.put(lab.queue, concurrency=1)
+    lab.work("jobs:app", "--executor=thread")
+    options = {"limits": [lab.queue]}
+    assert lab.result("loop", options, max_retries=0, **options) == 9
+
+
+def test_a_run_has_time_left_to_handle_a_full_queue(lab):
+    lab.write(jobs=JOBS.replace("timeout=1)", "timeout=60)"))
+    lab.client.create_queue(other := f"{lab.queue}.other", max_waiting=1)
+    lab.work("jobs:app", "--executor=thread")
+    assert lab.result("elsewhere", other, timeout=4, max_retries=0) == "full"
+
+
 def test_the_broker_in_memory_is_such_a_worker():
     with Broker() as broker, taskq.App(broker.url) as app:
         item = app.task(name="item")(lambda: None)
