@@ -7,6 +7,7 @@ from datetime import datetime
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from uuid import UUID, uuid4
+from weakref import WeakSet
 from zlib import crc32
 
 from taskq import sealed
@@ -18,7 +19,7 @@ from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.submission import TaskSpec
-from taskq.errors import ErrorCode, RequestRefused
+from taskq.errors import ErrorCode, NotFound, RequestRefused, StaleToken
 from taskq.functions.codec import JSON
 from taskq.functions.context import current_step
 from taskq.functions.encryption import Encrypted
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
     Value = typing_extensions.TypeVar("Value", default=Any)
 else:
     Value = TypeVar("Value")
+
+# Clients whose keys may not send under a lease.
+_denied: WeakSet[AsyncClient] = WeakSet()
 
 Timeout = Duration | datetime | None
 Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
@@ -290,17 +294,27 @@ class SignalSpec:
         running, key = current_step.get(None), self._key
         if key is None and self._is_step and running is not None:
             key = running.key  # the step may run twice
+        run = None if running is None or running.run.is_direct else running.run
+        key = uuid4().hex if key is None else key
+        if run is not None and client not in _denied:
+            # Sent under the lease, it tells the cluster that begun work needs the receiver.
+            try:
+                return await self._send_by_lease(client, run, key)
+            except RequestRefused as error:
+                if error.code == ErrorCode.PERMISSION_DENIED:
+                    _denied.add(client)
+                elif not isinstance(error, NotFound | StaleToken):  # as in another cluster
+                    raise
         try:
             to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
             return await client.steps.signal(to, self._name, self.sealed(to.bytes), key=key)
         except RequestRefused as error:
-            is_denied = error.code == ErrorCode.PERMISSION_DENIED
-            if not is_denied or running is None or running.run.is_direct:
+            if error.code != ErrorCode.PERMISSION_DENIED or run is None:
                 raise
-        return await self._send_by_lease(client, running.run, uuid4().hex if key is None else key)
+        return await self._send_by_lease(client, run, key)
 
     async def _send_by_lease(self, client: AsyncClient, run: Run, key: str) -> bool:
-        """With a worker's key."""
+        """Needs a key that may run tasks."""
         lease, to = (run.context._id, run.context.token), self._to
         if isinstance(to, UUID):
             receiver = to.bytes

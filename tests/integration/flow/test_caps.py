@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from taskq import App, QueueFull, gather
+from taskq import App, QueueFull, Signal, current_task, gather, sleep, step
 from taskq.cli.main import run
 from taskq.testing import Broker
 from tests.integration.gateway.rest_node import rest_node
@@ -110,3 +110,29 @@ def test_a_fan_out_is_not_run_again_until_there_is_room(count):
             broker.run(app)
         assert handle.result(timeout=1) == count
         assert len(runs) == 2 + -(-count // 256)
+
+
+def test_a_workflow_that_another_has_signalled_is_not_held():
+    ask, answer = Signal("ask"), Signal("answer")
+    with Broker(settings={"steps_size_max": 5_000}) as broker, App(broker.url) as app:
+
+        @app.workflow
+        def account():
+            step("open", lambda: "x" * 1_000)
+            answer.send(ask.wait(), None)
+
+        @app.workflow
+        def transfer(to):
+            step("fetch", lambda: "x" * 5_000)
+            sleep("settle", 1)
+            ask.send(to, str(current_task().id))
+            answer.wait()
+
+        account.submit()
+        held = account.options(priority="low").submit()
+        handle = transfer.submit(str(held.id))
+        broker.run(app)
+        assert held.status().waits.code == "steps_full"
+        broker.advance(1)
+        broker.run(app)
+        assert handle.result(timeout=0) is None
