@@ -74,6 +74,18 @@ def is_held(state: State, task: Task) -> bool:
     return state.steps.can_wait(state, task)
 
 
+def is_kept_back(state: State, task: Task) -> bool:
+    """Whether a pause, a block, its lane or a limit keeps a ready task from starting now."""
+    if state.queues.of(task).paused:
+        return True
+    line = state.memory(Flow).lines[task.line] if task.line else None
+    if line is None:
+        return False
+    kind = line.kind
+    has_room = line.lane_room() > 0 and all(kind.room_of(one) > 0 for one in kind.limits)
+    return line.is_blocked or is_blocked(state, task) or not has_room
+
+
 def let_go(state: State, task: Task) -> None:
     """Work that has begun needs a task, so that is no longer held. Saves it."""
     if task.line and state.memory(Flow).lines[task.line].name.is_held and task.state == READY:

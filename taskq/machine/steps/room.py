@@ -2,7 +2,8 @@
 
 Each bound that is passed has a line of parents, the oldest first. The machine looks at a line from
 time to time, and wakes as many parents as there is room for. A woken parent stays in the line until
-it has stored something, so that the same room is not offered to the next one.
+it has stored something, so that the same room is not offered to the next one. No room is kept for a
+parent that flow control keeps from starting.
 
 Nothing else changes a line. The record of a parent that went on for another reason, such as a
 cancel, is deleted when its turn comes.
@@ -13,6 +14,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from taskq.machine.flow.submits.room import Bound, why_passed
+from taskq.machine.flow.traffic import is_kept_back
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -26,7 +28,7 @@ from taskq.messages.flow import NewTask
 # The pause between two looks at a line. It doubles while no parent is woken.
 _PAUSE_MS_MIN: Final = 20
 _PAUSE_MS_MAX: Final = 1_000
-# Room is kept for a woken parent at most this long: its queue may be paused, or have no worker.
+# Room is kept for a woken parent at most this long: its queue may have no worker.
 _KEPT_MS: Final = 10_000
 # The parents of a line that are looked at in one go.
 _SEEN_MAX: Final = 200
@@ -101,6 +103,8 @@ def _with_room(state: State, task_id: bytes, parent: _Parent) -> _Parent | None:
         return None
     if task.steps & SUSPENDED and task.token == parent.token and head.wanted_told:
         wake(state, memory.head_of(state, task))
-        return parent._replace(kept_until=state.elapsed + _KEPT_MS, last=head.last)
-    is_on_its_way = task.state in (READY, LEASED) and head.last == parent.last
-    return parent if is_on_its_way and state.elapsed < parent.kept_until else None
+        parent = parent._replace(kept_until=state.elapsed + _KEPT_MS, last=head.last)
+        task = state.tasks.load(task_id) or task
+    is_coming = task.state == LEASED or (task.state == READY and not is_kept_back(state, task))
+    is_kept = head.last == parent.last and state.elapsed < parent.kept_until
+    return parent if is_coming and is_kept else None
