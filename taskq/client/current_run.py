@@ -7,6 +7,7 @@ requests themselves go on in the client's own thread.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
@@ -41,10 +42,10 @@ class WaitingRun(Protocol):
     def is_stuck(self) -> bool:
         """Whether all runs of its worker wait for other tasks."""
 
-    def wait_begins(self) -> None:
+    def wait_begins(self, *, for_room: bool = False) -> None:
         """The run waits for the end of another task, or for room."""
 
-    def wait_ends(self) -> None:
+    def wait_ends(self, *, for_room: bool = False) -> None:
         """It goes on."""
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
@@ -75,12 +76,12 @@ def waits_for_room(retry_full: bool) -> bool:
 
 
 def room_seconds(seconds: float) -> float:
-    """How long of its time-out a submit waits for room. A run keeps half of the time that it has
-    left, so that it can still handle `QueueFull`."""
-    run = current_run.get(None)
-    if run is None or run.deadline is None:
+    """How long of its time-out a submit waits for room. In a run, the last attempt gets a second
+    for its answer, and the run keeps half of the time that it has left to handle `QueueFull`."""
+    if (run := current_run.get(None)) is None:
         return seconds
-    return min(seconds, (run.deadline.timestamp() - time.time()) / 2)
+    left = math.inf if run.deadline is None else run.deadline.timestamp() - time.time()
+    return min(max(seconds - 1, seconds / 2), left / 2)
 
 
 async def pause_for_room(seconds: float) -> None:
@@ -88,11 +89,11 @@ async def pause_for_room(seconds: float) -> None:
     if (run := current_run.get(None)) is None:
         await asyncio.sleep(seconds)
         return
-    run.wait_begins()
+    run.wait_begins(for_room=True)
     try:
         await asyncio.sleep(seconds)
     finally:
-        run.wait_ends()
+        run.wait_ends(for_room=True)
 
 
 def refuse_in_workflow(caller: str) -> None:

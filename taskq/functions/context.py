@@ -42,7 +42,7 @@ _log = logging.getLogger("taskq.worker")
 # Asks for a longer lease: (token, milliseconds or None) to the milliseconds granted.
 Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
 # Says that the run with this token begins (True) or ends to wait for another task.
-Waits = Callable[[int, bool], None]
+Waits = Callable[[int, bool, bool], None]
 
 _ONLY_IN_STEPS = (
     "In a workflow, write() works only inside the function of a step, because all other code runs "
@@ -293,16 +293,16 @@ class TaskContext:
 
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
-    def wait_begins(self) -> None:
+    def wait_begins(self, *, for_room: bool = False) -> None:
         """The run waits for the end of another task, or for room."""
         if self._waits is not None:
-            self._waits(self.token, True)
+            self._waits(self.token, True, for_room)
 
-    def wait_ends(self) -> None:
+    def wait_ends(self, *, for_room: bool = False) -> None:
         """It goes on."""
         self.is_stuck = False
         if self._waits is not None:
-            self._waits(self.token, False)
+            self._waits(self.token, False, for_room)
 
     def set_stuck(self, stuck: bool, queues: Sequence[str]) -> None:
         """The worker, which serves these queues, says whether all its runs wait."""

@@ -429,6 +429,10 @@ class Worker:
 
     # --- what the executor says -------------------------------------------------------------------
 
+    def is_stopping(self) -> bool:
+        """See `Runs`."""
+        return self._ending.is_set()
+
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
         self._left(token, secs)

@@ -26,8 +26,8 @@ _log = logging.getLogger("taskq.client")
 
 # After a cluster below feature level 3 has refused the term, it is left out for so many seconds.
 REFUSED_SECONDS = 30.0
-# With less time left to wait for room, an attempt may be the last.
-_LAST_SECONDS = 1.0
+# With less of its time-out left, an attempt may be the last.
+_LAST_SECONDS = 2.0
 
 
 class Submitter:

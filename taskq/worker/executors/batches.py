@@ -181,6 +181,10 @@ class Batches:
             if reason or len(batch.unwanted) == len(batch.runs):
                 self._executor.stop(next(iter(batch.runs)), reason)
 
+    def is_stopping(self) -> bool:
+        """See `Runs`."""
+        return self._runs.is_stopping()
+
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
         self._turns.pop(self._passed.pop(token), None)

@@ -373,8 +373,8 @@ class PoolChild:
 
     # --- waiting for other tasks ----------------------------------------------------------------
 
-    def _waits(self, token: int, begins: bool) -> None:
-        self._parent.send([pipe.WAITS, token, begins])
+    def _waits(self, token: int, begins: bool, for_room: bool) -> None:
+        self._parent.send([pipe.WAITS, token, begins, for_room])
 
     def _set_stuck(self, token: int, stuck: bool, queues: list[str]) -> None:
         context = self._current

@@ -37,7 +37,7 @@ class Coroutines:
         self._workload = workload
         self._concurrency = concurrency
         self._pace = pace
-        self._waits = Waits(concurrency, self._tell_stuck)
+        self._waits = Waits(concurrency, self._tell_stuck, self._is_stopping)
         self._threads = Threads(workload, concurrency, self._pace, self._waits, grace_secs)
         self._tasks: dict[int, asyncio.Task[Ended]] = {}
         self._shared = SharedLoop()
@@ -51,6 +51,7 @@ class Coroutines:
             await asyncio.to_thread(self._shared.close)
             raise
         self._threads.start(runs)
+        self._runs = runs
         self._line = Line(runs, self._pace, self._waits, self._cancel_soon)
         sentry.ignore_log()
         self._guard = Guard()
@@ -68,6 +69,9 @@ class Coroutines:
         if not self._filling:
             self._filling = True
             self._shared.loop().call_soon_threadsafe(self._fill)
+
+    def _is_stopping(self) -> bool:
+        return self._runs.is_stopping()
 
     def _tell_stuck(self, token: int, stuck: bool) -> None:
         self._line.set_stuck(token, stuck)

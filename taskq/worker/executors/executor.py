@@ -101,6 +101,9 @@ class Runs(Protocol):
     # The queues that the worker serves.
     queues: list[str]
 
+    def is_stopping(self) -> bool:
+        """Whether it claims nothing more. Any thread may ask."""
+
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """A run has ended; it took so long."""
 

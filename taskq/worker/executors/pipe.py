@@ -17,7 +17,7 @@
                                                              `secs` is None if it was late to start
                       [BACK, tokens]                         the answer to RECALL
                       [EXTEND, token, lease ms or None]
-                      [WAITS, token, begins]                 begins or ends to wait for a task
+                      [WAITS, token, begins, for room]       begins or ends to wait
                       [ASK, number, type, fields]            a request of a workflow's run
                       [LOG, fields]                          a log record
                       [PUT, token, kind, step, value]        output, progress or a kept line

@@ -79,7 +79,7 @@ class ProcessPool:
         self._size = size
         self._renewal = renewal
         self.logged = log
-        self._waits = Waits(size, self._tell_stuck)
+        self._waits = Waits(size, self._tell_stuck, self._is_stopping)
         self._pace = pace
         self._grace_secs = cancel_grace_secs
         self._line: deque[Run] = deque()
@@ -342,10 +342,13 @@ class ProcessPool:
         if self._is_spent(process) and not process.line:
             self._renew(process)
 
-    def waits(self, process: PoolProcess, token: int, begins: bool) -> None:
-        """A function waits for another task, or goes on."""
+    def waits(self, process: PoolProcess, token: int, begins: bool, for_room: bool) -> None:
+        """A function waits for another task or for room, or goes on."""
         if process.line and process.line[0].task.token == token:
-            self._waits.changed(token, begins)
+            self._waits.changed(token, begins, for_room)
+
+    def _is_stopping(self) -> bool:
+        return self._runs.is_stopping()
 
     def _tell_stuck(self, token: int, stuck: bool) -> None:
         for process in self._processes:

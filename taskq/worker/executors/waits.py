@@ -12,30 +12,39 @@ from collections.abc import Callable
 
 class Waits:
     """`slots`: how many runs there can be. `tell(token, stuck)` is called for each run that waits
-    when this changes."""
+    when this changes. `is_stopping()`: whether the worker claims nothing more."""
 
-    def __init__(self, slots: int, tell: Callable[[int, bool], None]) -> None:
+    def __init__(
+        self, slots: int, tell: Callable[[int, bool], None], is_stopping: Callable[[], bool]
+    ) -> None:
         self._slots = slots
         self._tell = tell
+        self._is_stopping = is_stopping
         self._lock = threading.Lock()
-        self._waiting: Counter[int] = Counter()  # a run may wait for several tasks at once
+        # A run may wait for several things at once.
+        self._for_tasks: Counter[int] = Counter()
+        self._for_room: Counter[int] = Counter()
 
-    def changed(self, token: int, begins: bool) -> None:
+    def changed(self, token: int, begins: bool, for_room: bool) -> None:
         """The run with this token begins to wait, or goes on."""
         with self._lock:
-            self._waiting[token] += 1 if begins else -1
-            if self._waiting[token] <= 0:
-                del self._waiting[token]
+            waiting = self._for_room if for_room else self._for_tasks
+            waiting[token] += 1 if begins else -1
+            if waiting[token] <= 0:
+                del waiting[token]
             self._tell_all()
 
     def ended(self, token: int) -> None:
         """The run has ended, perhaps while it waited."""
-        if self._waiting:
+        if self._for_tasks or self._for_room:
             with self._lock:
-                if self._waiting.pop(token, 0):
+                if self._for_tasks.pop(token, 0) + self._for_room.pop(token, 0):
                     self._tell_all()
 
     def _tell_all(self) -> None:
-        stuck = len(self._waiting) >= self._slots
-        for token in self._waiting:
-            self._tell(token, stuck)
+        """A wait for room ends by itself, so it makes no wait for a task hopeless."""
+        for token in self._for_tasks:
+            self._tell(token, len(self._for_tasks) >= self._slots)
+        is_full = len(self._for_tasks.keys() | self._for_room.keys()) >= self._slots
+        for token in self._for_room:
+            self._tell(token, is_full or self._is_stopping())

@@ -66,7 +66,7 @@ def test_the_only_run_of_a_lane_passes_its_cap(lab):
 
 
 def test_a_run_that_fills_a_limit_passes_the_cap_instead_of_failing(lab):
-    lab.write(jobs=JOBS.replace("timeout=20", "timeout=2"))
+    lab.write(jobs=JOBS.replace("timeout=20", "timeout=4"))
     lab.client.create_queue(lab.queue, max_waiting=2)
     lab.client.limits.put(lab.queue, concurrency=1)
     lab.work("jobs:app", "--executor=thread")

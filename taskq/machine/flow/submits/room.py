@@ -41,6 +41,13 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     return refusal
 
 
+def is_half_empty(state: State, draft: Draft) -> bool:
+    """Whether a task may pass a cap. The other half of the cluster's room is kept for others."""
+    settings, delayed = state.settings, is_delayed(state, draft)
+    count = settings.delayed_count_max if delayed else settings.queue_depth_threshold
+    return why_full(state, count // 2 + 1, settings.queue_bytes_threshold // 2, delayed) is None
+
+
 class Bound(NamedTuple):
     """The cap of a queue or lane. Without a queue it is one of the cluster's two bounds."""
 

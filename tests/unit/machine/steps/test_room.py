@@ -5,11 +5,12 @@ import random
 import pytest
 
 from taskq import commands
+from taskq.client.features.terms import past_caps
 from taskq.commands import PutQueue
 from taskq.machine.flow.memory import Flow
 from taskq.machine.steps.records import LOOK, ROOM
 from taskq.machine.store.counters import name_size
-from taskq.messages.flow import BlockTasks, Enqueue, NoteWait, PutLimit, UnblockTasks
+from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, NoteWait, PutLimit, UnblockTasks
 from taskq.messages.steps import Child, SendSignal, StepResult
 from tests.unit.machine.flow.twins import WALL
 from tests.unit.machine.steps.runs import HOUR, Runs, code
@@ -132,13 +133,30 @@ def test_as_many_parents_are_woken_as_there_is_room_for(runs, bound):
     assert ids_of(claimed_after(runs, 3)) == parents[1:3]
 
 
-def test_a_parent_that_cannot_start_keeps_no_room_for_good(runs):
+def test_a_parent_without_a_worker_keeps_no_room_for_good(runs):
     parents, in_the_way = parents_without_room(runs, 2)
     runs.cancel(in_the_way[0])
-    runs.do(commands.PauseQueue("q"))
-    claimed_after(runs, 15)
-    runs.do(commands.ResumeQueue("q"))
+    for _ in range(15):
+        runs.wait(1_000)
     assert ids_of(runs.claim()) == parents
+
+
+@pytest.mark.parametrize("stop", [BlockTasks("", "a"), CloseLimit("l", HOUR)])
+def test_parents_that_may_not_start_keep_no_room(runs, stop):
+    runs.do(PutLimit("l", concurrency=10))
+    started = [*(runs.start(lane="a", limits="l") for _ in range(5)), runs.start(lane="b")]
+    in_the_way = runs.fill(3, queue="full")
+    runs.do(PutQueue("full", max_waiting=2), stop)
+    for run in started:
+        runs.suspend(run, 1, children=[runs.child("a", "full")])
+    runs.cancel(in_the_way[0])
+    assert ids_of(claimed_after(runs, 1)) == ids_of(started[-1:])
+
+
+def test_a_cap_is_passed_only_until_the_cluster_is_half_full(runs):
+    runs.configure(queue_depth_threshold=10)
+    runs.do(PutQueue("q", max_waiting=1))
+    assert [code(runs.send(past_caps(runs.new()))) for _ in range(6)] == [None] * 5 + [FULL]
 
 
 def test_a_cancel_does_not_wait_for_room(runs):
