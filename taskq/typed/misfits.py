@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from datetime import date, datetime
 from types import SimpleNamespace
 from typing import Any
+from zlib import crc32
 
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
@@ -23,6 +24,8 @@ MARK = "taskq:plain"
 IS_LOST = 1
 # It gives an object of a base class, or of a dict's known keys. Version 0.2.0 returned that.
 IS_CLOSE = 2
+# In the higher bits a step has the checksum of its value's class, if it would be read as another.
+_CLASS_SHIFT = 2
 
 
 def is_marked(data: Any) -> bool:
@@ -34,14 +37,14 @@ def unmarked(shape: Shape, data: Any) -> Any:
     """The data of a result, if the annotation reads it correctly. Raises Changed."""
     if not is_marked(data):
         return data
-    if shape.converts and not (data[2] & IS_LOST and _keeps(shape, data[1])):
+    if shape.converts and not _is_corrected(shape, data[1], data[2]):
         problem, place = "does not fit the return annotation", ""
         try:
             shape.read(data[1])
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             if isinstance(error, Mismatch):
                 problem, place = error.problem, error.place
-        how = "correct or remove" if data[2] & IS_LOST else "remove"
+        how = "correct or remove" if data[2] & ~IS_CLOSE else "remove"
         raise Changed(problem, f"{how} the annotation, and redrive", place)
     return data[1]
 
@@ -92,9 +95,21 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
         found = [one for one in differences(value, came) if one.place not in stamps]
     except Exception:  # noqa: BLE001 - a class may raise anything
         return [MARK, data, flags] if isinstance(data, dict | list) else data
+    if is_exact and not flags and type(came) is not type(value):
+        flags = _class_flags(value)
     if is_exact or any(map(_is_wrong, found)):
         return [MARK, data, flags]
     return [MARK, data, flags | IS_CLOSE] if any(map(_is_close, found)) else data
+
+
+def _is_corrected(shape: Shape, data: Any, flags: int) -> bool:
+    if not (flags & ~IS_CLOSE and _keeps(shape, data)):
+        return False
+    return bool(flags & IS_LOST) or flags == _class_flags(shape.read(data))
+
+
+def _class_flags(value: Any) -> int:
+    return crc32(type(value).__qualname__.encode()) << _CLASS_SHIFT
 
 
 def _is_close(one: Difference) -> bool:
@@ -107,7 +122,7 @@ def _is_wrong(one: Difference) -> bool:
     if kinds == (str, bytes):  # text that is valid base64 by chance
         return True
     is_harmless = _is_close(one) or kinds == (date, datetime) or one.came is None
-    return one.change in (Change.VALUE, Change.CLASS) and not is_harmless
+    return one.change in (Change.VALUE, Change.DEFAULT, Change.CLASS) and not is_harmless
 
 
 def _keeps(shape: Shape, data: Any) -> bool:

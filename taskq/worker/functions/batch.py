@@ -6,7 +6,7 @@ An executor sees a batch as one run. Its payload holds the tasks, and its result
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 
 import msgpack
@@ -16,6 +16,8 @@ from taskq.functions.function import Call, Ended, PayloadError
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of, log
 from taskq.warning import warn_once
+
+_ORDERED = (Sequence, Iterator, ValuesView)
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
@@ -84,7 +86,9 @@ class BatchCall(Call):
         """See `Call`."""
         count = len(self._members)
         value = value.tolist() if hasattr(value, "tolist") else value  # an array of NumPy
-        is_list = isinstance(value, Sequence | Iterator) and not isinstance(value, str | bytes)
+        is_list = isinstance(value, _ORDERED) and not isinstance(value, str | bytes)
+        if isinstance(value, Mapping) and any(isinstance(one, Exception) for one in value.values()):
+            raise PayloadError("A batch function returns its errors in a list, not in a dict.")
         results = list(value) if is_list else [value] * count
         if value is not None and not is_list:  # the work is done
             text = f"returns {kind_of(value)}, not a list. Each task of the batch gets that result."

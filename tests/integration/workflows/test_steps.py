@@ -531,3 +531,27 @@ def test_now_gives_the_retries_back(app, broker, retries, wanted):
     order.submit()
     broker.run(app)
     assert seen == wanted
+
+
+def test_a_step_is_read_once_its_annotation_is_its_own_class(app, work):
+    @dataclass
+    class Payment:
+        id: str
+
+    class CardPayment(Payment):
+        pass
+
+    kinds = [Payment]
+
+    @app.workflow
+    def order():
+        return taskq.step("charge", lambda: CardPayment(str(len(kinds))), returns=kinds[-1]).id
+
+    handle = order.submit()
+    for kind in (Payment | CardPayment, CardPayment):
+        work()
+        assert "correct or remove the annotation" in error_of(handle)
+        kinds.append(kind)
+        app.client.redrive([handle.id])
+    work()
+    assert handle.result() == "1"

@@ -399,10 +399,17 @@ class Stamped:
         self.stamp = uuid4().int
 
 
+class Basket(pydantic.BaseModel):
+    lines: list[Price] = []
+
+
+FILLED = Basket()
+FILLED.lines.append(Price(cents=5))
 RESULTS = [
     (Stamped, stamped := Stamped(), {"stamp": stamped.stamp}),
     (Any, UserList([IPv4Address(1)]), ["0.0.0.1"]),
     (Price, Price(cents=5), ["taskq:plain", {"cents": 500}, 1]),
+    (Basket, FILLED, ["taskq:plain", {"lines": [{"cents": 500}]}, 1]),
     (Tags, Tags(tags="a,b"), ["taskq:plain", {"tags": ["a", "b"]}, 1]),
     (Doubled, Doubled(1), ["taskq:plain", {"count": 2}, 1]),
     (Charge | Refund, Refund(cents=1), ["taskq:plain", {"cents": 1}, 0]),
