@@ -25,7 +25,8 @@ from taskq.worker.executors.pace import AHEAD_MAX, Pace
 # A worker expects more metered tasks for so long after the last one.
 MEMORY_SECS = 600.0
 # How long a metered task may wait in a worker. Other tasks beside them only delay a lane's turn.
-METERED_WAIT_SECS = 0.025
+# With 25 ms, the pauses of a busy machine return a third of all tasks, and halve the rate.
+METERED_WAIT_SECS = 0.1
 PLAIN_WAIT_SECS = 0.2
 # How often the worker notes that its loop runs: while metered tasks keep coming, and otherwise.
 TICK_SECS = 0.005
@@ -66,7 +67,7 @@ class Metering:
         """Runs for ever, so that a stall of the process or of its loop is noticed."""
         while True:
             self._ticks.append(now := time.monotonic())
-            if now < self._metered_at + 2 * IDLE_TICK_SECS:
+            if now < self._metered_at + PLAIN_WAIT_SECS:
                 await asyncio.sleep(TICK_SECS)
                 self._is_idle = False
             else:
@@ -94,8 +95,8 @@ class Metering:
         if not (self.is_expected and self.can_return):
             return None
         now, secs = time.monotonic(), METERED_WAIT_SECS if is_metered(task) else PLAIN_WAIT_SECS
-        arrived = self._ticks[0] if self._ticks else now
-        may_be_stale = is_metered(task) and now >= arrived + PLAIN_WAIT_SECS and self._has_run
+        arrived = self._ticks[0] if self._ticks and is_metered(task) else now
+        may_be_stale = now >= arrived + PLAIN_WAIT_SECS and self._has_run
         if not (self._pace.ahead_max or may_be_stale):
             return None  # it has a free slot, and must start also in a worker that always stalls
         self._prompt_until[task.token] = now + secs / 2

@@ -40,7 +40,7 @@ from taskq.functions.target import Target, WorkerError
 from taskq.protocol.revive import revive
 from taskq.registry import MESSAGE_OF
 from taskq.worker.executors import pipe
-from taskq.worker.executors.executor import CANCELLED, StartCheck
+from taskq.worker.executors.executor import CANCELLED, StartCheck, ends_round
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.executors.signals import STOP_SIGNALS, warn_of_handlers
 from taskq.worker.functions.workload import Workload, load_workload
@@ -279,7 +279,7 @@ class PoolChild:
         if os.getpid() != self._process:
             os._exit(0)  # the function has forked; the outcome is the parent's
         self._signals.take_back()
-        if ended.limit:
+        if ends_round(ended, secs):
             self._check.end_round()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
 

@@ -33,11 +33,18 @@ PREFETCH_TIMEOUT_SECS = 1.0
 # The round in which a task was claimed, and the last moment for its start by `time.monotonic`,
 # which all processes share. A round ends when the worker gives back all tasks that wait.
 Deadline = tuple[int, float]
+# Tasks with a deadline do not start behind a longer run: their limit may have closed meanwhile.
+_LONG_SECS = 0.025
+
+
+def ends_round(ended: Ended, secs: float) -> bool:
+    """Whether a run was long, or has closed a limit."""
+    return bool(ended.limit) or secs > _LONG_SECS
 
 
 class StartCheck:
-    """Decides right before a run whether it may still start. After a task that was late or has
-    closed a limit, no other of that round does: the worker's loop would hear of it too late."""
+    """Decides right before a run whether it may still start. After a task that was late or
+    `ends_round`, no other of that round does: the worker's loop would hear of it too late."""
 
     def __init__(self) -> None:
         self._round = self._ended_round = 0

@@ -19,6 +19,7 @@ from taskq.worker.executors.executor import (
     Run,
     Runs,
     StartCheck,
+    ends_round,
     extender,
     host_of,
 )
@@ -126,7 +127,7 @@ class Line:
     def done(self, context: TaskContext, ended: Ended, secs: float) -> None:
         """A run has ended; the worker's loop hears of it, of many at once under load."""
         self._waits.ended(context.token)
-        if ended.limit:
+        if ends_round(ended, secs):
             with self._lock:
                 self._check.end_round()
         self._ended.append((context, ended, secs))
