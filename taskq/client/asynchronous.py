@@ -20,7 +20,6 @@ from taskq.client.current_run import (
     pause_for_room,
     refuse_in_workflow,
     room_seconds,
-    waits_for_room,
 )
 from taskq.client.features.blocks import AsyncBlocks
 from taskq.client.features.lanes import AsyncLanes
@@ -230,9 +229,7 @@ class AsyncClient:
         with sending([command], self.channel.name) as sent:
             alone = as_request(sent.commands[0])
             try:
-                reply = await self._send_submits(
-                    alone, timeout, retry_full=waits_for_room(retry_full)
-                )
+                reply = await self._send_submits(alone, timeout, retry_full=retry_full)
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
         return AsyncTaskHandle(self, *task_in(reply))
@@ -262,7 +259,7 @@ class AsyncClient:
             batch = Enqueue(sent.commands, atomic=True)
             answers = batch_answers(
                 batch,
-                await self._send_submits(batch, timeout, retry_full=waits_for_room(retry_full)),
+                await self._send_submits(batch, timeout, retry_full=retry_full),
             )
         return [AsyncTaskHandle(self, *answer) for answer in answers]
 
@@ -288,7 +285,7 @@ class AsyncClient:
                     sent.commands,
                     self._send_submits,
                     seconds,
-                    room_seconds=room_seconds(seconds) if waits_for_room(retry_full) else 0.0,
+                    room_seconds=room_seconds(seconds, retry_full),
                     sleep=pause_for_room,
                 )
             )

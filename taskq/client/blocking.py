@@ -16,7 +16,7 @@ from typing import Any, Self
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.blocking_methods import blocking, converting, documented_as, iterating, run_for
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.current_run import current_run, refuse_in_workflow, waits_for_room
+from taskq.client.current_run import current_run, refuse_in_workflow
 from taskq.client.features.blocks import Blocks
 from taskq.client.features.lanes import Lanes
 from taskq.client.features.limits import Limits
@@ -191,7 +191,7 @@ class Client:
         task has found any for that long.
         """
         seconds = self.core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
-        return Pipeline(self.core, seconds, retry_full=waits_for_room(retry_full))
+        return Pipeline(self.core, seconds, retry_full=bool(retry_full))
 
     @documented_as(AsyncClient.result)
     def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:

@@ -7,13 +7,13 @@ requests themselves go on in the client's own thread.
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
-from datetime import datetime
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
+
+from taskq.client.runtime.loop_thread import blocks_a_loop
 
 if TYPE_CHECKING:
     from taskq.workflows.run import Run
@@ -35,8 +35,8 @@ class WaitingRun(Protocol):
         """The runs of its batch, with itself; empty if it is no batch."""
 
     @property
-    def deadline(self) -> datetime | None:
-        """When its time limit ends."""
+    def room_until(self) -> float:
+        """The wall time at which half of its time limit is over."""
 
     @property
     def is_stuck(self) -> bool:
@@ -70,18 +70,18 @@ current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
 
 
-def waits_for_room(retry_full: bool) -> bool:
-    """Inside a task a submit always waits: if it failed, the retry would repeat the others."""
-    return bool(retry_full) or current_run.get(None) is not None
+def room_seconds(seconds: float, retry_full: bool = False) -> float:
+    """How long of its time-out a submit waits for room.
 
-
-def room_seconds(seconds: float) -> float:
-    """How long of its time-out a submit waits for room. In a run, the last attempt gets a second
-    for its answer, and the run keeps half of the time that it has left to handle `QueueFull`."""
-    if (run := current_run.get(None)) is None:
+    Inside a task it does so unasked: if it failed, the retry would repeat the other submits. The
+    last attempt then gets a second for its answer, and the run keeps the second half of its time
+    limit to handle `QueueFull`. A blocking call in a coroutine would stop all runs of its loop.
+    """
+    if retry_full:
         return seconds
-    left = math.inf if run.deadline is None else run.deadline.timestamp() - time.time()
-    return min(max(seconds - 1, seconds / 2), left / 2)
+    if (run := current_run.get(None)) is None or blocks_a_loop.get():
+        return 0.0
+    return min(max(seconds - 1, seconds / 2), run.room_until - time.time())
 
 
 async def pause_for_room(seconds: float) -> None:

@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
+import math
+import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -99,6 +101,7 @@ class TaskContext:
         "name",
         "queue",
         "retries_left",
+        "room_until",
         "stop_reason",
         "token",
     )
@@ -136,6 +139,8 @@ class TaskContext:
         # The worker's queues, from the first time that it was stuck.
         self._stuck_on: Sequence[str] = ()
         self._has_starved = False
+        # Its submits wait for room until this wall time, the middle of its time limit.
+        self.room_until = math.inf if deadline_wall is None else (time.time() + deadline_wall) / 2
         self.token = token
         self.queue = queue
         self.name = name

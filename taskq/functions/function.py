@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
+import time
 from collections.abc import Callable, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
@@ -302,10 +303,13 @@ def _begin(call: Call) -> int:
     """Heeds the headers of the task; returns its soft time limit."""
     if call.rules.encryption is not None:
         is_secret.set(True)  # the cluster can read error texts
-    if not call.headers:
-        return call.rules.soft_timeout_ms
-    call.rules.hooks.carry.restore(call.headers)
-    return soft_limit_ms(call.headers, call.rules.soft_timeout_ms)
+    limit_ms = call.rules.soft_timeout_ms
+    if call.headers:
+        call.rules.hooks.carry.restore(call.headers)
+        limit_ms = soft_limit_ms(call.headers, limit_ms)
+    if limit_ms:
+        call.run.room_until = min(call.run.room_until, time.time() + limit_ms / 2000)
+    return limit_ms
 
 
 async def run_coroutine(

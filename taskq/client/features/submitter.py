@@ -26,8 +26,8 @@ _log = logging.getLogger("taskq.client")
 
 # After a cluster below feature level 3 has refused the term, it is left out for so many seconds.
 REFUSED_SECONDS = 30.0
-# With less of its time-out left, an attempt may be the last.
-_LAST_SECONDS = 2.0
+# With less time left to wait for room, an attempt may be the last.
+_LAST_SECONDS = 1.0
 
 
 class Submitter:
@@ -47,8 +47,9 @@ class Submitter:
         if (run := current_run.get(None)) is None:
             return send(command, seconds, **how)
         attempt = partial(self._attempt, run, send)
-        if how.get("retry_full"):
-            return asyncio.ensure_future(_until_room(attempt, command, seconds))
+        if "retry_full" in how:  # else the caller has a loop of its own
+            room = room_seconds(seconds, how["retry_full"])
+            return asyncio.ensure_future(_until_room(attempt, command, seconds, room))
         return asyncio.ensure_future(attempt(command, seconds))
 
     async def _attempt(
@@ -96,9 +97,9 @@ class Submitter:
 
 
 async def _until_room(
-    attempt: Callable[[Any, float], Awaitable[Any]], command: Any, seconds: float
+    attempt: Callable[[Any, float], Awaitable[Any]], command: Any, seconds: float, room: float
 ) -> Any:
-    deadline, room_until = time.monotonic() + seconds, time.monotonic() + room_seconds(seconds)
+    deadline, room_until = time.monotonic() + seconds, time.monotonic() + room
     doubt: TaskqError | None = None  # a refusal after an attempt whose answer was lost
     while True:
         try:
@@ -119,7 +120,7 @@ def _unblocked(command: Any, run: WaitingRun, secs: float) -> Enqueue | None:
     """The request in which the tasks that the run holds up pass the caps; None if it has none."""
     is_single = type(command) is SubmitTask
     given = [NewTask(*task) for task in ([command] if is_single else command.tasks)]
-    holds_up = partial(run.holds_up, is_last=secs < _LAST_SECONDS)
+    holds_up = partial(run.holds_up, is_last=room_seconds(secs) < _LAST_SECONDS)
     tasks = [past_caps(one) if holds_up(one.queue, one.terms) else one for one in given]
     return None if tasks == given else Enqueue(tasks, getattr(command, "atomic", is_single))
 

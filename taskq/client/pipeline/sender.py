@@ -247,17 +247,18 @@ class Sender:
         now = asyncio.get_running_loop().time
         seconds, retry_full, _ = self._batch[0].how
         # A refusal is unknown if the answer to an earlier attempt was lost.
-        passing = (QueueFull, OutcomeUnknown) if retry_full else ()
+        passing = (QueueFull, OutcomeUnknown) if room_seconds(seconds, retry_full) > 0 else ()
         rest: dict[Pipelined, Any] = dict.fromkeys(self._batch)  # with the last refusal
-        deadline = now() + room_seconds(seconds)
+        deadline = now() + room_seconds(seconds, retry_full)
+        left = seconds
         while True:
-            answers = await self._request([one.command for one in rest], seconds)
+            answers = await self._request([one.command for one in rest], left)
             for (one, before), answer in zip(list(rest.items()), answers, strict=True):
                 is_doubted = isinstance(before, OutcomeUnknown) and isinstance(answer, TaskqError)
                 rest[one] = before if is_doubted else answer
                 if not isinstance(answer, passing):
                     self._settle(one, rest.pop(one))
-                    deadline = now() + room_seconds(seconds)
+                    deadline = now() + room_seconds(seconds, retry_full)
             if not rest or self.stop_reason:
                 break
             pause = max(RETRY_SECONDS, *(getattr(one, "retry_after", 0.0) for one in answers))
@@ -265,6 +266,8 @@ class Sender:
                 break
             self._changed.set()
             await pause_for_room(pause)
+            if not retry_full:  # `Submitter` has to know when a run's wait is about to end
+                left = min(max(deadline - now(), 0) + 1, seconds)
         for one, refusal in rest.items():
             self._settle(one, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"

@@ -14,6 +14,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from taskq.client.runtime.bell import Bell
@@ -23,6 +24,9 @@ from taskq.client.runtime.watch import StallTimeout, Watch
 Reply = TypeVar("Reply")
 
 _log = logging.getLogger("taskq.client")
+
+# True in a coroutine whose caller blocks an event loop until it has ended.
+blocks_a_loop = ContextVar("taskq_blocks_a_loop", default=False)
 
 # For callers that name no deadline: as long as a client's default time-out.
 _STALL_TIMEOUT = StallTimeout(30.0, is_deadline=False)
@@ -80,14 +84,17 @@ class LoopThread:
         if sys.is_finalizing() and self._has_thread.locked():
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
-        bell = Bell()
-        with self._watch(coroutine, stall, bell.ring) as watch:
-            for pause in watch.pauses():
-                seconds = min(pause, _STEP_SECONDS_MAX)
-                if self._has_thread.locked():
-                    bell.wait(seconds)
-                elif not self._take_turn(watch, seconds):
-                    bell.wait(_TURN_SECONDS)
+        bell, before = Bell(), blocks_a_loop.set(asyncio._get_running_loop() is not None)
+        try:
+            with self._watch(coroutine, stall, bell.ring) as watch:
+                for pause in watch.pauses():
+                    seconds = min(pause, _STEP_SECONDS_MAX)
+                    if self._has_thread.locked():
+                        bell.wait(seconds)
+                    elif not self._take_turn(watch, seconds):
+                        bell.wait(_TURN_SECONDS)
+        finally:
+            blocks_a_loop.reset(before)
         return watch.result()
 
     async def run_async(

@@ -46,5 +46,5 @@ class Waits:
         for token in self._for_tasks:
             self._tell(token, len(self._for_tasks) >= self._slots)
         is_full = len(self._for_tasks.keys() | self._for_room.keys()) >= self._slots
-        for token in self._for_room:
+        for token in self._for_room.keys() - self._for_tasks.keys():
             self._tell(token, is_full or self._is_stopping())

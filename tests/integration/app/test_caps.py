@@ -88,3 +88,18 @@ def test_the_broker_in_memory_is_such_a_worker():
         app.client.create_queue("default", max_waiting=1)
         handle = loop.submit()
         assert (broker.run(app), handle.result()) == (4, 3)
+
+
+def test_a_blocking_submit_in_a_coroutine_does_not_wait():
+    with Broker() as broker, taskq.App(broker.url, timeout=600) as app:
+
+        @app.task(max_retries=0)
+        async def greet():
+            with pytest.raises(taskq.QueueFull):
+                app.client.submit("full")
+
+        app.client.create_queue("full", max_waiting=1)
+        app.client.submit("full")
+        handle = greet.submit()
+        broker.run(app)
+        assert handle.result(timeout=0) is None

@@ -9,7 +9,10 @@ def test_a_wait_for_room_makes_no_wait_for_a_task_hopeless():
     waits.changed(1, True, False)
     waits.changed(2, True, True)
     assert told == {1: False, 2: True}
+    waits.changed(1, True, True)
+    assert told == {1: False, 2: True}
     waits.changed(2, False, True)
+    waits.changed(1, False, True)
     waits.changed(2, True, False)
     assert told == {1: True, 2: True}
 
