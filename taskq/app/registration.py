@@ -17,7 +17,9 @@ import logging
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from enum import Enum
 from functools import partial
+from pathlib import PurePath
 from types import CodeType, FrameType
 from typing import Any
 
@@ -43,11 +45,8 @@ class Registration:
             is_same = self._function == known._function  # equal objects may be configured later
             owner, other = self._function.__self__, getattr(known._function, "__self__", None)
             is_alike = is_alike or (not isinstance(owner, type) and is_equal(owner, other))
-        elif not is_alike and inspect.isfunction(self._function):  # a decorator has run again
-            cells, others = _closure(self._function), _closure(known._function)
-            is_alike = (
-                bool(cells) and len(cells) == len(others) and all(map(is_equal, cells, others))
-            )
+        elif not is_alike:  # a decorator may have run again
+            is_alike = not _differ(self._function, known._function)
         is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
         is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
         is_other = not is_again and self._place != known._place
@@ -113,10 +112,30 @@ def _code_of(function: Callable[..., Any]) -> CodeType | None:
     return getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
 
 
-def _closure(function: Callable[..., Any]) -> list[Any]:
-    with suppress(ValueError):  # a variable has no value yet
-        return [cell.cell_contents for cell in getattr(function, "__closure__", None) or ()]
-    return []
+def _differ(one: Any, other: Any, depth: int = 4) -> bool:
+    """Whether two callables certainly differ: in a class, or in plain data that they hold."""
+    if one is other or not depth:
+        return False
+    if type(one) is not type(other):
+        return True
+    if isinstance(one, str | bytes | int | float | type | Enum | PurePath):
+        return bool(one != other)
+    ours, theirs = _contents(one), _contents(other)
+    return len(ours) != len(theirs) or any(map(partial(_differ, depth=depth - 1), ours, theirs))
+
+
+def _contents(one: Any) -> list[Any]:
+    if isinstance(one, list | tuple | dict):
+        return [*one, *one.values()] if isinstance(one, dict) else list(one)
+    if isinstance(one, partial):
+        return [one.func, *one.args, *one.keywords.values()]
+    if inspect.ismethod(one):
+        return [one.__self__]
+    if inspect.isfunction(one):
+        with suppress(ValueError):  # a variable has no value yet
+            cells = [cell.cell_contents for cell in one.__closure__ or ()]
+            return [*cells, *(one.__defaults__ or ()), *(one.__kwdefaults__ or {}).values()]
+    return list(getattr(one, "__dict__", {}).values())
 
 
 def _lines(code: CodeType) -> list[int]:

@@ -17,8 +17,6 @@ from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of, log
 from taskq.warning import warn_once
 
-_ORDERED = (Sequence, Iterator, ValuesView)
-
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
     """The task that stands for a batch: its first one, with the headers that all have in common."""
@@ -86,9 +84,11 @@ class BatchCall(Call):
         """See `Call`."""
         count = len(self._members)
         value = value.tolist() if hasattr(value, "tolist") else value  # an array of NumPy
-        is_list = isinstance(value, _ORDERED) and not isinstance(value, str | bytes)
-        if isinstance(value, Mapping) and any(isinstance(one, Exception) for one in value.values()):
-            raise PayloadError("A batch function returns its errors in a list, not in a dict.")
+        is_list = isinstance(value, Sequence | ValuesView) and not isinstance(value, str | bytes)
+        members = value.values() if isinstance(value, Mapping) else ()
+        if isinstance(value, Iterator) or any(isinstance(one, Exception) for one in members):
+            # The work has not been done, or not for all tasks.
+            raise PayloadError(f"A batch function returns None or a list, not {kind_of(value)}.")
         results = list(value) if is_list else [value] * count
         if value is not None and not is_list:  # the work is done
             text = f"returns {kind_of(value)}, not a list. Each task of the batch gets that result."

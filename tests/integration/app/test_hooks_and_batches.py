@@ -161,7 +161,7 @@ def test_the_test_broker_goes_before_the_url_of_an_app(
 
 @pytest.mark.parametrize(
     ("make", "wanted"),
-    [(len, 1), (lambda orders: map(abs, orders), 7), (lambda _: {1: 7}.values(), 7)],
+    [(len, 1), (lambda _: {1: 7}.values(), 7)],
 )
 def test_a_batch_that_returns_no_list_has_done_its_work(make, wanted):
     with Broker() as broker, taskq.App(broker.url) as app:

@@ -124,15 +124,18 @@ def test_two_cells_may_add_one_method_of_two_objects(module):
     assert len(module["app"].hooks.on_process_stop) == 2
 
 
-def test_a_factory_with_a_decorator_may_run_again(module):
+@pytest.mark.parametrize(
+    "decorator", ["transaction()", "functools.cache", "pydantic.validate_call"]
+)
+def test_a_factory_with_a_decorator_may_run_again(module, decorator):
     exec(
-        """
-import contextlib
+        f"""
+import contextlib, pydantic
 
 @contextlib.contextmanager
 def transaction(): yield
 
-for _ in range(2): app.task(transaction()(report))
+for _ in range(2): app.task({decorator}(report))
 """,
         module,
     )
