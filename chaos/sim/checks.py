@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from string import ascii_letters
 from typing import TYPE_CHECKING, Any
 
 from chaos.sim.clocks import DRIFT_SECS, WALL_START_SECS, Believable
@@ -18,13 +17,13 @@ from cluster.storage.errors import DataDamaged
 from cluster.storage.state.state_records import DATA
 from cluster.storage.state.state_store import read_state_head
 from taskq.commands import AddMember, RemoveMember
+from taskq.machine.features import FAMILIES
 from taskq.machine.machine import Applied
 
 if TYPE_CHECKING:
     from chaos.sim.machine import Machine
     from chaos.sim.process import Process
 
-FAMILIES = ascii_letters.encode()  # every key begins with one of them
 LEADER = 2  # PySyncObj's state of a leader
 # After so many applications a node's whole map is compared.
 COMPARE_EVERY = 40
@@ -93,8 +92,8 @@ class Checks:
         """A node's whole map, overlay and all."""
         view = applier.machine._state.view
         values: dict[bytes, bytes] = {}
-        for letter in FAMILIES:
-            values.update(view.scan(bytes((letter,)), None, 1 << 40))
+        for family in sorted(FAMILIES):
+            values.update(view.scan(family, None, 1 << 40))
         self.oracle.check_map(node, index, values)
         self._world.counts["maps compared"] += 1
 
