@@ -45,7 +45,7 @@ class Worker:
         self._workload = Workload(app, "the app of random workflows")
         self._histories = Histories()
         self._copies: list[Any] = []
-        self._has_crashed = False
+        self._has_crashed = self._lacks_room = False
 
     async def work(self, goes_on: Callable[[], bool]) -> None:
         """Claims and runs tasks for as long as it is to go on."""
@@ -68,12 +68,14 @@ class Worker:
         assert task is not None, f"no function for {claimed.name}"
         assert found is not None
         run = RunLog(task.task_id, task.token, task.name, *json.loads(task.payload)["args"])
-        account.runs[task.token], self._has_crashed = run, False
+        account.runs[task.token], self._has_crashed, self._lacks_room = run, False, False
         account.note("workflow runs")
         running = self._on_loop if found.is_async else self._in_thread
         run.report = report_of(task, await running(found, task, run), 0.0)
         reply = await self._request(run, run.report)
-        if isinstance(run.report, TaskResult) and isinstance(reply, OutcomeReply):
+        # One branch may fail after the children of another found no room. Those were never made.
+        is_whole = isinstance(run.report, TaskResult) and (run.report.ok or not self._lacks_room)
+        if is_whole and isinstance(reply, OutcomeReply):
             account.takes_effect(run)
 
     def _context(self, task: ClaimedTask, send: Send) -> TaskContext:
@@ -141,6 +143,7 @@ class Worker:
         if chance.random() < STALL_CHANCE:
             await asyncio.sleep(1.5 * LEASE_MS / 1000)
         reply = await self._ask(command)
+        self._lacks_room |= isinstance(reply, taskq.QueueFull)
         if isinstance(reply, StepPage):
             run.generation = reply.generation
             account.read(run.task_id, reply)
