@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 else:
     Value = TypeVar("Value")
 
-# Clients whose keys may not send under a lease.
+# Clients whose keys may send signals, but not under a lease.
 _denied: WeakSet[AsyncClient] = WeakSet()
 
 Timeout = Duration | datetime | None
@@ -296,18 +296,21 @@ class SignalSpec:
             key = running.key  # the step may run twice
         run = None if running is None or running.run.is_direct else running.run
         key = uuid4().hex if key is None else key
+        is_denied = False
         if run is not None and client not in _denied:
             # Sent under the lease, it tells the cluster that begun work needs the receiver.
             try:
                 return await self._send_by_lease(client, run, key)
             except RequestRefused as error:
-                if error.code == ErrorCode.PERMISSION_DENIED:
-                    _denied.add(client)
-                elif not isinstance(error, NotFound | StaleToken):  # as in another cluster
+                is_denied = error.code == ErrorCode.PERMISSION_DENIED
+                if not (is_denied or isinstance(error, NotFound | StaleToken)):  # another cluster
                     raise
         try:
             to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
-            return await client.steps.signal(to, self._name, self.sealed(to.bytes), key=key)
+            is_new = await client.steps.signal(to, self._name, self.sealed(to.bytes), key=key)
+            if is_denied:
+                _denied.add(client)
+            return is_new
         except RequestRefused as error:
             if error.code != ErrorCode.PERMISSION_DENIED or run is None:
                 raise

@@ -244,7 +244,8 @@ class _Progress:
         task = find_task(self._run.definition.app, part.name)
         if task is None or is_raw(task.function):
             if is_marked(data):
-                raise ValueError(f"the result of {part.name} does not fit its return annotation")
+                advice = f"correct that, and redrive from {part.step!r}"
+                raise ValueError(f"the result of {part.name} does not fit its annotation; {advice}")
             return data
         shape = task.rules.types.shape(part.codec.key_types)
         try:
