@@ -126,7 +126,7 @@ class Enqueue(NamedTuple):
     With `fingerprint` (feature level 3; 32 hex digits) the task gets an id that is derived from
     `id` and its queue, and a repeat with another fingerprint is `ALREADY_EXISTS`.
     With `past_caps` set to 1 (feature level 4) no cap of its queue or lane refuses the task,
-    if the key may also claim tasks and the cluster is less than half full.
+    if the key may also claim tasks and the queue has less than half of `queue_depth_threshold`.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]

@@ -17,7 +17,7 @@ from taskq.machine.flow.memory import Flow
 from taskq.machine.flow.submits import debounce, repeats
 from taskq.machine.flow.submits.conflicts import living_hold, outlast, will_not_do_it
 from taskq.machine.flow.submits.joined import joined_by, keep_joined
-from taskq.machine.flow.submits.room import is_half_empty, why_no_room, why_no_room_for_all
+from taskq.machine.flow.submits.room import may_pass_caps, why_no_room, why_no_room_for_all
 from taskq.machine.flow.submits.unique import (
     Hold,
     find_hold,
@@ -145,7 +145,8 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
             read_tokens(written.pop(SUBMITTER))
         if PAST_CAPS in written and state.runs(4):
             written = dict(written)
-            draft.is_past_caps = written.pop(PAST_CAPS) == "1" and is_half_empty(state, draft)
+            is_asked = written.pop(PAST_CAPS) == "1"
+            draft.is_past_caps = is_asked and may_pass_caps(state, draft.task.queue)
         terms = read_terms(written, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")

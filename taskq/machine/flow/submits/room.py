@@ -41,11 +41,10 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     return refusal
 
 
-def is_half_empty(state: State, draft: Draft) -> bool:
-    """Whether a task may pass a cap. The other half of the cluster's room is kept for others."""
-    settings, delayed = state.settings, is_delayed(state, draft)
-    count = settings.delayed_count_max if delayed else settings.queue_depth_threshold
-    return why_full(state, count // 2 + 1, settings.queue_bytes_threshold // 2, delayed) is None
+def may_pass_caps(state: State, name: str) -> bool:
+    """Whether a queue has less than half of the cluster's room. The rest is kept for others."""
+    queue = state.queues.find(name)
+    return queue is None or queue.waiting < state.settings.queue_depth_threshold // 2
 
 
 class Bound(NamedTuple):

@@ -153,8 +153,9 @@ def test_parents_that_may_not_start_keep_no_room(runs, stop):
     assert ids_of(claimed_after(runs, 1)) == ids_of(started[-1:])
 
 
-def test_a_cap_is_passed_only_until_the_cluster_is_half_full(runs):
+def test_a_cap_is_passed_only_until_its_queue_has_half_of_the_room(runs):
     runs.configure(queue_depth_threshold=10)
+    runs.fill(4, queue="other")
     runs.do(PutQueue("q", max_waiting=1))
     assert [code(runs.send(past_caps(runs.new()))) for _ in range(6)] == [None] * 5 + [FULL]
 
