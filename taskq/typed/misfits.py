@@ -99,7 +99,9 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
         flags = _class_flags(value)
     if is_exact or any(map(_is_wrong, found)):
         return [MARK, data, flags]
-    return [MARK, data, flags | IS_CLOSE] if any(map(_is_close, found)) else data
+    # A dict is the plain form of its record, unless that lacks some of its keys.
+    is_close = any(_is_close(one) and (flags or not isinstance(one.sent, Mapping)) for one in found)
+    return [MARK, data, flags | IS_CLOSE] if is_close else data
 
 
 def _is_corrected(shape: Shape, data: Any, flags: int) -> bool:

@@ -405,7 +405,19 @@ class Basket(pydantic.BaseModel):
 
 FILLED = Basket()
 FILLED.lines.append(Price(cents=5))
+
+
+class Receipt(pydantic.BaseModel):
+    total: Decimal
+
+
 RESULTS = [
+    (Receipt, {"total": Decimal("9.90")}, {"total": "9.90"}),
+    (
+        Receipt,
+        {"total": Decimal(1), "error": "x"},
+        ["taskq:plain", {"total": "1", "error": "x"}, 3],
+    ),
     (Stamped, stamped := Stamped(), {"stamp": stamped.stamp}),
     (Any, UserList([IPv4Address(1)]), ["0.0.0.1"]),
     (Price, Price(cents=5), ["taskq:plain", {"cents": 500}, 1]),
