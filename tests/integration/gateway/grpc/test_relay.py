@@ -16,9 +16,12 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from cluster.gateway.grpc import keyless
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.health import Health
+from cluster.gateway.grpc.interface import UNREAD_SIZE_MAX
 from cluster.gateway.grpc.relay import Relay
 
 CHECK = health_pb2.HealthCheckRequest()
+# As in a node. With the defaults, the library may read megabytes before a call is served.
+WINDOW = [("grpc.http2.lookahead_bytes", UNREAD_SIZE_MAX), ("grpc.http2.bdp_probe", 0)]
 OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
 
 
@@ -30,7 +33,7 @@ class Node:
 @asynccontextmanager
 async def served(count_max: int = 10) -> AsyncIterator[tuple[Relay, int]]:
     """Health and reflection behind a relay, and its port."""
-    relay, server = Relay(lambda: count_max, auth_enabled=True), grpc.aio.server()
+    relay, server = Relay(lambda: count_max, auth_enabled=True), grpc.aio.server(options=WINDOW)
     services = keyless.Keyless(Callers(relay, None), Health(Node(), asyncio.Event()))
     server.add_generic_rpc_handlers(services.handlers)
     server.add_insecure_port(relay.target)
