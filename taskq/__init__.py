@@ -23,7 +23,9 @@ from typing import TYPE_CHECKING
 from taskq import compiled as compiled  # first: it decides which build later imports find
 from taskq import messages as messages  # next: others make tables from the whole registry
 from taskq.app.application import App
+from taskq.app.graphs.building import Graph, Part, chain, group
 from taskq.app.handle import AsyncHandle, Handle
+from taskq.app.signals import Signal
 from taskq.app.task import PendingSubmit, Submission, Task
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, WorkerSession
@@ -83,9 +85,8 @@ from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.worker import Worker
 from taskq.workflows.children import first, first_async, gather, gather_async
 from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
-from taskq.workflows.graphs.building import Graph, Part, chain, group
-from taskq.workflows.signals import Signal
-from taskq.workflows.steps import now, restart, sleep, sleep_async, step, step_async, uuid
+from taskq.workflows.restarting import restart
+from taskq.workflows.steps import now, sleep, sleep_async, step, step_async, uuid
 
 _restore_hook()
 

@@ -25,8 +25,11 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
+from taskq.app.apps import APPS
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import UNCHANGED, GivenOptions
+from taskq.app.graphs.building import Graph
+from taskq.app.graphs.running import graph_workflow
 from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
 from taskq.app.options import (
     BatchOptions,
@@ -75,9 +78,6 @@ from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
 from taskq.worker.worker import Worker
-from taskq.workflows.apps import APPS
-from taskq.workflows.graphs.building import Graph
-from taskq.workflows.graphs.running import graph_workflow
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
+from taskq.app.apps import app_of
 from taskq.app.handle import AsyncHandle, Handle, _AppHandle
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
@@ -77,7 +78,7 @@ class ChildHandle(_OfChild, Handle[Any]):
     def _submit(self, caller: str) -> None:
         if self._is_in_parent:
             run = blocking_run(caller, "that of a handle from submit_async")
-            run.wants_flush = run.has_urgent
+            run.exchange.wants_flush = run.exchange.has_urgent
             exchange(run)
 
 
@@ -95,7 +96,7 @@ class AsyncChildHandle(_OfChild, AsyncHandle[Any]):
     async def _submit(self) -> None:
         if self._is_in_parent:
             conductor = conductor_of("submit_async")
-            conductor.run.wants_flush = True
+            conductor.run.exchange.wants_flush = True
             await conductor.exchange()
 
 
@@ -106,16 +107,16 @@ class ChildSubmit:
 
     def __init__(self, run: Run, submission: Submission[..., Any], kind: type[_OfChild]) -> None:
         name = submission._name if submission._step is None else submission._step
-        stored = run.use(name, CHILD)
+        stored = run.steps.use(name, CHILD)
         self._kind, self._child = kind, ChildOfRun(run, name, submission._arguments.form)
         self.handle: Any = None
         if stored is not None:
             self.handle = kind(submission, id_of(stored), self._child)
             return
-        if submission._app.worker_url() != run.definition.app.worker_url() and not run.is_direct:
+        if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
             text = f"{submission._name} is a task of another cluster; submit it inside a step"
             raise run.final(RuntimeError(text))
-        run.check_cancel(name)
+        run.cancel.check(name)
 
     def send(self, submission: Submission[..., Any], spec: TaskSpec[Any]) -> Any:
         """Makes the child, and returns its handle."""

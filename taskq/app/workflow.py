@@ -5,10 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from taskq import sealed
+from taskq.app.apps import find_task
 from taskq.app.arguments import Arguments
-from taskq.app.task import Task
+from taskq.app.task import Submission, Task
 from taskq.client.current_run import current_workflow
-from taskq.functions.codec import Codec
+from taskq.client.submission import TaskSpec
+from taskq.functions.codec import Codec, codec_of
+from taskq.functions.encryption import find_key
+from taskq.functions.function import is_raw
+from taskq.workflows.values import Form, form_of_task
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -36,6 +42,26 @@ class Workflow(Task[P, R]):
         """The payload of a call, for a task that was submitted with this codec."""
         arguments = Arguments(self._name, self.rules.types, codec, raw=self._arguments.raw)
         return arguments.pack(args, kwargs)
+
+    def find_task(self, name: str) -> Task[..., Any] | None:
+        """The task of this name, if an app of this process has it."""
+        return find_task(self._app, name)
+
+    def form_of(self, spec: TaskSpec[Any]) -> Form:
+        """How the result of a child is read."""
+        source: Submission[..., Any] | None = getattr(spec, "_source", None)
+        if source is not None:
+            return source._arguments.form
+        codec, task = codec_of(sealed.clear_type(spec.headers or {})), self.find_task(spec.name)
+        if codec is None or task is None or is_raw(task.function):
+            form = Form(codec)
+        else:
+            form = form_of_task(codec, task.rules.types)
+        if not sealed.is_encrypted(spec.headers or {}):
+            return form
+        if task is None or find_key(self.rules.encryption, sealed.key_id_of(spec.payload)):
+            return form._replace(encryption=self.rules.encryption)
+        return form._replace(encryption=task.rules.encryption)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here, with its steps and children. In the code of another workflow, the

@@ -9,7 +9,9 @@ from typing import Any, NamedTuple, TypeVar, overload
 from uuid import UUID, uuid4
 
 from taskq.app.application import App
+from taskq.app.apps import APPS, app_for
 from taskq.app.handle import AsyncHandle, Handle
+from taskq.app.signals import SignalSpec
 from taskq.client import Client
 from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
 from taskq.client.submission import TaskSpec
@@ -23,8 +25,6 @@ from taskq.outbox.rounds import run_round
 from taskq.outbox.table import State, Table, insertion, schema
 from taskq.telemetry.points import sending
 from taskq.terms import SUBMITTER, write_tokens
-from taskq.workflows.apps import APPS, app_for
-from taskq.workflows.signals import SignalSpec
 
 R = TypeVar("R")
 

@@ -84,10 +84,10 @@ def exchange(run: Run) -> None:
 
 def _send_all(run: Run) -> None:
     try:
-        while (command := run.request()) is not None:
-            run.answered(command, _ask(run, command))
+        while (command := run.exchange.request()) is not None:
+            run.exchange.answered(command, _ask(run, command))
     except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
-        run.cut_off(error)
+        run.exchange.cut_off(error)
 
 
 def _ask(run: Run, command: Any) -> Any:
@@ -109,11 +109,11 @@ def wait(run: Run, need: Need) -> Any:
     if run.is_halted:
         raise Suspended
     while not need.number(run):
-        if run.is_behind:
-            run.wants_read = True
-        elif run.turn(need):
+        if run.exchange.is_behind:
+            run.exchange.wants_read = True
+        elif run.cancel.turn(need):
             break
         else:
             run.suspend([need])
         exchange(run)
-    return run.take(need)
+    return need.end(run)

@@ -6,35 +6,29 @@ import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 from uuid import UUID
 from zlib import crc32
 
 from taskq import sealed
 from taskq.client.calls.moment import Duration
+from taskq.client.handle import BaseHandle
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
-from taskq.functions.codec import codec_of
-from taskq.functions.encryption import find_key, resealed
-from taskq.functions.function import is_raw
+from taskq.functions.encryption import resealed
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
 from taskq.telemetry.points import sending
-from taskq.workflows.apps import find_task
 from taskq.workflows.blocking import blocking_run, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
 from taskq.workflows.history import CHILD, FIRST, GATHER, OK
 from taskq.workflows.run import Run
-from taskq.workflows.values import Form, form_of_task
+from taskq.workflows.values import Form
 from taskq.workflows.waits import Children, Choice
 
-if TYPE_CHECKING:
-    from taskq.app.handle import AsyncHandle, Handle
-    from taskq.app.task import Submission
-
 R = TypeVar("R")
-H = TypeVar("H", bound="Handle[Any] | AsyncHandle[Any]")
+H = TypeVar("H", bound=BaseHandle[Any])
 
 
 def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
@@ -51,8 +45,8 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
         ]
     with sending(commands, run.context.name, of_children=True) as sent:
         for name, command in zip(specs, sent.commands, strict=True):
-            run.pending.add_child(Child(name, NewTask(*command)))
-    run.has_urgent = True
+            run.exchange.pending.add_child(Child(name, NewTask(*command)))
+    run.exchange.has_urgent = True
     return [command.id or b"" for command in commands]
 
 
@@ -62,8 +56,10 @@ def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
     if not (spec.headers and sealed.is_encrypted(spec.headers)):
         return spec
     nonce = sha256(run.context._id + name.encode()).digest()[: sealed.NONCE_SIZE]
-    key = run.context._key
-    return resealed(form_of(run, spec).encryption, spec, nonce, "" if key is None else key.id)
+    key = run.codec.key
+    return resealed(
+        run.definition.form_of(spec).encryption, spec, nonce, "" if key is None else key.id
+    )
 
 
 def id_of(stored: Step) -> bytes:
@@ -98,25 +94,7 @@ def result_of(run: Run, stored: Step, form: Form) -> Any:
     """What a child that has ended returns or raises."""
     if stored.outcome != OK and (error := error_of(stored)) is not None:
         raise run.final(error, (stored.name,))
-    return None if stored.value is None else run.value(stored, form)
-
-
-def form_of(run: Run, spec: TaskSpec[Any]) -> Form:
-    """How the result of a task is read."""
-    source: Submission[..., Any] | None = getattr(spec, "_source", None)
-    if source is not None:
-        return source._arguments.form
-    codec = codec_of(sealed.clear_type(spec.headers or {}))
-    task = find_task(run.definition.app, spec.name)
-    if codec is None or task is None or is_raw(task.function):
-        form = Form(codec)
-    else:
-        form = form_of_task(codec, task.rules.types)
-    if not sealed.is_encrypted(spec.headers or {}):
-        return form
-    if task is None or find_key(run.encryption, sealed.key_id_of(spec.payload)):
-        return form._replace(encryption=run.encryption)
-    return form._replace(encryption=task.rules.encryption)
+    return None if stored.value is None else run.steps.value(stored, form)
 
 
 # --- gather ---------------------------------------------------------------------------------------
@@ -176,20 +154,20 @@ class _Gathering:
             if not isinstance(spec, TaskSpec):
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
-        stored = run.use(name, GATHER)
+        stored = run.steps.use(name, GATHER)
         checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
         summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
         if stored is not None and (before := json.loads(stored.value or b"")) != summary:
             count = before["children"]
             problem = "other tasks" if count == len(self.specs) else f"{len(self.specs)}"
-            raise run.changed(name, f"has gathered {count} children, but now has {problem}")
+            raise run.steps.changed(name, f"has gathered {count} children, but now has {problem}")
         names = [f"{name}{SEPARATOR}{index}" for index in range(len(self.specs))]
         pairs = zip(names, self.specs, strict=True)
-        missing = {one: spec for one, spec in pairs if run.use(one, CHILD, True) is None}
+        missing = {one: spec for one, spec in pairs if run.steps.use(one, CHILD, True) is None}
         if missing:
-            run.check_cancel(name)
+            run.cancel.check(name)
         if stored is None:
-            run.pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+            run.exchange.pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
         if missing:
             start(run, missing)
         self.need = Children(name, name, names)
@@ -204,7 +182,7 @@ class _Gathering:
                 if self._raises:
                     raise error
                 continue
-            results.append(result_of(run, step, form_of(run, spec)))
+            results.append(result_of(run, step, run.definition.form_of(spec)))
         return results
 
 
@@ -270,7 +248,12 @@ class ChildOfRun:
         """See `Handle.result`."""
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
-        if stored and stored.number and timeout is None and not (run.cancel or run.is_halted):
+        if (
+            stored
+            and stored.number
+            and timeout is None
+            and not (run.cancel.number or run.is_halted)
+        ):
             self._wait_count += 1  # as in most of a replay, there is nothing to decide
             return result_of(run, stored, self.form)
         race, end = self.needs(timeout)

@@ -101,11 +101,11 @@ class Conductor:
                 await self._unwound.wait()  # steps that have begun may end first
             if self._branches:
                 await asyncio.wait(self._branches, timeout=UNWIND_SECS)
-            run.wants_flush = True
+            run.exchange.wants_flush = True
             await self.answers()
         finally:
             self._unwind()
-            run.close()
+            run.exchange.close()
         return outcome(run, value, error)
 
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
@@ -117,7 +117,7 @@ class Conductor:
 
     def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
         """Makes a task of the run."""
-        self.run.has_branches = True
+        self.run.cancel.has_branches = True
         branch = Branch(coroutine, self._moved)
         self._starting_count += 1  # an eager task runs before it is known
         try:
@@ -148,7 +148,7 @@ class Conductor:
         """What a wait returns or raises."""
         run = self.run
         if self.is_alone and not run.is_halted and need.number(run):
-            return run.take(need)
+            return need.end(run)
         await self.check()
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
@@ -167,8 +167,8 @@ class Conductor:
         since the last read, the task wakes at once."""
         run = self.run
         if not run.is_halted:
-            if need.number(run) or (run.turn(need) and not run.is_behind):
-                return run.take(need)
+            if need.number(run) or (run.cancel.turn(need) and not run.exchange.is_behind):
+                return need.end(run)
             run.suspend([need])
         raise Suspended
 
@@ -180,12 +180,16 @@ class Conductor:
     async def answers(self) -> None:
         """Waits until the run requests nothing more."""
         run = self.run
-        if self.is_asking or run.wants_read or (run.wants_flush and run.pending):
+        if (
+            self.is_asking
+            or run.exchange.wants_read
+            or (run.exchange.wants_flush and run.exchange.pending)
+        ):
             self._exchanging.append(waiter := self.loop.create_future())
             self._poke()
             await waiter
         else:
-            run.wants_flush = False
+            run.exchange.wants_flush = False
 
     async def check(self) -> None:
         """If the run has halted, waits until the branch is cancelled."""
@@ -240,21 +244,21 @@ class Conductor:
 
     def _decide(self) -> None:
         run = self.run
-        if run.is_behind:
-            run.wants_read = True  # an unread result may come before those that are known
+        if run.exchange.is_behind:
+            run.exchange.wants_read = True  # an unread result may come before those that are known
         elif not self._hand_out() and not self._block():
             return
         self._poke()
 
     def _enter(self, waiter: Waiter) -> None:
         order, need = self._waiting[waiter]
-        if turn := self.run.turn(need):
+        if turn := self.run.cancel.turn(need):
             heapq.heappush(self._turns, (turn, order, waiter))
 
     def _hand_out(self) -> bool:
         run = self.run
-        if self._version != run.version:
-            self._version, self._turns = run.version, []
+        if self._version != run.exchange.version:
+            self._version, self._turns = run.exchange.version, []
             for waiter in self._waiting:
                 self._enter(waiter)
         while self._turns:
@@ -262,13 +266,13 @@ class Conductor:
             if waiter.done():
                 continue
             need = self._waiting[waiter][1]
-            if run.turn(need) != turn:  # another branch has taken its signal
+            if run.cancel.turn(need) != turn:  # another branch has taken its signal
                 self._enter(waiter)
                 continue
             del self._waiting[waiter]
             self._poll_secs = POLL_SECS_MIN
             try:
-                waiter.set_result((run.take(need), None))
+                waiter.set_result((need.end(run), None))
             except Exception as error:  # noqa: BLE001 - raised in its branch
                 waiter.set_result((None, error))
             except Suspended:
@@ -283,18 +287,18 @@ class Conductor:
         if not self._working_count and self._busy_branch() is None:
             if rest := next((need for need in needs if isinstance(need, Rest)), None):
                 rest.is_over = True
-                run.version += 1
-            elif not run.forget_cancel_point():
+                run.exchange.version += 1
+            elif not run.cancel.forget_point():
                 run.suspend(needs)
             return True
         for need in needs:
             need.arm(run)
         if not self._working_count:
-            run.wait_in_place()
+            run.exchange.wait_in_place()
         if self._poll is None:
             self._poll = self.loop.call_later(self._poll_secs, self._read, self._poll_secs)
-        run.wants_flush = bool(run.pending)
-        return run.wants_flush
+        run.exchange.wants_flush = bool(run.exchange.pending)
+        return run.exchange.wants_flush
 
     def _busy_branch(self) -> Branch | None:
         known = {*self._waiting, *self._branches}
@@ -302,8 +306,8 @@ class Conductor:
 
     def _read(self, secs: float) -> None:
         self._poll, self._poll_secs = None, min(2 * self._poll_secs, POLL_SECS_MAX)
-        self.run.wants_read = bool(self._waiting) and not self.run.is_halted
-        is_watched = self.run.wants_read and self._held_up_secs < HELD_UP_SECS
+        self.run.exchange.wants_read = bool(self._waiting) and not self.run.is_halted
+        is_watched = self.run.exchange.wants_read and self._held_up_secs < HELD_UP_SECS
         if is_watched and not self._working_count and (busy := self._busy_branch()):
             self._held_up_secs += secs
             if self._held_up_secs >= HELD_UP_SECS:
@@ -336,7 +340,7 @@ class Conductor:
     # --- requests ---------------------------------------------------------------------------------
 
     def _ask(self) -> bool:
-        command = self.run.request()
+        command = self.run.exchange.request()
         if command is None:
             return False
         self.is_asking = True
@@ -353,5 +357,5 @@ class Conductor:
 
     def _answered(self, command: Any, reply: Any) -> None:
         self.is_asking = False
-        self.run.answered(command, reply)
+        self.run.exchange.answered(command, reply)
         self._poke()

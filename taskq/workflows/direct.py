@@ -25,7 +25,6 @@ from taskq.functions.function import Call, Ended, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored
 from taskq.results import TaskState
-from taskq.workflows.apps import find_task
 from taskq.workflows.blocking import drive
 from taskq.workflows.conductor import Conductor
 from taskq.workflows.errors import Suspended
@@ -43,7 +42,7 @@ class DirectRun(Run):
     def __init__(self, definition: Definition, name: str, codec: Codec) -> None:
         context = TaskContext(new_task_id(), 0, "", name, 1, {})
         super().__init__(context, definition, codec, Host(self._send), None)
-        self.retries_left = context.retries_left = 0
+        self.exchange.retries_left = context.retries_left = 0
         self._results: list[Step] = []
         self._timers: dict[str, int] = {}  # when each is due
         self._wall_ms = wall_ms(datetime.now(UTC), "now")
@@ -58,13 +57,13 @@ class DirectRun(Run):
         """See `Run`."""
         for need in needs:
             need.arm(self)
-        if self.pending:
-            self.wants_flush = True
+        if self.exchange.pending:
+            self.exchange.wants_flush = True
         elif self._timers:
             name = min(self._timers, key=self._timers.__getitem__)
             self._wall_ms = max(self._wall_ms, self._timers.pop(name))
             self._add(Step(name, TIMER, 0, 0, OK, 0))
-            self.wants_read = True
+            self.exchange.wants_read = True
         else:
             waits = f"{self.context.name} waits for {needs[0].note(self)}"
             self.fail(RuntimeError(f"{waits}, which a direct call cannot get; submit it instead"))
@@ -96,7 +95,7 @@ class DirectRun(Run):
     def _call(self, child: Child) -> Any:
         """How a child has ended, or a coroutine that returns that."""
         spec = child.task
-        task = find_task(self.definition.app, spec.name)
+        task = self.definition.find_task(spec.name)
         if task is None:
             return failed(LookupError(f"a direct call cannot run {spec.name!r}: no app has it"))
         context = TaskContext(spec.id or b"", 0, spec.queue, spec.name, 1, spec.headers)
@@ -192,6 +191,6 @@ async def _call_async(
 
 def _new_arguments(run: Run, function: Callable[..., Any]) -> tuple[Any, Any]:
     assert isinstance(run.report, Restart), "a direct call does not wait"
-    headers = {CONTENT_TYPE_HEADER: run.codec.content_type}
+    headers = {CONTENT_TYPE_HEADER: run.codec.plain.content_type}
     rules = run.definition.rules._replace(encryption=None)
     return Call(function, run.report.payload, headers, rules, run.context).arguments()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from taskq.errors import TaskqError
 from taskq.functions.failure import describe
 from taskq.messages.steps import ERROR_SIZE_MAX
@@ -72,3 +74,12 @@ def step_failed(name: str, type_name: str, stored: str) -> StepFailed:
     if details:
         error.add_note(mark[1:] + details)
     return error
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """The exception, or all that a group holds."""
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from leaves(member)
+    else:
+        yield error

@@ -26,6 +26,8 @@ WAIT: Final = "wait"
 FIRST: Final = "first"
 # The error type of the step that `mark_of` names.
 MARK_ERROR: Final = "TypeError"
+# What a run notes about a step for later runs, under the name `step/(subject)`. It is not shown.
+NOTE: Final = "note"
 
 # Memory of a step beside its value, in bytes.
 _STEP_SIZE = 500

@@ -1,4 +1,4 @@
-"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`, and `restart`."""
+"""What a workflow calls to do something once: `step`, `now`, `uuid`, and `sleep`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
@@ -24,9 +24,9 @@ from taskq.telemetry.points import stepping
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, exchange, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
-from taskq.workflows.errors import Suspended, step_failed, stored_text
+from taskq.workflows.errors import step_failed, stored_text
 from taskq.workflows.history import OK, STEP, UNTYPED_STEP
-from taskq.workflows.run import Run
+from taskq.workflows.run import Phase, Run
 from taskq.workflows.values import (
     UNSET,
     Form,
@@ -67,7 +67,7 @@ def step(
     and CancelRequested.
     """
     run = blocking_run("step")
-    stored = run.use(name, STEP)
+    stored = run.steps.use(name, STEP)
     form = _form(run, function, returns)
     if stored is not None:
         return _result(run, stored, form)
@@ -81,7 +81,7 @@ async def step_on_own_loop(name: str, function: Callable[[], Awaitable[Any]]) ->
     """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
     That loop stands still while the cluster is asked."""
     run = blocking_run("step")
-    stored = run.use(name, STEP)
+    stored = run.steps.use(name, STEP)
     form = _form(run, function, UNSET)
     if stored is not None:
         return _result(run, stored, form)
@@ -93,9 +93,9 @@ async def step_on_own_loop(name: str, function: Callable[[], Awaitable[Any]]) ->
 
 def _begin(run: Run, name: str) -> None:
     run.leave_if_draining()
-    run.wants_flush = run.has_urgent
+    run.exchange.wants_flush = run.exchange.has_urgent
     exchange(run)
-    run.check_cancel(name)
+    run.cancel.check(name)
 
 
 def _end(run: Run, attempt: _Attempt, form: Form) -> Any:
@@ -133,15 +133,15 @@ async def step_async(
     run = conductor.run
     if run.is_halted:
         await conductor.check()
-    stored = run.use(name, STEP)
+    stored = run.steps.use(name, STEP)
     form = _form(run, function, returns)
     if stored is None:
         if not conductor.is_alone:
             await conductor.wait(Turn(name, Turn.LAST))
         run.leave_if_draining()
-        run.wants_flush = run.wants_flush or run.has_urgent
+        run.exchange.wants_flush = run.exchange.wants_flush or run.exchange.has_urgent
         await conductor.exchange()
-        run.check_cancel(name, is_in_turn=True)
+        run.cancel.check(name, is_in_turn=True)
         with conductor.working():
             with _Attempt(run, name, form, returns) as attempt:
                 attempt.value = await _call(function, args, kwargs)
@@ -178,15 +178,15 @@ def _form(run: Run, function: object, returns: Any) -> Form:
         text = f"function: must be a function, not {type(function).__name__}; do not call it"
         raise run.final(TypeError(text))
     if returns is UNSET:
-        return form_of_result(run.codec, function)
-    return form_of_type(run.codec, returns)
+        return form_of_result(run.codec.plain, function)
+    return form_of_type(run.codec.plain, returns)
 
 
 def _result(run: Run, stored: Step, form: Form) -> Any:
     if stored.outcome != OK:
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    return run.value(stored, form if stored.kind == STEP else Form(form.codec))
+    return run.steps.value(stored, form if stored.kind == STEP else Form(form.codec))
 
 
 class _Attempt:
@@ -201,7 +201,7 @@ class _Attempt:
     def __enter__(self) -> _Attempt:
         run = self._run
         running = RunningStep(self._name, run.history.generation, run)
-        run.running[self._name] = running
+        run.steps.running[self._name] = running
         if run.context._output is not None:
             run.context._begin_again(self._name)
         self._tokens = current_workflow.set(None), current_step.set(running)
@@ -211,7 +211,7 @@ class _Attempt:
 
     def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
         self._duration_ms = round((time.monotonic() - self._began) * 1000)
-        del self._run.running[self._name]
+        del self._run.steps.running[self._name]
         self._observed.__exit__(None, error, None)
         current_workflow.reset(self._tokens[0])
         current_step.reset(self._tokens[1])
@@ -220,8 +220,8 @@ class _Attempt:
         self.error, run = error, self._run
         if run.wants_retry(error):
             # A result that is stored gives the task its retries back.
-            run.wants_flush = True
-            run.wants_read = run.wants_read or run.retries_left is None
+            run.exchange.wants_flush = True
+            run.exchange.wants_read = run.exchange.wants_read or run.exchange.retries_left is None
         return True
 
     def _is_own(self, error: BaseException) -> bool:
@@ -237,15 +237,15 @@ class _Attempt:
         """Makes the result pending, or fails the run so that the step is retried."""
         run, error = self._run, self.error
         if error is not None and run.will_retry(error):
-            if not run.is_concluded:  # else the function has ended without this step
+            if run.phase is not Phase.CONCLUDED:  # else the function has ended without this step
                 if (note := f"(in the step {self._name!r})") not in getattr(error, "__notes__", ()):
                     error.add_note(note)
                 run.fail(error)
             return
         result = self._success() if error is None else self._failure(error)
         self._result = result._replace(duration_ms=self._duration_ms)
-        run.store(self._result)
-        run.wants_flush = True
+        run.exchange.store(self._result)
+        run.exchange.wants_flush = True
 
     def _failure(self, error: BaseException) -> StepResult:
         return StepResult(self._name, STEP, None, _type_name(error), stored_text(error))
@@ -263,11 +263,11 @@ class _Attempt:
                 "returns, pass the type as returns=..., or return plain data such as an id"
             )
             raise self._run.final(TypeError(text)) from None
-        packed = self._run.sealed(self._name, packed)
-        if len(packed) > VALUE_SIZE_MAX:
-            text = f"the result has {len(packed):,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
+        result = self._run.codec.result(self._name, kind, packed)
+        if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
+            text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
             return StepResult(self._name, STEP, None, "ValueError", text)
-        return StepResult(self._name, kind, packed)
+        return result
 
     def _write(self) -> tuple[str, bytes]:
         try:
@@ -285,7 +285,7 @@ class _Attempt:
         if run.host.replays:
             run.start_again()
         name, kind, value, error_type, error, *_ = self._result
-        number, outcome = run.numbers[name], "failed" if error_type else OK
+        number, outcome = run.exchange.numbers[name], "failed" if error_type else OK
         return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
 
 
@@ -309,13 +309,13 @@ def uuid(name: str) -> UUID:
 def constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
     """A step without effects. It is stored with the run's next command, before anything can
     depend on it."""
-    stored, form = run.use(name, STEP), form_of_type(run.codec, kind)
+    stored, form = run.steps.use(name, STEP), form_of_type(run.codec.plain, kind)
     if stored is not None:
         found: R = _result(run, stored, form)
         return found
-    run.check_cancel(name)
+    run.cancel.check(name)
     value = make()
-    run.store(StepResult(name, STEP, run.sealed(name, form.write(value))))
+    run.exchange.store(run.codec.result(name, STEP, form.write(value)))
     return value
 
 
@@ -331,19 +331,3 @@ async def sleep_async(name: str, duration: Duration | datetime) -> None:
     conductor = conductor_of("sleep_async")
     await conductor.check()
     await conductor.wait(Sleep(conductor.run, name, duration))
-
-
-def restart(*args: Any, **kwargs: Any) -> NoReturn:
-    """Ends the run, and starts the workflow anew with these arguments and without steps. It keeps
-    its id, and the signals that it has not read. Children that have not ended go on.
-
-    Raises TypeError if the function does not take the arguments.
-    """
-    run = workflow_run("restart")
-    if run.is_halted:
-        raise Suspended
-    try:
-        payload = run.definition.payload(run.codec, args, kwargs)
-    except TypeError as error:
-        raise run.final(error) from None
-    raise run.restart(payload)

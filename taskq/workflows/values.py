@@ -10,14 +10,23 @@ from typing import Any, NamedTuple
 
 from taskq import sealed
 from taskq.functions.codec import Codec
-from taskq.functions.encryption import DecryptionError, Encrypted, opened
-from taskq.messages.steps import SEPARATOR
+from taskq.functions.encryption import (
+    DecryptionError,
+    Encrypted,
+    Key,
+    decrypted,
+    lacked_key,
+    lacks,
+    opened,
+)
+from taskq.messages.steps import SEPARATOR, Step, StepResult
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import differences
 from taskq.typed.misfits import Anything, marked, unmarked
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
+from taskq.workflows.history import CHILD, SIGNAL
 
 
 class _Unset(Enum):
@@ -28,6 +37,7 @@ class _Unset(Enum):
 
 UNSET: Any = _Unset.UNSET
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+_MARKED = sealed.MARK[0]
 _FORMS_MAX = 10_000
 # Each with what it was made of. That keeps the ids in the keys from going to other objects.
 _forms: dict[tuple[Any, ...], tuple[Form, Any]] = {}
@@ -82,6 +92,47 @@ class Form(NamedTuple):
             else:
                 data = unmarked(self.shape, data)
         return self.shape.read(data)
+
+
+class StepCodec(NamedTuple):
+    """Writes and reads the values of one task's steps, and encrypts them if the task is."""
+
+    # That of the task's payload.
+    plain: Codec
+    # The keys of the app, and the key of the payload; None if the task is not encrypted.
+    encryption: Encrypted | None
+    key: Key | None
+    task_id: bytes
+
+    def result(self, name: str, kind: str, packed: bytes) -> StepResult:
+        """The step `name` with a value that a form has written."""
+        if self.key is not None:
+            packed = self.key.seal(packed, sealed.STEP, self.task_id, name.encode())
+        return StepResult(name, kind, packed)
+
+    def read(self, stored: Step, form: Form, scalars: dict[int, Any]) -> Any:
+        """A new copy of a step's value. Raises DecryptionError, and what `Form.read` raises."""
+        packed = stored.value
+        if self.encryption or form.encryption or (packed and packed[0] == _MARKED):
+            packed = self._opened(stored, form)
+        return form.read(packed, stored.number, scalars)
+
+    def _opened(self, stored: Step, form: Form) -> bytes | None:
+        value, name = stored.value, stored.name
+        if stored.kind == CHILD:
+            place = sealed.RESULT, stored.child_id or b""
+            return None if value is None else opened(form.encryption, value, *place)
+        if stored.kind == SIGNAL:
+            return opened_signal(self.encryption, value or b"", self.task_id, name)
+        if self.key is None:
+            return value
+        return decrypted(self.encryption, value or b"", sealed.STEP, self.task_id, name.encode())
+
+    def lack_of_key(self, stored: Step, form: Form) -> str:
+        """If the app lacks the key of a value, the words that say so after its name; else ""."""
+        encryption = form.encryption if stored.kind == CHILD else self.encryption
+        key_id = lacked_key(encryption, stored.value)
+        return key_id and lacks(encryption, key_id)
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:

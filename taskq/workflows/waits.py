@@ -9,9 +9,9 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
-from taskq.functions.encryption import lacked_key, lacks
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
+from taskq.workflows.defaults import signal_value
 from taskq.workflows.history import CHILD, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
@@ -33,8 +33,13 @@ class Need:
         """The number of the result that ends it; 0 if there is none yet."""
         raise NotImplementedError
 
+    def end(self, run: Run) -> Any:
+        """What it returns or raises, once it has a turn."""
+        run.cancel.check_wait(self)
+        return self.take(run)
+
     def take(self, run: Run) -> Any:
-        """What it returns or raises, once it has a number."""
+        """The same if no cancel ends it."""
 
     def arm(self, run: Run) -> None:
         """Starts its timer, because it cannot end now."""
@@ -89,7 +94,7 @@ class _Timed(Need):
 
     def arm(self, run: Run) -> None:
         if self._unstarted is not None:
-            run.pending.add_timer(self._unstarted)
+            run.exchange.pending.add_timer(self._unstarted)
             self._unstarted = None
 
 
@@ -100,7 +105,9 @@ class Sleep(_Timed):
 
     def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
         self.name = self.place = self.timer = name
-        self._unstarted = None if run.use(name, TIMER) else _timer(run, name, until, "duration")
+        self._unstarted = (
+            None if run.steps.use(name, TIMER) else _timer(run, name, until, "duration")
+        )
 
     def number(self, run: Run) -> int:
         stored = run.history.steps.get(self.name)
@@ -158,13 +165,13 @@ class Choice(_Timed):
         self.name = self.place = name
         self._kind, self._children, self._signal = kind, children, signal
         if signal is not None:
-            run.signal_forms[signal[0]] = signal[1]
-        self._stored = run.use(name, kind, is_checked)
+            run.steps.signal_forms[signal[0]] = signal[1]
+        self._stored = run.steps.use(name, kind, is_checked)
         self.is_stored = self._stored is not None
         self.timer, self._unstarted = "", None
         if timeout is not None:
             self.timer = f"{name}{SEPARATOR}timeout"
-            if run.use(self.timer, TIMER, True) is None and self._stored is None:
+            if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
     def number(self, run: Run) -> int:
@@ -190,35 +197,37 @@ class Choice(_Timed):
             return kind, name
         signal = self._signal
         if kind == CHILD or signal is None or name.partition(SEPARATOR)[0] != signal[0]:
-            raise run.changed(self.name, f"was ended by the {kind} {name!r}, but waits for others")
-        return kind, run.value(run.history.signals[name], signal[1])
+            raise run.steps.changed(
+                self.name, f"was ended by the {kind} {name!r}, but waits for others"
+            )
+        return kind, signal_value(run, self.name, run.history.signals[name], signal[1])
 
     def _decide(self, run: Run) -> tuple[str, str]:
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
         if winner.kind == SIGNAL:
             self._check_signal(run, winner)
-            run.taken.add(winner.name)
+            run.steps.taken.add(winner.name)
         loser = self.timer if self._unstarted is None and winner.kind != TIMER else ""
         value = json.dumps({winner.kind: winner.name}).encode()
         # Not urgent: until it is stored, every run finds the same winner.
-        run.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
+        run.exchange.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
         return winner.kind, winner.name
 
     def _check_signal(self, run: Run, signal: Step) -> None:
         """Halts the run if the signal cannot be read."""
         assert self._signal is not None
         name, form = self._signal
-        run.require_key(signal, form)
-        problem = run.problem_with(signal, form)
+        run.steps.require_key(signal, form)
+        problem = run.steps.problem_with(signal, form)
         if not problem:
             return
-        if key_id := lacked_key(run.encryption, signal.value):
+        if lack := run.codec.lack_of_key(signal, form):
             # All at once: each would take all releases, and a redrive of its own.
             others = _takeable(run, name, form)
-            invalid = [one for one in others if lacked_key(run.encryption, one.value) == key_id]
+            invalid = [one for one in others if run.codec.lack_of_key(one, form) == lack]
             text = (
-                f"The signal {name!r} {lacks(run.encryption, key_id)}. Add the key to all workers, "
+                f"The signal {name!r} {lack}. Add the key to all workers, "
                 f"or a redrive passes over the signals that need it ({len(invalid):,})."
             )
         else:
@@ -228,7 +237,7 @@ class Choice(_Timed):
                 f"After a redrive, {self.name!r} passes it over."
             )
         for one in invalid:
-            run.store(StepResult(mark_of(one), error_type=MARK_ERROR, error=problem))
+            run.exchange.store(StepResult(mark_of(one), error_type=MARK_ERROR, error=problem))
         raise run.fail(NoRetry(text))
 
     def open_children(self, run: Run) -> int:
@@ -245,7 +254,7 @@ class Choice(_Timed):
 
 def _takeable(run: Run, name: str, form: Form) -> Iterator[Step]:
     """The signals that a wait may take, the oldest first."""
-    return (one for one in run.unread(name) if not run.passes_over(one, form))
+    return (one for one in run.steps.unread(name) if not run.steps.passes_over(one, form))
 
 
 def _ended(run: Run, name: str) -> Step | None:

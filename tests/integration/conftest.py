@@ -10,7 +10,7 @@ import pytest
 
 from chaos.live import node
 from chaos.ports import free_port
-from taskq.workflows.apps import APPS
+from taskq.app.apps import APPS
 from tests.integration import warm
 from tests.integration.steady_clock import SteadyClock
 

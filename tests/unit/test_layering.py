@@ -61,6 +61,9 @@ WORKER_USERS = (
 # Code that runs a task's function is used by the worker and the app, and knows neither.
 FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")
 
+# Workflows know an app only by the protocol `Definition`.
+WORKFLOWS = "taskq/workflows/"
+
 # The folders of the machine's features. Of the rest of the machine only `features.py` knows them.
 FEATURES = ("output", "steps", "schedules", "maps", "flow")
 # Keys of records that are not there at all times, or tell only a part of a task.
@@ -235,6 +238,8 @@ def _worker(path: str, found: list[Import]) -> Iterator[str]:
     for one in found:
         if path.startswith(FUNCTIONS) and any(map(one.within, ABOVE_FUNCTIONS)):
             yield f"{one.line}: {FUNCTIONS} must not import {one.module}"
+        elif path.startswith(WORKFLOWS) and one.within("taskq.app"):
+            yield f"{one.line}: {WORKFLOWS} must not import {one.module}"
         elif one.within("taskq.worker") and not path.startswith(WORKER_USERS):
             yield f"{one.line}: only the app and the commands that start one import taskq.worker"
 
@@ -404,6 +409,7 @@ BAD = [
     ("taskq/contrib/celery/leases.py", "from taskq import worker"),
     ("taskq/functions/target.py", "def f():\n    from taskq.app.application import App"),
     ("taskq/functions/target.py", "import taskq.worker"),
+    ("taskq/workflows/run.py", "if TYPE_CHECKING:\n    from taskq.app.application import App"),
     ("taskq/client/worker_session.py", "from taskq.client.leases.keeper import Keeper"),
     (
         "cluster/replication/log/journal.py",

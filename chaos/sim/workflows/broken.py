@@ -10,7 +10,9 @@ from unittest.mock import patch
 from chaos.sim.broken import Decorated, Patch
 from taskq.machine.steps import children, chores, runs, waking
 from taskq.messages.steps import StepResult
+from taskq.workflows.cancel import Cancel
 from taskq.workflows.conductor import Conductor
+from taskq.workflows.exchange import Exchange
 from taskq.workflows.history import History
 from taskq.workflows.run import Run
 from taskq.workflows.waits import Choice
@@ -85,10 +87,10 @@ def _page_skipped(stack: ExitStack) -> None:
 
 @build("a step that runs before what preceded it is stored", "replay:")
 def _nothing_urgent(stack: ExitStack) -> None:
-    def store(_: Any, run: Run, result: StepResult) -> None:
-        run.pending.add_result(result)
+    def store(_: Any, exchange: Exchange, result: StepResult) -> None:
+        exchange.pending.add_result(result)
 
-    _around(stack, Run, "store", store)
+    _around(stack, Exchange, "store", store)
 
 
 @build("branches that get their results as they come", "replay:")
@@ -108,5 +110,5 @@ def _timer_first(stack: ExitStack) -> None:
 @build("a result that beats an earlier cancel", "overtaken the cancel")
 def _result_first(stack: ExitStack) -> None:
     _around(
-        stack, Run, "_cancels", lambda real, run, need, number: not number and real(run, need, 0)
+        stack, Cancel, "_cancels", lambda real, own, need, number: not number and real(own, need, 0)
     )

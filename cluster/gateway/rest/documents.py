@@ -38,7 +38,7 @@ from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
-from taskq.workflows.graphs.plan import reading
+from taskq.workflows.plan import reading
 
 # Far more than any message has.
 _NAME_COUNT_MAX = 200

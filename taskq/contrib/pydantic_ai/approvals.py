@@ -26,13 +26,13 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.tools import AgentDepsT
 from pydantic_core import to_jsonable_python
 
+from taskq.app.signals import Signal
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
 from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.hooks.around import is_coroutine
-from taskq.workflows.signals import Signal
 
 _TIMED_OUT = "Nobody answered in time."
 

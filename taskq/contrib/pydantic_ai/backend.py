@@ -103,7 +103,9 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
                 ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
             return self._operation.result_codec.load(stored["result"])
         except (ValidationError, KeyError) as error:
-            raise run.changed(name, f"cannot be decoded: its value{problem_of(error)}") from None
+            raise run.steps.changed(
+                name, f"cannot be decoded: its value{problem_of(error)}"
+            ) from None
 
     async def _run(self, run: Run, name: str, params: Any) -> Data:
         operation, before = self._operation, None

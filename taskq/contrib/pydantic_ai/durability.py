@@ -36,6 +36,7 @@ from pydantic_ai.exceptions import OutputRetriesExceeded
 from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
 
+from taskq.app.signals import Signal
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, signal_name
@@ -43,7 +44,6 @@ from taskq.contrib.pydantic_ai.order import check_order
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.context import current_task
 from taskq.workflows.errors import CancelRequested, Suspended
-from taskq.workflows.signals import Signal
 from taskq.workflows.steps import sleep, sleep_async
 
 # For the calls that get no RunContext.

@@ -29,7 +29,7 @@ _RETRY_AFTER_SECS_MAX = 3600
 
 def failure_of(run: Run, error: Exception) -> Exception:
     """What a step raises whose function has raised `error`."""
-    note = _note(error, ("headers", "body") if run.encryption else ("headers",))
+    note = _note(error, ("headers", "body") if run.codec.encryption else ("headers",))
     if is_non_retryable(error) or isinstance(error, _ANSWERS):
         run.final(error)
     secs = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0

@@ -85,7 +85,7 @@ class AgentRuns:
         self._reached = 0
         for step in sorted(run.history.steps.values(), key=lambda one: one.number):
             if (step.kind, step.outcome) == (STEP, OK) and (found := _IN_TASK.fullmatch(step.name)):
-                digest = run.value(step, Form(run.codec))
+                digest = run.steps.value(step, Form(run.codec.plain))
                 self._stored.setdefault(found[1], {})[step.name] = step.number, digest
                 self._last_label = max(self._last_label, int(found[2]))
 

@@ -14,13 +14,13 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
+from taskq.app.signals import Signal
 from taskq.contrib.pydantic_ai.names import agent_runs, fitted
 from taskq.functions.codec import JSON
 from taskq.limits import KIB
-from taskq.messages.steps import VALUE_SIZE_MAX, StepResult
+from taskq.messages.steps import VALUE_SIZE_MAX
 from taskq.workflows.history import STEP
 from taskq.workflows.run import Run
-from taskq.workflows.signals import Signal
 from taskq.workflows.steps import step_async, step_on_own_loop
 from taskq.workflows.values import Form
 
@@ -54,19 +54,21 @@ def stored_data(run: Run, name: str) -> Data:
 
 
 def _value(run: Run, name: str) -> Any:
-    return run.value(run.history.steps[name], Form(run.codec))
+    return run.steps.value(run.history.steps[name], Form(run.codec.plain))
 
 
 def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
     text = json.dumps(value, separators=(",", ":"))
-    if len(text) <= _PLAIN_SIZE_MAX and not (JSON.flaw(value, "") or run.codec.flaw(value, "")):
+    if len(text) <= _PLAIN_SIZE_MAX and not (
+        JSON.flaw(value, "") or run.codec.plain.flaw(value, "")
+    ):
         return value
     text = base64.b64encode(zlib.compress(text.encode(), 1)).decode()
     mark = run.host.new_uuid().hex[:8]
     for start in range(_PART_SIZE, len(text), _PART_SIZE):
         part = fitted(f"{name}, part {start // _PART_SIZE} {mark}")
         parts[part] = text[start : start + _PART_SIZE]
-        run.store(StepResult(part, STEP, run.sealed(part, Form(run.codec).write(parts[part]))))
+        run.exchange.store(run.codec.result(part, STEP, Form(run.codec.plain).write(parts[part])))
     return {"parts": list(parts), "compressed": text[:_PART_SIZE]}
 
 

@@ -20,19 +20,20 @@ from taskq.functions.codec import codec_of
 from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
-from taskq.workflows.graphs.plan import OUTLINE_KIND
 from taskq.workflows.history import (
     CANCEL,
     CANCEL_POINT,
     CHILD,
     FIRST,
     GATHER,
+    NOTE,
     SIGNAL,
     STEP,
     TIMER,
     UNTYPED_STEP,
     WAIT,
 )
+from taskq.workflows.plan import OUTLINE_KIND
 
 COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
@@ -106,7 +107,8 @@ class _Outline:
         self._moved = submitted_at
         for step in task.steps:
             # The error that has killed the task is stale once that is redriven.
-            if step.kind != OUTLINE_KIND and not (step.dropped and task.state != TaskState.DEAD):
+            is_stale = step.dropped and task.state != TaskState.DEAD
+            if step.kind not in (OUTLINE_KIND, NOTE) and not is_stale:
                 self._add(step)
         for entry in self.entries:
             if entry.parts:

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import taskq
+from taskq.app.graphs import running
 from taskq.testing import Broker
-from taskq.workflows.graphs import running
 from tests.integration.workflows.conftest import Work, error_of, state_of
 
 

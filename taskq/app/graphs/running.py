@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from taskq import sealed
+from taskq.app.apps import app_of, find_task
 from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
 from taskq.client.submission import TaskSpec
@@ -27,11 +28,10 @@ from taskq.typed.misfits import is_marked, unmarked
 from taskq.typed.scalars import Base64
 from taskq.typed.shape import Mismatch
 from taskq.typed.signature import Call, Types
-from taskq.workflows.apps import find_task
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.children import error_of, start
-from taskq.workflows.graphs.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
 from taskq.workflows.history import OK
+from taskq.workflows.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
 from taskq.workflows.waits import Need
@@ -120,14 +120,14 @@ class _Progress:
         self._problems: dict[str, str] = {}
         headers = run.context.headers
         self._carried = {key: one for key, one in headers.items() if key.startswith(HEADER_PREFIX)}
-        if plan.parts and run.use(OUTLINE_STEP, OUTLINE_KIND) is None:
+        if plan.parts and run.steps.use(OUTLINE_STEP, OUTLINE_KIND) is None:
             outline = plan.outline()
             value = outline if len(outline) <= VALUE_SIZE_MAX else None
-            run.pending.add_result(StepResult(OUTLINE_STEP, OUTLINE_KIND, value))
+            run.exchange.pending.add_result(StepResult(OUTLINE_STEP, OUTLINE_KIND, value))
 
     def advance(self) -> _Stage | None:
         """Starts the parts that can start. Returns what to wait for; None if nothing runs."""
-        self._run.check_cancel(OUTLINE_STEP)
+        self._run.cancel.check(OUTLINE_STEP)
         steps, least = self._run.history.steps, len(self._plan.parts)
         states: list[_State] = []
         running: list[str] = []
@@ -160,7 +160,7 @@ class _Progress:
         self._ready_size += len(spec.payload)
         if self._ready_size > _HELD_SIZE_MAX:
             self._start_ready()
-            self._run.wants_flush = True
+            self._run.exchange.wants_flush = True
             exchange(self._run)
         return _State.OPEN
 
@@ -204,13 +204,17 @@ class _Progress:
 
     def _key(self) -> Key:
         run = self._run
-        key = run.encryption.first if run.is_direct and run.encryption else run.context._key
+        key = (
+            run.codec.encryption.first
+            if run.is_direct and run.codec.encryption
+            else run.context._key
+        )
         if key is None:
             raise ValueError("only an encrypted graph can have encrypted parts")
         return key
 
     def _add_keys(self, spec: TaskSpec, part: Planned, body: Any) -> None:
-        task = find_task(self._run.definition.app, part.name)
+        task = find_task(app_of(self._run), part.name)
         if task is None:
             raise ValueError(
                 f"its unique key, lane or tags depend on its arguments, and the worker of the "
@@ -224,8 +228,8 @@ class _Progress:
     def _data(self, part: Planned, codec: Codec | None) -> Any:
         """The result of a part, for a payload or result of this codec."""
         run = self._run
-        form = Form(None, encryption=run.encryption if part.is_encrypted else None)
-        value = run.clear_value(run.history.steps[part.step], form)
+        form = Form(None, encryption=run.codec.encryption if part.is_encrypted else None)
+        value = run.steps.value(run.history.steps[part.step], form)
         if value is None:
             return None
         try:
@@ -241,7 +245,7 @@ class _Progress:
         data = self._data(part, codec)
         if part.codec is None or (part.codec is codec and not is_marked(data)):
             return data
-        task = find_task(self._run.definition.app, part.name)
+        task = find_task(app_of(self._run), part.name)
         if task is None or is_raw(task.function):
             if is_marked(data):
                 advice = f"correct that, and redrive from {part.step!r}"

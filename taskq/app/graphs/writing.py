@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from taskq import sealed
+from taskq.app.apps import APPS, app_for, encryption_for, source_of
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import GivenOptions
 from taskq.app.open_spec import OpenSpec
@@ -23,13 +24,12 @@ from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
-from taskq.workflows.apps import APPS, app_for, encryption_for, source_of
-from taskq.workflows.graphs.plan import RESULT_KEY, check_size, check_step, filled
+from taskq.workflows.plan import RESULT_KEY, check_size, check_step, filled
 from taskq.workflows.values import Form
 
 if TYPE_CHECKING:
     from taskq.app.application import App
-    from taskq.workflows.graphs.building import Graph, Part
+    from taskq.app.graphs.building import Graph, Part
 
 # Where a value comes from: the index of a part of the plan, a list of such, or None.
 _Origin = Any

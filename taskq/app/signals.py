@@ -11,6 +11,7 @@ from weakref import WeakSet
 from zlib import crc32
 
 from taskq import sealed
+from taskq.app.apps import app_for, encryption_for, source_of
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
 from taskq.client.blocking_methods import run_for
@@ -32,7 +33,6 @@ from taskq.messages.steps import (
     is_name,
 )
 from taskq.typed.shape import Mismatch
-from taskq.workflows.apps import app_for, encryption_for, source_of
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import H, named
 from taskq.workflows.conductor import conductor_of

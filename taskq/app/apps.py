@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
 from taskq.client.current_run import current_workflow
@@ -12,8 +12,10 @@ from taskq.messages.steps import GRAPH_NAME
 if TYPE_CHECKING:
     from taskq.app.application import App
     from taskq.app.task import Submission, Task
+    from taskq.app.workflow import Workflow
     from taskq.client.submission import TaskSpec
     from taskq.functions.encryption import Encrypted
+    from taskq.workflows.run import Run
 
 # In the order in which they were made.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()
@@ -56,4 +58,9 @@ def encryption_for(given: App | None) -> Encrypted | None:
 
 def _running_app() -> App | None:
     scope = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
-    return None if scope is None else scope.definition.app
+    return None if scope is None else app_of(scope)
+
+
+def app_of(run: Run) -> App:
+    """The app of a running workflow."""
+    return cast("Workflow[..., Any]", run.definition).app

@@ -2,6 +2,7 @@
 
 building   `Graph`, `chain` and `group`, as programs use them
 writing    from a graph to its plan
-plan       the format of a plan, read and checked
 running    the workflow that carries out a plan
+
+`taskq/workflows/plan.py` has the format of a plan.
 """

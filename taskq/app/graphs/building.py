@@ -8,6 +8,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from taskq.app.given_options import UNCHANGED, GivenOptions
+from taskq.app.graphs.writing import Writer
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.options import CallOptions
 from taskq.app.task import Submission
@@ -15,7 +16,6 @@ from taskq.client.keywords import takes
 from taskq.client.submission import Result, TaskSpec
 from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.placeholder import Placeholder
-from taskq.workflows.graphs.writing import Writer
 
 if TYPE_CHECKING:
     from taskq.app.application import App

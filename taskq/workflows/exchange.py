@@ -1,0 +1,257 @@
+"""What a run has to store and to read, and what it learns from the cluster's replies.
+
+A driver sends `request()` and hands the reply to `answered()`, until nothing is requested. New
+steps are *pending* until a request takes them along.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
+from taskq.functions.interruption import CANCELLED_REASON
+from taskq.functions.rules import NoRetry
+from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
+from taskq.messages.steps import (
+    COMMAND_COUNT_MAX,
+    Child,
+    LoadSteps,
+    PutSteps,
+    StepPage,
+    StepResult,
+    StepsStored,
+    Timer,
+    Wait,
+)
+from taskq.telemetry.points import waited
+from taskq.workflows.host import Draining
+
+if TYPE_CHECKING:
+    from taskq.workflows.run import Run
+
+# A command is sent once it has this many bytes: far less than an entry or a frame may have.
+_SIZE_MAX = MIB
+# What a step takes on the wire beside its value or payload, at most, unless it has long headers.
+_STEP_SIZE = 600
+# So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
+_CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
+
+
+class Exchange:
+    """The requests of one run. Only one is under way at a time."""
+
+    def __init__(self, run: Run, *, has_begun: bool) -> None:
+        self._run = run
+        self.pending = Pending()
+        self.wants_read = has_begun
+        self.wants_flush = False
+        # Whether something is pending that must be stored before a step has its effects.
+        self.has_urgent = False
+        # Whether results have come since the last read.
+        self.is_behind = False
+        # Whether the worker is shutting down.
+        self.is_draining = False
+        # Grows whenever a wait may have another winner than before.
+        self.version = 0
+        # None: it is not known yet.
+        self.retries_left: int | None = None
+        # By name, the numbers of the results that this run has stored.
+        self.numbers: dict[str, int] = {}
+        # The first page of the last whole read, without its steps; None before that.
+        self.page: StepPage | None = None
+        self._pages: list[StepPage] = []  # of the read that is under way
+        self._counts = (0, 0)  # `ended` and `told` at the last read
+        self._may_have_refusals = False  # of children, since that read
+        self._has_begun = has_begun
+        self._is_concluded = False
+        self._is_closed = False
+
+    @property
+    def is_last_release(self) -> bool:
+        """Whether the task would die if it were released once more for a missing key."""
+        return self.page is not None and self.page.unknown_releases >= UNKNOWN_RELEASES_MAX - 1
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all is stored and read."""
+        return not (self._is_closed or self.pending or self.wants_read or self._pages)
+
+    def store(self, result: StepResult) -> None:
+        """Adds a result that is stored before any further step runs."""
+        self.pending.add_result(result)
+        self.has_urgent = True
+        context = self._run.context
+        if context.retries_left == 0 and context.attempt > 1:
+            context.retries_left = 1  # a result gives them back; the reply tells how many
+
+    def wait_in_place(self) -> None:
+        """The run waits, and keeps its lease. A cancel becomes a result only once the task has
+        begun its steps, so it does that now, if need be with none."""
+        if not (self._has_begun or self.pending):
+            self.pending.append(Batch())
+
+    def wait(self, children: int = 0, /, **more: Any) -> Wait:
+        """The command that waits until so many more children have ended, or anything is told."""
+        (ended, told), context = self._counts, self._run.context
+        return Wait(context._id, context.token, children and ended + children, told + 1, **more)
+
+    def conclude(self) -> None:
+        """The function has ended. All that is pending is stored now."""
+        self._is_concluded = self.wants_flush = True
+        self.wants_read = self._may_have_refusals and self._run.is_last
+
+    def with_last_batch(self, wait: Wait) -> Wait:
+        """The command that ends the run, with the steps that are still pending."""
+        if not self.pending:
+            return wait
+        last = self.pending.pop()
+        return wait._replace(results=last.results, children=last.children, timers=last.timers)
+
+    def close(self) -> None:
+        """Nothing more is requested, and late answers are ignored."""
+        self._is_closed = True
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def request(self) -> PutSteps | LoadSteps | None:
+        """The next command to send. No other is requested until it is answered."""
+        if self._is_closed:
+            return None
+        task_id, token = self._run.context._id, self._run.context.token
+        if self._pages:
+            page = self._pages[-1]
+            return LoadSteps(task_id, token, page.after or 0, page.generation, origin=page.origin)
+        if self.wants_flush and len(self.pending) > self._rides_along():
+            batch = self.pending.popleft()
+            return PutSteps(
+                task_id, token, batch.results, batch.children, batch.timers, batch.drops
+            )
+        self.has_urgent = self.has_urgent and bool(self.pending)
+        self.wants_flush = False
+        if self.wants_read:
+            self.wants_read = False
+            known = self._run.history
+            place = known.last, known.generation, known.origin
+            return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
+        return None
+
+    def _rides_along(self) -> bool:
+        """Whether the last batch goes with the command that ends the run."""
+        wait = self._run.report
+        return (
+            self._is_concluded and isinstance(wait, Wait) and not (wait.cancelled or wait.children)
+        )
+
+    def answered(self, command: PutSteps | LoadSteps, reply: Any) -> None:
+        """Takes the reply to a request, or the exception that came instead."""
+        if self._is_closed:
+            return
+        if isinstance(reply, Draining):
+            self.is_draining, reply = True, reply.reply
+        if isinstance(reply, StepsStored):
+            assert isinstance(command, PutSteps)
+            self._stored(command, reply)
+        elif isinstance(reply, StepPage):
+            self._add_page(reply)
+        elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
+            # The wait offers them again, and so waits for room. If they fit now, it ends at once.
+            self.pending.keep_results(command.results)
+            self._run.halt(self.wait(children=command.children, pause_ms=1))
+        else:
+            self.cut_off(reply)
+        if self._is_concluded:
+            self._run.fail_if_refused()
+
+    def _stored(self, command: PutSteps, reply: StepsStored) -> None:
+        self._has_begun = True
+        for result, number in zip(command.results, reply.numbers, strict=True):
+            self.numbers[result.name] = number
+        self.is_behind = (reply.ended, reply.told) != self._counts
+        self._learn(reply)
+        if command.children and reply.ended != self._counts[0]:
+            self._may_have_refusals = True
+            self.wants_read = self.wants_read or self._run.is_last
+
+    def _add_page(self, page: StepPage) -> None:
+        if page.waited_wall_ms and self.page is None and not self._pages:
+            waited(self._run.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
+        self._pages.append(page)
+        if page.after is not None:
+            return
+        pages, self._pages = self._pages, []
+        self.page = first = pages[0]._replace(steps=[])
+        if not self._run.history.add(pages):
+            self.wants_read = True
+            return
+        self._may_have_refusals = False
+        self._counts, self.is_behind = (first.ended, first.told), False
+        self.version += 1
+        self._learn(first)
+
+    def _learn(self, reply: StepsStored | StepPage) -> None:
+        self.retries_left = self._run.context.retries_left = reply.retries_left
+        self.version += self._run.cancel.learn(reply.cancel)
+
+    def cut_off(self, error: BaseException) -> None:
+        """The run does not know what is stored, and must not go on."""
+        self._is_closed = True
+        self.pending.clear()
+        if isinstance(error, StaleToken | NotFound):
+            self._run.context.cancel(CANCELLED_REASON)  # no fault of the function
+        elif isinstance(error, RequestRefused) and not isinstance(error, Unavailable):
+            error = NoRetry(f"The steps of the workflow were refused: {error}")
+        self._run.fail(error)
+
+
+class Batch:
+    """What fits one command. The machine numbers its results first."""
+
+    def __init__(self) -> None:
+        self.results: list[StepResult] = []
+        self.children: list[Child] = []
+        self.timers: list[Timer] = []
+        self.drops: list[str] = []
+        self.count = self.size = 0
+
+
+class Pending(deque[Batch]):
+    """The batches in order, so that steps are numbered in the order in which they were made."""
+
+    def add_result(self, result: StepResult) -> None:
+        """Adds a result of the run."""
+        is_late = bool(self and (self[-1].children or self[-1].timers))
+        size = len(result.value or b"") + len(result.error)
+        self._room(size, is_late).results.append(result)
+
+    def add_child(self, child: Child) -> None:
+        """Adds a child."""
+        task = child.task
+        size = len(task.payload) + sum(map(len, (*task.headers.values(), *task.terms.values())))
+        is_full = bool(self) and len(self[-1].children) == _CHILD_COUNT_MAX
+        self._room(size, is_full).children.append(child)
+
+    def add_timer(self, timer: Timer) -> None:
+        """Adds a timer."""
+        self._room(0).timers.append(timer)
+
+    def add_drop(self, name: str) -> None:
+        """Adds the name of a step that the next run is to make again."""
+        self._room(0, bool(self and not self[-1].drops)).drops.append(name)
+
+    def keep_results(self, refused: list[StepResult]) -> None:
+        """Forgets all but the results. Those of a refused command come first."""
+        results = refused + [result for batch in self for result in batch.results]
+        self.clear()
+        for result in results:
+            self.add_result(result)
+
+    def _room(self, size: int, needs_new: bool = False) -> Batch:
+        size += _STEP_SIZE
+        is_full = self and (self[-1].count == COMMAND_COUNT_MAX or self[-1].size + size > _SIZE_MAX)
+        if needs_new or is_full or not self:
+            self.append(Batch())
+        batch = self[-1]
+        batch.count += 1
+        batch.size += size
+        return batch

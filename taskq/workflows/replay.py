@@ -1,0 +1,149 @@
+"""The steps of a task as one run passes them: the names that it uses, and the values it reads."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from taskq.commands import Nack
+from taskq.functions.context import RunningStep
+from taskq.functions.encryption import DecryptionError
+from taskq.functions.rules import NoRetry
+from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
+from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, is_name
+from taskq.typed.shape import Changed, Mismatch
+from taskq.workflows.errors import Suspended
+from taskq.workflows.history import MARK_ERROR, STEP, UNTYPED_STEP, mark_of
+from taskq.workflows.values import Form, problem_of
+
+if TYPE_CHECKING:
+    from taskq.workflows.run import Run
+
+_log = logging.getLogger("taskq.worker")
+
+_ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
+_UNREADABLE = ValueError, TypeError, RecursionError, Mismatch
+
+
+class Steps:
+    """Finds stored steps by name, and halts the run if its code does not fit them."""
+
+    def __init__(self, run: Run) -> None:
+        self._run, self._history = run, run.history
+        # The names that the run has used, in order.
+        self.used: dict[str, None] = {}
+        # The steps whose functions run now.
+        self.running: dict[str, RunningStep] = {}
+        run.context._steps = self.running
+        # The signals that waits of this run have taken.
+        self.taken: set[str] = set()
+        # By name, how many of the oldest signals are known to be taken.
+        self._taken_counts: dict[str, int] = {}
+        # By name, how waits of this run read signals.
+        self.signal_forms: dict[str, Form] = {}
+
+    # --- names ------------------------------------------------------------------------------------
+
+    def use(self, name: Any, kind: str, is_checked: bool = False) -> Step | None:
+        """Takes a name for a step of this kind. Returns the stored step, if there is one. A name
+        that is made of a valid one `is_checked`."""
+        run = self._run
+        if run.is_halted:
+            raise Suspended
+        stored = self._history.steps.get(name) if isinstance(name, str) else None
+        if stored is None and not is_checked:
+            self._check_name(name)
+        if name in self.used:
+            raise run.final(
+                ValueError(
+                    f"the step name {name!r} is used twice in one run; give each step a name of "
+                    'its own, such as f"mail {user.id}". A child gets one by .options(step=...), '
+                    "and a wait for a signal by name=..."
+                )
+            )
+        self.used[name] = None
+        if stored is None and len(self.used) > STEP_COUNT_MAX:  # before anything has an effect
+            limit = f"a task may have at most {STEP_COUNT_MAX:,} steps, children and signals"
+            advice = "Restart the workflow, or split it into children"
+            raise run.fail(NoRetry(f"The step {name!r} is one too many: {limit}. {advice}."))
+        if (
+            stored is not None
+            and stored.kind != kind
+            and (stored.kind, kind) != (UNTYPED_STEP, STEP)
+        ):
+            raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
+        return stored
+
+    def _check_name(self, name: object) -> None:
+        if not isinstance(name, str):
+            problem = f"must be a string, not {type(name).__name__}"
+            raise self._run.final(TypeError(f"name: the name of a step {problem}"))
+        if not is_name(name):
+            problem = f"must have 1 to {NAME_SIZE_MAX} printable characters, not {name[:250]!r}"
+            raise self._run.final(ValueError(f"name: the name of a step {problem}"))
+
+    def changed(self, name: str, problem: str) -> Suspended:
+        """Kills the task, because its code does not fit a stored step."""
+        return self._run.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
+
+    # --- values -----------------------------------------------------------------------------------
+
+    def value(self, stored: Step, form: Form) -> Any:
+        """A copy of the value of a stored step. Halts the run if it cannot be read."""
+        try:
+            return self._run.codec.read(stored, form, self._history.scalars)
+        except DecryptionError as error:
+            self.require_key(stored, form)
+            text = f"The step {stored.name!r} cannot be read. {error}"
+            raise self._run.fail(NoRetry(text)) from None
+        except Changed as error:
+            text = f"The step {stored.name!r} cannot be decoded: its value{error}."
+            raise self._run.fail(NoRetry(text)) from None
+        except _UNREADABLE as error:
+            problem = f"cannot be decoded: its value{problem_of(error)}"
+            raise self.changed(stored.name, problem) from None
+
+    def require_key(self, stored: Step, form: Form) -> None:
+        """Gives the task back if this worker lacks the key of a value. Another one may have it.
+        The last try goes on, and fails with an error that names the key."""
+        run, context = self._run, self._run.context
+        if not run.exchange.is_last_release and (lack := run.codec.lack_of_key(stored, form)):
+            text = "Task %s %s is released: its %s %r %s."
+            _log.warning(text, context.name, context.id, stored.kind, stored.name, lack)
+            raise run.halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+
+    # --- signals ----------------------------------------------------------------------------------
+
+    def unread(self, name: str) -> Iterator[Step]:
+        """The signals of this name that no wait has taken, the oldest first."""
+        arrived, counts = self._history.arrivals.get(name, []), self._taken_counts
+        for index in range(counts.setdefault(name, 0), len(arrived)):
+            one = arrived[index]
+            if one.name not in self.taken and one.name not in self._history.taken:
+                yield one
+            elif index == counts[name]:
+                counts[name] += 1
+
+    def problem_with(self, signal: Step, form: Form) -> str:
+        """Why the value of a signal cannot be read; "" if it can."""
+        try:
+            self._run.codec.read(signal, form, self._history.scalars)
+        except DecryptionError as error:
+            return str(error).replace("The signal", "it", 1).removesuffix(".")
+        except _UNREADABLE as error:
+            return f"its value{problem_of(error)}"
+        return ""
+
+    def passes_over(self, signal: Step, form: Form) -> bool:
+        """Whether a signal has killed the task before a redrive, and still cannot be read."""
+        return mark_of(signal) in self._history.steps and bool(self.problem_with(signal, form))
+
+    def read_signals(self) -> list[int]:
+        """The numbers of the signals that a restart drops."""
+        history = self._history
+        done = history.taken | self.taken
+        if any(step.error_type == MARK_ERROR for step in history.steps.values()):
+            for name, form in self.signal_forms.items():  # without marks they would kill again
+                done.update(one.name for one in self.unread(name) if self.passes_over(one, form))
+        return sorted(history.signals[name].number for name in done if name in history.signals)
