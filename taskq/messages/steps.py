@@ -38,6 +38,9 @@ from taskq.results import (
 LEVEL: Final = 3
 # From this level on, neither the machine nor a worker reads unread signals again after a restart.
 BACKLOG_LEVEL: Final = 4
+# From this level on, the machine knows `SHIELDED_HEADER` and `StepKind.BACKOFF`.
+SHIELD_LEVEL: Final = 4
+BACKOFF_LEVEL: Final = 4
 # Names in `StepPage.read_to`. After more, workers read all signals once again.
 READ_NAME_COUNT_MAX: Final = 32
 # Claims add this to the name of a task that has put a step or waited.
@@ -61,6 +64,8 @@ DEPTH_MAX: Final = 32
 GRAPH_NAME: Final = "taskq.graph"
 # A node sets this header on a graph from a limited key. Its children must match that pattern.
 SCOPE_HEADER: Final = "taskq-scope"
+# A cancel of the parent does not reach a child with this header, unless the cancel is forced.
+SHIELDED_HEADER: Final = "taskq-shielded"
 
 
 def is_name(text: str) -> bool:
@@ -78,6 +83,8 @@ class StepKind(StrEnum):
     # A result by which a run says where it has noticed that request. Open children that were made
     # before it are cancelled, later ones are not.
     CANCEL_POINT = "cancel_point"
+    # In a `Wait`, no step, but the news that a step awaits its retry.
+    BACKOFF = "backoff"
 
 
 class StepOutcome(StrEnum):
@@ -223,6 +230,18 @@ class StepPage(NamedTuple):
         "in LoadSteps with `keeps_signals`, the number of the last dropped signal of each name",
     ] = {}
     kept: Annotated[Flag, "true: the page begins at `after` because of `keeps_signals`"] = False
+    max_retries: Annotated[Count, "in LoadSteps, the task's `max_retries`"] = 0
+    backoff_ms: Annotated[DurationMs, "in LoadSteps, the task's delay before its first retry"] = 0
+    backoff_max_ms: Annotated[
+        DurationMs, "in LoadSteps, the task's longest delay before a retry"
+    ] = 0
+    level: Annotated[Count, "in LoadSteps, the cluster's feature level; 0: the node is older"] = 0
+    lost_runs: Annotated[Count, "in LoadSteps, leases lost since the task's last progress"] = 0
+    stopping: Annotated[
+        Count,
+        "in LoadSteps between a cancel and its cancel point, how many children were asked to stop"
+        " and still run, except begun workflows; at least 1 until all have been asked",
+    ] = 0
 
 
 class Signalled(NamedTuple):
@@ -283,6 +302,10 @@ class Wait(NamedTuple):
 
     If its children find no room, it is refused with `QUEUE_FULL`. From feature level 4 on, only its
     results are stored instead, and the task is ready when there is room or `told` is reached.
+
+    From feature level 4 on, a result of the kind `backoff` is not stored. It says that a step is
+    retried at the timer `until`, so the task is `retrying` instead of suspended; the same things
+    wake it. If it has an `error`, that is recorded as a failed attempt, which uses no retry.
     """
 
     task_id: TaskId

@@ -104,6 +104,8 @@ class Steps(NamedTuple):
     removed: Callable[[State, Task, int], None]
     # A task that has begun its steps and not ended is to be cancelled. It saves the task.
     cancel: Callable[[State, Task], None]
+    # A task with steps is about to be made ready before its time, by an operator.
+    run_now: Callable[[State, Task], None]
     # Whether tasks with the name and queue of a new task have had steps.
     is_workflow: Callable[[State, Task], bool]
     # Whether a task has not begun its steps, and no other workflow needs it.

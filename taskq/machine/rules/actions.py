@@ -141,6 +141,8 @@ def _run_now(state: State, task: Task) -> SkippedTask | None:
         return _skip(task, SkipReason.WRONG_STATE, "is suspended: it waits for one of its steps")
     if task.due_clock == NO_DUE:
         return _skip(task, SkipReason.KEY_HELD, "waits for an earlier task with its unique key")
+    if task.steps:
+        state.steps.run_now(state, task)
     end_wait(state, task)
     return None
 

@@ -33,17 +33,22 @@ def retry_delay_ms(task: Task) -> int:
     return min(delay * (1000 - JITTER_PERMILLE + lot) // 1000, task.backoff_max_ms)
 
 
+def record_failure(state: State, task: Task, outcome: str, error: str) -> None:
+    """Counts and remembers a failed attempt of a task that still counts as leased."""
+    state.counters.failed += 1
+    state.queues.by_name[task.queue].failed += 1
+    if state.names is not None:
+        state.names.failed(task)
+    record_attempt(state, task, outcome, error)
+
+
 def fail_run(
     state: State, task: Task, outcome: str, error: str, *, retry: bool, delay_ms: int | None = None
 ) -> None:
     """The run failed (outcome `failed` or `timeout`). The lease has ended; the caller saves.
     `delay_ms`: the delay before a retry, in place of the backoff."""
-    state.counters.failed += 1
-    state.queues.by_name[task.queue].failed += 1
-    if state.names is not None:
-        state.names.failed(task)
     error = cut(error, ERROR_SIZE_MAX)
-    record_attempt(state, task, outcome, error)
+    record_failure(state, task, outcome, error)
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif not retry or task.retries >= task.max_retries:

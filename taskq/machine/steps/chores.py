@@ -20,6 +20,7 @@ from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
+    ALL,
     BY_FORCE,
     CANCEL,
     ERASED,
@@ -32,7 +33,13 @@ from taskq.machine.steps.records import (
     step_key,
 )
 from taskq.machine.steps.waking import remember_signal, wake
-from taskq.messages.steps import BACKLOG_LEVEL, READ_NAME_COUNT_MAX, SEPARATOR
+from taskq.messages.steps import (
+    BACKLOG_LEVEL,
+    READ_NAME_COUNT_MAX,
+    SEPARATOR,
+    SHIELD_LEVEL,
+    SHIELDED_HEADER,
+)
 
 # A step counts once more for each so many bytes of its value.
 _PIECE_SIZE: Final = 16 * KIB
@@ -97,7 +104,7 @@ def _sweep(state: State, head: Head) -> bool:
     if head.sweep and head.open_children:
         for _, step in _next_steps(state.memory(Workflows), head):
             if not (head.sweep == SPARING and 0 < head.cancel_point < step.made):
-                _cancel_child(state, head, step, force=head.sweep == BY_FORCE)
+                _cancel_child(state, head, step, head.sweep)
         if head.cursor:
             return False
     elif head.sweep:
@@ -106,10 +113,12 @@ def _sweep(state: State, head: Head) -> bool:
     return True
 
 
-def _cancel_child(state: State, head: Head, step: Stored, *, force: bool) -> None:
+def _cancel_child(state: State, head: Head, step: Stored, sweep: int) -> None:
     child = None if step.outcome or step.child_id is None else state.tasks.load(step.child_id)
-    if child is not None and child.parent == head.id:
-        cancel(state, child, force=force)
+    if child is None or child.parent != head.id:
+        return
+    if not (sweep == SPARING and SHIELDED_HEADER in child.headers and state.runs(SHIELD_LEVEL)):
+        cancel(state, child, force=sweep == BY_FORCE)
 
 
 def _drop(state: State, head: Head) -> bool:
@@ -132,7 +141,7 @@ def _drop(state: State, head: Head) -> bool:
             remember_signal(state, head, step.name)
             _note_read(head, step)
         elif head.read_signals is None:
-            _cancel_child(state, head, step, force=False)
+            _cancel_child(state, head, step, ALL)
         memory.remove(state, head, position, step)
         if is_front:
             head.low = position

@@ -99,6 +99,7 @@ STEPS = Feature(
         ended=hooks.ended,
         removed=hooks.removed,
         cancel=waking.store_cancel,
+        run_now=waking.end_backoff,
         is_workflow=hooks.is_workflow,
         can_wait=hooks.can_wait,
     ),

@@ -14,7 +14,7 @@ from taskq.machine.reads.name_ranges import covers
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import TIMER, Head, Stored
+from taskq.machine.steps.records import TIMER, Head, Stored, child_key
 from taskq.machine.steps.runs import retries_left
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
@@ -53,11 +53,34 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
     if head.signal_count and state.runs(BACKLOG_LEVEL):
         read_to = head.read_to if is_kept else {}
         page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=is_kept)
-    if task.unknown_releases:
-        page = page._replace(unknown_releases=task.unknown_releases)
+    page = page._replace(
+        unknown_releases=task.unknown_releases,
+        max_retries=task.max_retries,
+        backoff_ms=task.backoff_ms,
+        backoff_max_ms=task.backoff_max_ms,
+        level=state.level,
+        lost_runs=task.expiries,
+        stopping=_count_stopping(state, head) if head.cancel and not head.cancel_point else 0,
+    )
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
     return page
+
+
+def _count_stopping(state: State, head: Head) -> int:
+    """How many open children were asked to stop and still run. A begun workflow is not among them:
+    its cancel is a step, and no longer a mark on its lease.
+
+    It looks at the leases or at the keys of the open children, whichever are fewer."""
+    leases, prefix = state.leases.by_task, child_key(head.id, b"")
+    if len(leases) < head.open_children:
+        asked = [one for one in leases.values() if one.cancel_requested]
+        count = sum([state.view.get(prefix + one.task_id) is not None for one in asked])
+    else:
+        found = state.view.scan(prefix, None, head.open_children) if head.open_children else []
+        running = [leases.get(key[len(prefix) :]) for key, _ in found]
+        count = sum([one is not None and one.cancel_requested for one in running])
+    return max(count, 1) if head.sweep else count
 
 
 def _has_backlog(question: LoadSteps, head: Head) -> bool:

@@ -43,7 +43,8 @@ STEP_SIZE: Final = 100
 # `Head.phase` is that of its task (`phase_of`), or this if the task is gone.
 ERASED: Final = 3
 
-# `Head.sweep`: which open children are to be cancelled. SPARING: not those after the cancel point.
+# `Head.sweep`: which open children are to be cancelled. SPARING: neither shielded ones, nor those
+# after the cancel point.
 NO_SWEEP: Final = 0
 SPARING: Final = 1
 ALL: Final = 2

@@ -10,6 +10,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records.record import pack
 from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
 from taskq.machine.rules.outcome import end_lease, repeated, stale
+from taskq.machine.rules.retry import record_failure
 from taskq.machine.steps.children import add_child, redrive_child
 from taskq.machine.steps.hooks import count_for_name
 from taskq.machine.steps.memory import Workflows
@@ -29,7 +30,7 @@ from taskq.machine.steps.records import (
     timer_rest,
 )
 from taskq.machine.steps.room import wait_for_room
-from taskq.machine.steps.waking import is_reached, store_cancel, suspend
+from taskq.machine.steps.waking import back_off, is_reached, open_timer, store_cancel, suspend
 from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, OPEN, Task
@@ -118,6 +119,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_WAIT)
     task = state.leases.task_of(lease)
+    command, backoffs = _without_backoffs(state, command)
     wanted = _Wanted(state, task, command)
     refusal = _why_refused(task, wanted, count_in(command))
     if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
@@ -132,6 +134,10 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     end_run(state, task, lease)
     head.wanted_ended, head.wanted_told = command.ended, command.told
     head.waited_wall = 0
+    for error in [one.error for one in backoffs if one.error]:
+        task.attempt += 1
+        record_failure(state, task, "failed", error)
+        state.counters.retried += not command.cancelled
     if command.cancelled:
         task.attempt += 1  # this run has ended the task
         record_attempt(state, task, "cancelled", "")
@@ -144,11 +150,27 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
         memory = state.memory(Workflows)
         head.note, head.waited_wall, head.waited_attempt = command.note, state.wall, task.attempt
         head.until = memory.position_at(name_key(task.id, command.until)) if command.until else 0
-        state.step_counts.suspensions += 1
-        suspend(state, task, command.pause_ms)
+        if backoffs and (timer := open_timer(state, head)) is not None:
+            back_off(state, task, timer, command.pause_ms)
+        else:
+            state.step_counts.suspensions += 1
+            suspend(state, task, command.pause_ms)
     task.outcome_state = task.state
     state.tasks.save(task)
     return OutcomeReply(task.state)
+
+
+def _without_backoffs(state: State, command: Wait) -> tuple[Wait, list[StepResult]]:
+    """The wait with only the results that are steps, and the other results."""
+    results: Any = command.results  # lists, as they came
+    backoffs = [StepResult(*one) for one in results if _is_backoff(one)]
+    if not backoffs or not state.runs(steps.BACKOFF_LEVEL):
+        return command, []
+    return command._replace(results=[one for one in results if not _is_backoff(one)]), backoffs
+
+
+def _is_backoff(result: Any) -> bool:
+    return len(result) > 1 and result[1] == StepKind.BACKOFF
 
 
 def count_in(command: PutSteps | Wait) -> int:
@@ -191,12 +213,13 @@ def _why_refused(task: Task, wanted: _Wanted, count: int) -> Refusal | None:
 
 
 def _lacks_room(state: State, task: Task, wanted: _Wanted) -> Bound | None:
-    """Children that are made before a cancel is noticed need no room: they are cancelled."""
-    head = wanted.head
+    """Children that are made before a cancel is noticed need no room: they are cancelled, unless
+    they are shielded."""
+    head, children = wanted.head, [child.task for child in wanted.children]
     is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
-    if not wanted.children or (is_cancelled and state.runs(4)):
-        return None
-    return passed_bound(state, [child.task for child in wanted.children])
+    if is_cancelled and state.runs(4):
+        children = [one for one in children if steps.SHIELDED_HEADER in one.headers]
+    return passed_bound(state, children) if children else None
 
 
 def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:

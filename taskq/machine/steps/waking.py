@@ -1,6 +1,7 @@
 """Suspending a task, and what wakes it: signals, timers and the request to cancel it.
 
 LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> READY, in its place
+       --Wait with a backoff--> RETRYING until its timer --a count is reached--> READY
 """
 
 from __future__ import annotations
@@ -13,12 +14,24 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import CANCEL, OK, SIGNAL, SPARING, Head, Stored, name_key, size_of
+from taskq.machine.steps.records import (
+    CANCEL,
+    OK,
+    SIGNAL,
+    SPARING,
+    TIMER,
+    Head,
+    Stored,
+    name_key,
+    size_of,
+    timer_rest,
+)
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
     CANCEL_STORED,
     COMPLETED,
+    DID_WAIT,
     EARLY,
     LEASED,
     NO_DUE,
@@ -41,6 +54,39 @@ def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
     wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
 
 
+def back_off(state: State, task: Task, timer: Stored, pause_ms: int) -> None:
+    """A task whose run has ended with a wait is retrying until the timer of a step's retry. The
+    caller saves it."""
+    clock, due_ms = timer.due_clock, timer.due_ms
+    if 0 < pause_ms < due_ms - (state.wall if clock == BY_WALL else state.elapsed):
+        clock, due_ms = BY_ELAPSED, state.elapsed + pause_ms
+    task.place = b""  # at the end of its priority when it comes back, as after a failed run
+    wait_until(state, task, RETRYING, clock, due_ms)
+
+
+def is_backing_off(task: Task) -> bool:
+    """Whether a task is retrying after a wait, and not after a failed run."""
+    return task.state == RETRYING and task.outcome == DID_WAIT
+
+
+def open_timer(state: State, head: Head) -> Stored | None:
+    """The timer that ends the last wait at the latest, if it has no result yet."""
+    step = state.memory(Workflows).step_at(head.id, head.until) if head.until else None
+    return step if step is not None and step.kind == TIMER and not step.outcome else None
+
+
+def end_backoff(state: State, task: Task) -> None:
+    """See `Steps`. Its next run would otherwise only wait for the timer again."""
+    if not is_backing_off(task):
+        return
+    memory = state.memory(Workflows)
+    head = memory.head_of(state, task)
+    if (timer := open_timer(state, head)) is not None:
+        memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+        _fire(state, head, timer)
+    head.wanted_told = 0
+
+
 def is_reached(head: Head) -> bool:
     """Whether the task waits for a count that is reached."""
     if not head.wanted_told:
@@ -55,10 +101,10 @@ def wake_if_reached(state: State, head: Head) -> None:
 
 
 def wake(state: State, head: Head) -> None:
-    """Makes a task ready if it is suspended. The caller must not hold a copy of the task."""
+    """Makes a task ready if it waits for its steps. The caller must not hold a copy of the task."""
     head.wanted_told = 0
     task = state.tasks.load(head.id)
-    if task is not None and task.steps & SUSPENDED:
+    if task is not None and (task.steps & SUSPENDED or is_backing_off(task)):
         end_wait(state, task)
 
 
@@ -164,8 +210,14 @@ def fire_timers(state: State, limit: int) -> int:
             assert head is not None, "a timer without a task"
             step = memory.step_at(head.id, keys.from_u64(due.rest[ID_SIZE:]))
             assert step is not None, "a timer without its step"
-            memory.resolve(state, head, step, step._replace(outcome=OK, ended_wall=state.wall))
-            head.told += 1
+            _fire(state, head, step)
             wake_if_reached(state, head)
             count += 1
     return count
+
+
+def _fire(state: State, head: Head, timer: Stored) -> None:
+    """Gives a timer that has left its index its result."""
+    fired = timer._replace(outcome=OK, ended_wall=state.wall)
+    state.memory(Workflows).resolve(state, head, timer, fired)
+    head.told += 1

@@ -8,7 +8,7 @@ from taskq import commands as c
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.steps import memory
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.waking import is_reached
+from taskq.machine.steps.waking import is_backing_off, is_reached
 from taskq.machine.store.task import COMPLETED, SUSPENDED
 from taskq.messages import flow, steps
 from taskq.messages.actions import ActOnIds
@@ -55,7 +55,8 @@ class Lives(Runs):
     def new_task(self):
         pick = self.chance.choice
         task = self.new(pick([b"", bytes(1_500)]), pick("qr"), backoff_ms=2, **pick(TERMS))
-        task = task._replace(max_retries=pick([0, 1]))
+        headers = pick([{}, {}, {steps.SHIELDED_HEADER: "1"}])
+        task = task._replace(max_retries=pick([0, 1]), headers=headers)
         if self.chance.random() < 0.05:
             return task._replace(id=pick(self.ids))
         self.ids.append(task.id)
@@ -75,6 +76,13 @@ class Lives(Runs):
             ],
         }
 
+    def some_backoff(self):
+        pick, wanted = self.chance.choice, self.some_steps()
+        wanted["timers"].append(steps.Timer(until := pick(NAMES), pick([5, 500])))
+        for error in pick([[""], ["no"], ["no", "never"]]):
+            wanted["results"].append(steps.StepResult(pick(NAMES), "backoff", error=error))
+        return wanted | {"until": until, "pause_ms": pick([0, 0, 4])}
+
     def command(self):
         pick, number = self.chance.choice, self.chance.randrange
         task_id, run = pick(self.ids[-25:]), pick(self.runs)
@@ -87,6 +95,7 @@ class Lives(Runs):
             *[lambda: steps.PutSteps(*run, **self.some_steps(), drops=[pick(NAMES)])] * 3,
             *[lambda: steps.Wait(*run, number(3), 1 + number(4), **self.some_steps())] * 3,
             lambda: steps.Wait(*run, 0, 1 + number(3), pick([True, False]), pause_ms=pick([0, 4])),
+            lambda: steps.Wait(*run, number(3), 1 + number(4), **self.some_backoff()),
             lambda: steps.Signal(task_id, "go", pick("123")),
             lambda: steps.Restart(*run, pick([b"", bytes(2_000)]), [number(9), number(9)]),
             lambda: steps.RedriveFrom(task_id, pick(["", *NAMES[:4]])),
@@ -109,6 +118,9 @@ class Lives(Runs):
                 assert not is_reached(head)
                 assert head.wanted_told or head.drop_from, "nothing would wake it"
                 assert not task.line
+            if is_backing_off(task):
+                assert head.wanted_told
+                assert not is_reached(head)
             for position, step in workflows.steps_after(head, 0) if head else ():
                 if head.drop_from or head.is_dropped(step):
                     continue
