@@ -30,7 +30,8 @@ FEATURES = {
     4: "caps of queues and lanes; a bound of their own for delayed tasks; new workflows wait at"
     " steps_max_bytes; short tasks with lanes or limits are claimed ahead; a restart keeps unread"
     " signals in place; a repeated change of a map may have another TTL; shielded children;"
-    " a workflow goes on while one of its steps awaits a retry",
+    " a workflow goes on while one of its steps awaits a retry; a restart keeps earlier"
+    " output, and encrypts the workflow; encrypted output is limited by its clear size",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

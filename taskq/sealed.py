@@ -12,6 +12,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from taskq.limits import HEADER_COUNT_MAX
+
 MARK: Final = b"\xc1tq1"
 KEY_ID_SIZE: Final = 8
 HEAD_SIZE: Final = len(MARK) + KEY_ID_SIZE
@@ -31,8 +33,13 @@ CONTENT_TYPE: Final = "application/vnd.taskq.encrypted"
 # Claims add it to the name of an encrypted task, so that a worker of version 0.2.0 or earlier takes
 # the task for an unknown one, and gives it back.
 NAME_SUFFIX: Final = "+encrypted"
+# From this feature level on, a restart with an encrypted payload changes the task's header.
+RESTART_LEVEL: Final = 4
 
 _HEADER: Final = "content-type"
+_JSON: Final = "application/json"
+# A media type may have 127 characters on each side of its slash.
+_TYPE_SIZE_MAX: Final = 255
 _HEAD: Final = re.compile(MARK + rb"([0-9a-f]{8})")
 _SHOWN: Final = re.compile(r"\(encrypted with key [0-9a-f]{8}\)")
 _PARAMETERS: Final = re.compile(re.escape(CONTENT_TYPE) + r'; key=([0-9a-f]{8}); type="([^"]*)"')
@@ -42,6 +49,11 @@ def key_id_of(data: bytes | None) -> str:
     """The id of the key of a value, or of its beginning; "" if it is not encrypted."""
     found = _HEAD.match(data or b"")
     return found[1].decode() if found else ""
+
+
+def overhead_of(data: bytes | None) -> int:
+    """The bytes that encryption has added to a value that is not empty."""
+    return OVERHEAD if data and len(data) > OVERHEAD and data.startswith(MARK) else 0
 
 
 def shown(data: bytes | None) -> str | None:
@@ -60,13 +72,25 @@ def content_type(key_id: str, clear: str) -> str:
     return f'{CONTENT_TYPE}; key={key_id}; type="{clear}"'
 
 
+def with_key(headers: Mapping[str, str], key_id: str) -> dict[str, str]:
+    """The headers of a task that restarts with a payload of this key. They stay as they are if
+    there is no room for another one."""
+    if _HEADER not in headers and len(headers) >= HEADER_COUNT_MAX:
+        return dict(headers)
+    clear = clear_type(headers) or _JSON
+    if not task_key_id(headers):  # any client may have written it
+        clear = clear.partition(";")[0].replace('"', "")[:_TYPE_SIZE_MAX]
+    return {**headers, _HEADER: content_type(key_id, clear)}
+
+
 def is_encrypted(headers: Mapping[str, str]) -> bool:
     """Whether a task with these headers is encrypted."""
     return headers.get(_HEADER, "").startswith(CONTENT_TYPE)
 
 
-def submitted_key_id(headers: Mapping[str, str]) -> str:
-    """The id of the key that a task was submitted with, or "". A restart may use another."""
+def task_key_id(headers: Mapping[str, str]) -> str:
+    """The id of a task's key, or "". After a restart below `RESTART_LEVEL`, its payload may have
+    another."""
     found = _PARAMETERS.match(headers.get(_HEADER, ""))
     return found[1] if found else ""
 

@@ -24,7 +24,7 @@ from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
 from taskq.client.submission import Result
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.codec import codec_of
-from taskq.functions.encryption import opened
+from taskq.functions.encryption import opened, opened_output
 from taskq.typed.signature import Types
 
 if TYPE_CHECKING:
@@ -127,13 +127,15 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         follower = Follower(self._id, after, progress, self._text)
         return OutputStream(self._client.core, follower, timeout)
 
-    def _text(self, data: bytes, content_type: str) -> str:
-        """The text of a piece."""
-        return plain_text(self._opened(data, sealed.OUTPUT), content_type)
+    def _text(self, data: bytes, content_type: str, purpose: bytes = sealed.OUTPUT) -> str | None:
+        """The text of a piece; see `opened_output`."""
+        encryption = None if self._app is None else self._app.encryption
+        clear = opened_output(encryption, data, content_type, purpose, self._id)
+        return None if clear is None else plain_text(clear, content_type)
 
-    def _line(self, data: bytes, content_type: str) -> str:
+    def _line(self, data: bytes, content_type: str) -> str | None:
         """The text of a line of the log."""
-        return plain_text(self._opened(data, sealed.LOG), content_type)
+        return self._text(data, content_type, sealed.LOG)
 
     def __await__(self) -> Generator[Any, None, Result]:
         return self._result(None).__await__()

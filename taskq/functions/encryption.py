@@ -103,7 +103,8 @@ class Encrypted:
 
     New tasks are encrypted with the first of the `keys`, and all of them decrypt. `codec`, "json"
     or "msgpack", writes the values before they are encrypted. With `accept_clear`, the app also
-    takes tasks, signals and results that are not encrypted; such a task stays unencrypted.
+    takes tasks, signals and results that are not encrypted; such a task stays unencrypted,
+    unless it is a workflow that restarts.
 
     Raises TypeError or ValueError if a key is invalid, and ImportError without `cryptography`.
     """
@@ -217,6 +218,22 @@ def decrypted(encryption: Encrypted | None, data: bytes, *place: bytes) -> bytes
     raise DecryptionError(f"The {place[0].decode()} {problem}.", key_id)
 
 
+def opened_output(
+    encryption: Encrypted | None, data: bytes, content_type: str, *place: bytes
+) -> bytes | None:
+    """`opened` for a piece or line of a task with this content type. Returns None for one from
+    before a restart, if the app has the task's present key but has given up the earlier one."""
+    key_id, present = (
+        sealed.key_id_of(data),
+        sealed.task_key_id({CONTENT_TYPE_HEADER: content_type}),
+    )
+    if encryption is not None and find_key(encryption, present):
+        is_readable = find_key(encryption, key_id) if key_id else encryption.accept_clear
+        if not is_readable:
+            return None
+    return opened(encryption, data, *place)
+
+
 def check_clear(encryption: Encrypted | None, purpose: bytes) -> None:
     """Raises DecryptionError unless the app takes a value that is not encrypted."""
     if encryption is not None and not encryption.accept_clear:
@@ -258,7 +275,7 @@ def resealed(
 ) -> TaskSpec[Any]:
     """A spec whose bytes depend only on its arguments, the nonce and the key. That is `key_id` if
     the app has it. A spec that the app has not encrypted is returned as it is."""
-    own = find_key(encryption, sealed.submitted_key_id(spec.headers or {}))
+    own = find_key(encryption, sealed.task_key_id(spec.headers or {}))
     if own is not None:
         spec = opened_spec(encryption, spec)
         seal_spec(spec, find_key(encryption, key_id) or own, nonce)

@@ -50,6 +50,7 @@ WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
 NAME_SIZE_MAX: Final = 200
 # The steps that belong to a step are called `name/part`, and a signal is the step `name/key`.
 SEPARATOR: Final = "/"
+STEP_NAME_SIZE_MAX: Final = 2 * NAME_SIZE_MAX + 1
 VALUE_SIZE_MAX: Final = limits.MIB
 # Of the error of a step, so many bytes at its end are kept.
 ERROR_SIZE_MAX: Final = 8 * limits.KIB
@@ -99,7 +100,7 @@ class StepOutcome(StrEnum):
     TOO_LARGE = "too_large"  # the child has completed, but its result does not fit
 
 
-_NAME = Text(2 * NAME_SIZE_MAX + 1, 1)
+_NAME = Text(STEP_NAME_SIZE_MAX, 1)
 StepName = Annotated[str, _NAME, "name of the step"]
 MaybeName = Annotated[str, Text(_NAME.size_max)]
 MaybeId = Annotated[bytes | None, Maybe(Id())]
@@ -391,7 +392,8 @@ class LoadSteps(NamedTuple):
 class Restart(NamedTuple):
     """Ends the run, and starts the task anew with another payload. Its steps are dropped; open
     children go on. It keeps the signals that it has not read, and a request to cancel that
-    it has not noticed."""
+    it has not noticed. From feature level 4 on, an encrypted payload puts its key's id into the
+    task's header `content-type`."""
 
     task_id: TaskId
     token: Token

@@ -10,7 +10,7 @@ from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Report
 from taskq.client.leases.link import Unstarted
 from taskq.commands import Nack, TaskResult
-from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
+from taskq.errors import ErrorCode, NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
 from taskq.limits import LIMITS_HEADER
@@ -22,6 +22,12 @@ from taskq.telemetry import points as telemetry
 from taskq.terms import limit_names
 
 _log = logging.getLogger("taskq.worker")
+
+_RESTART_TOO_LARGE = (
+    "The arguments of taskq.restart() are too large: {}. The workflow keeps its steps, signals and "
+    "output. Pass less, such as an id in place of the data, or raise broker.payload_size_max; then "
+    "redrive the task."
+)
 
 
 def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
@@ -96,6 +102,11 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
         if isinstance(error, StaleToken | NotFound):
             return None  # a repeat finds the task in its next run
         text = f"The steps of the workflow were refused: {error}"
+        if (
+            isinstance(report, Restart)
+            and getattr(error, "code", "") == ErrorCode.PAYLOAD_TOO_LARGE
+        ):
+            text = _RESTART_TOO_LARGE.format(error)
         return TaskResult(task_id, token, ok=False, error=text, retry=False)
     if report.ok and not isinstance(error, StaleToken | NotFound | PermissionDenied):
         # Too large, most likely. Left alone, the lease would expire and the same happen again.

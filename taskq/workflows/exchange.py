@@ -44,7 +44,8 @@ class Exchange:
     def __init__(self, run: Run, *, has_begun: bool) -> None:
         self._run = run
         self.pending = Pending()
-        self.wants_read = has_begun
+        # A clear task of an app that encrypts needs the cluster's level for a restart.
+        self.wants_read = has_begun or (run.codec.encryption is not None and run.codec.key is None)
         self.wants_flush = False
         # Whether something is pending that must be stored before a step has its effects.
         self.has_urgent = False

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 
 import click
@@ -20,13 +21,17 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import AsyncClient, Client
 from taskq.client.blocking_methods import run_for
 from taskq.client.operations.search import FoundTask
+from taskq.client.output.follower import Follower
+from taskq.client.output.log import log_of_async
+from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted
 from taskq.limits import WEBHOOK_QUEUE
+from taskq.messages.steps import StepKind
 from taskq.results import FINAL_STATES, TaskState
 
 _COLUMNS = ("unfinished", "dead", "ended")
-# So many tasks have their steps read side by side.
+# So many tasks are read side by side.
 _READ_COUNT = 100
 
 
@@ -52,7 +57,7 @@ def create_key(as_json: bool) -> None:
 def usage(client: Client, queue: str | None, as_json: bool) -> None:
     """Count the tasks that need each key.
 
-    It reads all tasks, and the steps and signals of those that may still run. It needs no key.
+    It reads all tasks, with their steps, signals, output and kept logs. It needs no key.
     """
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     hidden_count = 0
@@ -89,23 +94,51 @@ def _column_of(state: TaskState) -> str:
 
 
 def _needs(client: Client, tasks: Iterable[FoundTask]) -> Iterator[tuple[str, set[str], bool]]:
-    """`_need` of each task, except the deliveries of webhooks, which no app runs."""
+    """For each task its column, the ids of its keys, "" for none, and whether those are all. It
+    leaves out the deliveries of webhooks, which no app runs."""
 
     async def of_all(some: list[FoundTask]) -> list[tuple[str, set[str], bool]]:
-        return await asyncio.gather(*(_need(client.core, one) for one in some))
+        statuses = await client.core.statuses([one.id for one in some], args=False)
+        return await asyncio.gather(*map(partial(_need, client.core), some, statuses))
 
     left = (one for one in tasks if one.queue != WEBHOOK_QUEUE)
     while some := list(islice(left, _READ_COUNT)):
         yield from run_for(client.core, of_all(some))
 
 
-async def _need(client: AsyncClient, task: FoundTask) -> tuple[str, set[str], bool]:
-    """The column of a task, the ids of its keys, "" for none, and whether those are all."""
+async def _need(
+    client: AsyncClient, task: FoundTask, status: TaskStatus | None
+) -> tuple[str, set[str], bool]:
     column = _column_of(task.state)
-    found = {sealed.key_id_of(task.payload) or sealed.submitted_key_id(task.headers)}
-    if column != "ended":
-        with suppress(NotFound):
+    own = sealed.key_id_of(task.payload) or sealed.task_key_id(task.headers)
+    found, is_whole, may_have_restarted = {own}, True, False
+    with suppress(NotFound):
+        if status is not None and status.has_steps:
             read = await client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
             found.update(filter(None, (sealed.key_id_of(step.value) for step in read.steps)))
-            return column, found, not (read.hidden and read.count)
-    return column, found, True
+            may_have_restarted = read.generation > 0
+            if column != "ended":
+                is_whole = not (read.hidden and read.count)
+                signals = [one.value for one in read.steps if one.kind == StepKind.SIGNAL]
+                found.update(() if read.hidden else map(sealed.key_id_of, signals))
+        # In a batch, a task that is not encrypted writes with the key of another.
+        if status is not None and (may_have_restarted or not own):
+            found |= await _written_keys(client, status)
+        if status is not None and may_have_restarted and status.has_result:
+            found.add(sealed.key_id_of(await client.result(task.id, timeout=0)))
+    return column, found, is_whole
+
+
+async def _written_keys(client: AsyncClient, status: TaskStatus) -> set[str]:
+    """The ids of the keys of a task's output and log."""
+    found: set[str] = set()
+
+    def note_key(data: bytes, _content_type: str) -> None:
+        found.add(sealed.key_id_of(data))
+
+    follower = Follower(status.id.bytes, decode=note_key)
+    while status.has_output and not follower.is_current:
+        follower.take(await client.send(follower.request(0)))
+    if status.has_log:
+        await log_of_async(client, status.id.bytes, None, note_key)
+    return found

@@ -15,8 +15,8 @@ from taskq.client.output.items import After, Again, Gap, Item, Piece, Progress
 from taskq.messages.output import EntryKind, OutputPage, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
 
-# Makes the text of a piece or line from its bytes and its task's content type.
-Decode = Callable[[bytes, str], str]
+# Makes the text of a piece or line from its bytes and its task's content type. None: it is lost.
+Decode = Callable[[bytes, str], str | None]
 
 _CURSOR = re.compile(r"(?:([0-9]{1,18})-)?([0-9]{1,18})")
 _PIECE, _AGAIN, _GAP = EntryKind.PIECE.value, EntryKind.AGAIN.value, EntryKind.GAP.value
@@ -80,8 +80,10 @@ class Follower:
         is_in_gap = self._is_in_gap
         for number, kind, step, data in page.entries:
             cursor = f"{page.origin}-{number}"
+            if kind == _PIECE and (text := self._decode(data, page.content_type)) is None:
+                kind = _GAP
             if kind == _PIECE:
-                piece = Piece(self._decode(data, page.content_type))
+                piece = Piece(text)
                 piece.step, piece.number, piece.cursor = step or None, number, cursor
                 items.append(piece)
             elif kind == _AGAIN:

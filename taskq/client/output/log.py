@@ -7,7 +7,7 @@ from taskq.client.output.follower import Decode, plain_text
 from taskq.client.output.items import LogLine, TaskLog
 from taskq.messages.output import LogPage, ReadLog
 
-# The text of a line that stands for lines which could not be stored.
+# The text of a line that stands for lines which could not be stored, or whose key was given up.
 LOST_TEXT = "(lines were lost here)"
 
 
@@ -25,8 +25,10 @@ def read_log(task_id: bytes, attempt: int | None, decode: Decode = plain_text) -
         elif page.dropped > command.after:  # while it was read: what is left begins later
             lines, dropped = [], page.dropped
         for line in page.lines:
-            text = decode(line.data, page.content_type) if line.data else LOST_TEXT
-            lines.append(LogLine(line.attempt, text))
+            text = decode(line.data, page.content_type) if line.data else None
+            found = LogLine(line.attempt, LOST_TEXT if text is None else text)
+            if text is not None or lines[-1:] != [found]:
+                lines.append(found)
         if page.after is None:
             return TaskLog(tuple(lines), dropped, page.hidden)
         command = next_page(command, page.after)

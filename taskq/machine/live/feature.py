@@ -131,6 +131,8 @@ class Output(NamedTuple):
     step_ended: Callable[[State, Task, str], None]
     # A workflow is to run again from the top or from a step.
     rewound: Callable[[State, Task], None]
+    # The run with the task's token has restarted its workflow. `rewound` follows.
+    restarted: Callable[[State, Task], None]
     # The task is about to be in this state.
     moved: Callable[[State, Task, int], None]
     removed: Callable[[State, Task], None]

@@ -34,6 +34,7 @@ OUTPUT = Feature(
         started=hooks.started,
         step_ended=hooks.step_ended,
         rewound=hooks.rewound,
+        restarted=hooks.restarted,
         moved=hooks.moved,
         removed=hooks.removed,
         told=questions.told,

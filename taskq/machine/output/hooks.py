@@ -6,7 +6,7 @@ from typing import Final
 
 from taskq.limits import KIB
 from taskq.machine.live.state import State
-from taskq.machine.output.marks import begin_again, forget_oldest
+from taskq.machine.output.marks import begin_again, forget_oldest, label_of
 from taskq.machine.output.memory import HEAD, Head, Outputs
 from taskq.machine.output.writing import set_progress
 from taskq.machine.store.task import BEGUN, Task, phase_of
@@ -31,6 +31,7 @@ def started(state: State, task: Task) -> None:
 def step_ended(state: State, task: Task, step: str) -> None:
     """See `Output`. The step may have run again without writing anything."""
     head = state.memory(Outputs).head_of(task)
+    step = label_of(state.view, head, step)
     if step in head.unfinished:  # its pieces are of this run
         head.unfinished.remove(step)
         state.memory(Outputs).save(state, task, head)
@@ -43,6 +44,15 @@ def rewound(state: State, task: Task) -> None:
     head = state.memory(Outputs).head_of(task)
     if set_progress(head, None, None):
         _tell(state, task, head)
+
+
+def restarted(state: State, task: Task) -> None:
+    """See `Output`. No step runs again: those that follow are others, whatever their names."""
+    if state.runs(output.KEEPING_LEVEL):
+        head = state.memory(Outputs).head_of(task)
+        head.restart_count += 1
+        head.restart_token, head.unfinished = task.token, []
+        state.memory(Outputs).save(state, task, head)
 
 
 def _tell(state: State, task: Task, head: Head) -> None:

@@ -4,6 +4,8 @@ Each step that has written has a name and a mark, which outlast its pieces in th
 
     name -> the token that wrote its pieces, 0 if it has none since it began again; its mark
     mark -> the step, and whether it began again at this number, or else wrote its first piece
+
+Here and in the ring, a step goes by its label (`label_of`).
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from taskq.machine.output.memory import MARK, NAME, Head
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.messages.steps import STEP_COUNT_MAX
+from taskq.messages.steps import STEP_COUNT_MAX, STEP_NAME_SIZE_MAX
 
 # Only a workflow that restarts has more steps. Then the oldest marks are forgotten.
 COUNT_MAX = STEP_COUNT_MAX + 1
@@ -23,6 +25,20 @@ COUNT_MAX = STEP_COUNT_MAX + 1
 UNFINISHED_COUNT_MAX: Final = 16
 # What the two records of a step cost beside its name. For limits in bytes.
 _RECORDS_SIZE: Final = 60
+
+
+def label_of(view: View, head: Head, step: str) -> str:
+    """What readers know a step by. They discard pieces by that name, so it gets a number if a step
+    before a restart has written under it."""
+    if not (head.restart_count and step):
+        return step
+    suffix = f" #{head.restart_count + 1}"
+    label = step[: STEP_NAME_SIZE_MAX - len(suffix)] + suffix
+    record = view.get(_name_key(head, step))
+    if record is not None and 0 < unpack(record)[0] <= head.restart_token:
+        return label
+    # The mark of the earlier step may have been forgotten since this one began.
+    return label if record is None and view.get(_name_key(head, label)) is not None else step
 
 
 def begin_again(view: View, head: Head, step: str, token: int) -> bool:

@@ -52,6 +52,8 @@ class Head:
         self.mark_low = 0  # no mark has a number up to here
         # Steps that have pieces of the latest run, and no result; see `marks.py`.
         self.unfinished: list[str] = []
+        # The restarts since the first write, and the token of the run that made the last one.
+        self.restart_count = self.restart_token = 0
         self.counted = 0  # its bytes in the counts; 0: it has no record yet
 
     @property
@@ -61,11 +63,12 @@ class Head:
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
+        later = (self.restart_count, self.restart_token) if self.restart_count else ()
         # fmt: off
         return pack(
             self.origin, self.output.fields, self.log.fields, self.phase, self.token,
             self.sequence, self.step, self.progress, self.progress_of, self.progress_version,
-            self.mark_count, self.mark_size, self.mark_low, self.unfinished,
+            self.mark_count, self.mark_size, self.mark_low, self.unfinished, *later,
         )
         # fmt: on
 
@@ -79,8 +82,10 @@ class Head:
         (
             head.phase, head.token, head.sequence, head.step, head.progress, head.progress_of,
             head.progress_version, head.mark_count, head.mark_size, head.mark_low, head.unfinished,
+            *later,
         ) = rest
         # fmt: on
+        head.restart_count, head.restart_token = later or (0, 0)
         head.counted = head.size
         return head
 

@@ -45,7 +45,8 @@ class OutputTally:
         for ring in (head.output, head.log):
             # Each block leads from one number to the next, so all that lie between cancel out.
             ends = ring.last - ring.tail_count, ring.dropped
-            self._left[_BLOCKS] += _span(ring.prefix, *ends, ring.size - ring.tail_size)
+            sizes = ring.size - ring.tail_size, ring.overhead - ring.tail_overhead
+            self._left[_BLOCKS] += _span(ring.prefix, *ends, *sizes)
         self._left[_MARKS] += hash(head.prefix) * (head.mark_size << 32 | head.mark_count)
 
     def _take_part(self, key: bytes, record: bytes) -> None:
@@ -57,8 +58,8 @@ class OutputTally:
             self._left[_MARKS] -= hash((prefix, fields[0], keys.from_u64(rest)))
             self._left[_MARKS] -= hash(prefix) * (size_of(fields[0]) << 32 | 1)
         else:
-            before = keys.from_u64(rest)
-            self._left[_BLOCKS] -= _span(prefix + kind, before + fields[0], before, fields[1])
+            before, (count, size, _, *overhead) = keys.from_u64(rest), fields
+            self._left[_BLOCKS] -= _span(prefix + kind, before + count, before, size, *overhead)
 
     def take_task(self, task: Task) -> None:
         """A task asks for the head of its output."""
@@ -72,5 +73,5 @@ class OutputTally:
             yield f"output takes {self._sizes} bytes, but the state counts {self._counts.sizes}"
 
 
-def _span(prefix: bytes, last: int, before: int, size: int) -> int:
-    return hash((prefix, last)) - hash((prefix, before)) + hash(prefix) * size
+def _span(prefix: bytes, last: int, before: int, size: int, overhead: int = 0) -> int:
+    return hash((prefix, last)) - hash((prefix, before)) + hash(prefix) * ((overhead << 32) + size)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from taskq import sealed
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import KIB
 from taskq.machine.live.state import State
-from taskq.machine.output.marks import begin_again, note_writer
+from taskq.machine.output.marks import begin_again, label_of, note_writer
 from taskq.machine.output.memory import HEAD, Head, Outputs
+from taskq.machine.output.ring import Overhead
 from taskq.machine.rules.outcome import stale
 from taskq.machine.store.task import OPEN
 from taskq.messages import output
@@ -59,16 +61,17 @@ def _write(state: State, write: Write) -> Done | Refusal:
         head.token, head.step = write.token, None
     head.sequence = expected
     counts, before = state.output_counts, (head.output.last, head.progress_version)
-    output_max, log_max = output.OUTPUT_SIZE_MAX, output.LOG_SIZE_MAX
-    if counts.sizes[OPEN] >= state.settings.output_size_max:
-        output_max = min(max(head.output.size, RING_SIZE_MIN), output_max)
-        log_max = min(max(head.log.size, RING_SIZE_MIN), log_max)
+    is_full = counts.sizes[OPEN] >= state.settings.output_size_max
+    sizes = head.output.size, head.log.size
     for fields in write.parts:
         _add_part(state, head, Part(*fields))
-    head.log.add(view, task.attempt, write.lines)
+    head.log.add(view, task.attempt, write.lines, _overhead(state))
     counts.lines += len(write.lines) - write.lines.count(LOST)
-    head.output.trim(view, output_max)
-    head.log.trim(view, log_max)
+    if is_full:
+        head.output.shrink(view, max(sizes[0], RING_SIZE_MIN))
+        head.log.shrink(view, max(sizes[1], RING_SIZE_MIN))
+    head.output.trim(view, output.OUTPUT_SIZE_MAX)
+    head.log.trim(view, output.LOG_SIZE_MAX)
     if write.progress is not None:
         set_progress(head, write.progress, write.progress_of)
     memory.save(state, task, head)
@@ -79,14 +82,19 @@ def _write(state: State, write: Write) -> Done | Refusal:
 
 def _add_part(state: State, head: Head, part: Part) -> None:
     view = state.view
-    if part.again or part.step != head.step:
-        begin_again(view, head, part.step, 0 if part.again else head.token)
-    if part.pieces and part.step != head.step:
-        note_writer(view, head, part.step, head.token)
-    head.output.add(view, part.step, part.pieces)
+    step = label_of(view, head, part.step)
+    if part.again or step != head.step:
+        begin_again(view, head, step, 0 if part.again else head.token)
+    if part.pieces and step != head.step:
+        note_writer(view, head, step, head.token)
+    head.output.add(view, step, part.pieces, _overhead(state))
     lost = part.pieces.count(LOST)
     state.output_counts.pieces += len(part.pieces) - lost
     state.output_counts.losses += lost
+
+
+def _overhead(state: State) -> Overhead | None:
+    return sealed.overhead_of if state.runs(output.KEEPING_LEVEL) else None
 
 
 def set_progress(head: Head, done: float | None, of: float | None) -> bool:

@@ -26,7 +26,7 @@ from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, Task
 from taskq.results import OutcomeReply
-from taskq.sealed import submitted_key_id
+from taskq.sealed import task_key_id
 
 # First word of the reason of a task that nobody knew.
 UNKNOWN_TASK = "UNKNOWN_TASK"
@@ -79,7 +79,7 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
     state.counters.released += 1
     # Not `repr`, which depends on the version of Python: every node must write the same.
     text = f'{task.unknown_releases} times given back by workers that know no task "{task.name}"'
-    if (key_id := submitted_key_id(task.headers)) and state.runs(_KEYS_SINCE_LEVEL):
+    if (key_id := task_key_id(task.headers)) and state.runs(_KEYS_SINCE_LEVEL):
         text += f", or lack an encryption key (it was submitted with {key_id})"
     reason = f"{UNKNOWN_TASK}: {text}"
     record_attempt(state, task, "unknown_task", reason)

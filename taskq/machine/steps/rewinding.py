@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from taskq import sealed
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
@@ -43,12 +44,19 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
     task = state.leases.task_of(lease)
     if task.name.startswith(GRAPH_NAME):  # the new plan would have the rights of the old one
         return refuse(ErrorCode.INVALID_REQUEST, "a graph cannot restart")
-    refusal = why_no_workflow(task) or why_too_large(state, len(command.payload), task.head_size)
+    headers, head_size = task.headers, task.head_size
+    if state.runs(sealed.RESTART_LEVEL) and (key_id := sealed.key_id_of(command.payload)):
+        headers = sealed.with_key(headers, key_id)
+        head_size += _size_of(headers) - _size_of(task.headers)
+    refusal = why_no_workflow(task) or why_too_large(state, len(command.payload), head_size)
     if refusal is not None:
         return refusal
     head = begin(state, task)
     end_run(state, task, lease)
     state.tasks.replace_payload(task, command.payload)
+    task.headers, task.head_size = headers, head_size
+    if task.has_output:
+        state.output.restarted(state, task)
     if head.cancel_point:
         _forget_cancel(state, task, head)
     head.read_signals = command.read
@@ -56,6 +64,10 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
     task.outcome_state = task.state
     state.tasks.save(task)
     return OutcomeReply(task.state)
+
+
+def _size_of(headers: dict[str, str]) -> int:
+    return sum([len(key.encode()) + len(value.encode()) for key, value in headers.items()])
 
 
 def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from taskq import sealed
 from taskq.functions.output import LINE, PROGRESS
 from taskq.limits import MIB
 from taskq.messages.output import (
@@ -39,8 +40,13 @@ def _weight(item: Item) -> int:
     return PIECE_WEIGHT + len(item[1] or b"")
 
 
+def _clear_weight(item: Item) -> int:
+    return _weight(item) - sealed.overhead_of(item[1])
+
+
 class _Waiting(deque[Item]):
-    """Items in order. `count_added` less their number is how many have left."""
+    """Items in order. `count_added` less their number is how many have left. As in the cluster's
+    rings, `weight` leaves out what encryption adds."""
 
     def __init__(self, weight_max: int) -> None:
         self.weight = 0
@@ -51,13 +57,13 @@ class _Waiting(deque[Item]):
     def add(self, item: Item) -> None:
         self.append(item)
         self.count_added += 1
-        self.weight += _weight(item)
+        self.weight += _clear_weight(item)
         if self.weight > self._weight_max:
             self._drop_oldest()
 
     def take(self) -> Item:
         item = self.popleft()
-        self.weight -= _weight(item)
+        self.weight -= _clear_weight(item)
         return item
 
     def _drop_oldest(self) -> None:

@@ -2,17 +2,17 @@
 
 import pytest
 
-from taskq import Again, Gap, Progress, commands
+from taskq import Again, Gap, Progress, commands, sealed
 from taskq.client.output.follower import Follower
-from taskq.limits import HIDE_ARGS_HEADER, KIB, MIB, SKIPPED_TOKEN_COUNT
+from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER, KIB, MIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.account import Account
-from taskq.machine.output import marks
+from taskq.machine.output import marks, ring
 from taskq.machine.output.memory import PART
 from taskq.machine.output.writing import RING_SIZE_MIN
 from taskq.machine.records import keys
 from taskq.machine.store.task import OPEN
 from taskq.messages.output import Part, ReadLog, ReadOutput, Write, WriteOutput
-from taskq.messages.steps import RedriveFrom, Restart
+from taskq.messages.steps import STEP_NAME_SIZE_MAX, RedriveFrom, Restart
 from tests.unit.machine.output.writers import Writers, make_rings_small
 from tests.unit.machine.steps.runs import code
 
@@ -83,12 +83,117 @@ def test_steps_whose_results_were_dropped_say_so_when_they_write_or_end(desk):
     for step in ("loud", "silent", "never"):
         desk.write(run, step, step=step)
     desk.put(run, "loud", "silent", "never")
-    desk.do(Restart(run.task_id, run.token))
+    desk.bury(run)
+    desk.do(RedriveFrom(run.task_id))
     run = desk.run()
     assert desk.read(run.task_id, 3) == []
     desk.write(run, "new", step="loud")
     desk.put(run, "loud", "silent")
     assert desk.read(run.task_id, 3) == [Again("loud"), "new", Again("silent")]
+
+
+def restarted(desk, run, payload=b""):
+    desk.do(Restart(run.task_id, run.token, payload))
+    return desk.run()
+
+
+def test_no_step_takes_back_what_was_written_before_a_restart(desk):
+    run, longest = desk.start(), "x" * STEP_NAME_SIZE_MAX
+    for step in ("loud", "silent", "unfinished", longest):
+        desk.write(run, "old", step=step)
+    desk.put(run, "loud", "silent")
+    run = restarted(desk, run)
+    desk.put(run, "silent")
+    desk.write(run, "lost", step="loud", again=True)
+    run = again(desk, run)
+    for step in ("loud", "other", longest):
+        desk.write(run, "new", step=step)
+    desk.write(restarted(desk, run), "newest", step="loud")
+    assert [(one, one.step) for one in desk.read(run.task_id, 4)] == [
+        ("lost", "loud #2"),
+        (Again("loud #2"), "loud #2"),
+        ("new", "loud #2"),
+        ("new", "other"),
+        ("new", longest[:-3] + " #2"),
+        ("newest", "loud #3"),
+    ]
+
+
+def test_a_step_keeps_its_label_when_the_mark_of_its_name_is_forgotten(desk, monkeypatch):
+    monkeypatch.setattr(marks, "COUNT_MAX", 1)
+    desk.write(run := desk.start(), "old", step="a")
+    run = restarted(desk, run)
+    desk.write(run, "one", step="a")
+    desk.write(run, "two", step="a")
+    assert [one.step for one in desk.read(run.task_id)] == ["a", "a #2", "a #2"]
+
+
+def encrypted(size):
+    return (sealed.MARK + b"1a2b3c4d").ljust(sealed.OVERHEAD + size, b".")
+
+
+def write_encrypted(desk, run, size, count):
+    pieces = [encrypted(size)] * count
+    desk.send_write(desk.next_write(run, lines=pieces)._replace(parts=[Part("long" * 9, pieces)]))
+
+
+def kept_counts(desk, run):
+    pieces = [one for one in desk.read(run.task_id) if one != Gap()]
+    return len(pieces), len(desk.lines(run.task_id))
+
+
+def test_rings_do_not_count_what_encryption_adds(small):
+    run = small.start()
+    for _ in range(10):
+        write_encrypted(small, run, 5, 4)
+    assert kept_counts(small, run) == (150 // 5, 100 // 5)
+
+
+def test_a_full_cluster_counts_what_encryption_adds(desk):
+    desk.configure(output_size_max=1)
+    run = desk.start()
+    for count in (1, 1_000, 1_000):
+        write_encrypted(desk, run, 1, count)
+    assert all(0 < count <= RING_SIZE_MIN // sealed.OVERHEAD for count in kept_counts(desk, run))
+
+
+def test_a_write_drops_a_bounded_number_of_encrypted_blocks(small, monkeypatch):
+    monkeypatch.setattr(ring, "_TRIMMED_OVERHEAD_MAX", 10 * sealed.OVERHEAD)
+    run = small.start()
+    write_encrypted(small, run, 1, 100)
+    write_encrypted(small, run, 100, 1)
+    assert kept_counts(small, run)[1] == 91
+    for _ in range(10):
+        small.write(run)
+    assert kept_counts(small, run)[1] == 1
+
+
+def test_level_3_keeps_its_rules_of_restarts_and_sizes(monkeypatch):
+    make_rings_small(monkeypatch)
+    desk = Writers(level=3)
+    desk.write(run := desk.start(), "old", step="a")
+    desk.put(run, "a")
+    run = restarted(desk, run, encrypted(1))
+    desk.write(run, "new", step="a")
+    assert (run.headers, desk.read(run.task_id)) == ({}, ["old", Again("a"), "new"])
+    write_encrypted(desk, run, 5, 10)
+    assert kept_counts(desk, run)[1] <= 100 // len(encrypted(5))
+
+
+@pytest.mark.parametrize(
+    ("headers", "clear_type"),
+    [
+        ({}, "application/json"),
+        ({"content-type": 'application/msgpack; v="5"'}, "application/msgpack"),
+        ({"content-type": sealed.content_type("00000000", "text/x; a=b")}, "text/x; a=b"),
+        ({"content-type": "x" * KIB}, "x" * 255),
+        ({str(one): "" for one in range(HEADER_COUNT_MAX)}, None),
+    ],
+)
+def test_a_restart_puts_the_key_of_its_payload_into_the_header(desk, headers, clear_type):
+    run = restarted(desk, desk.start(headers=headers), encrypted(1))
+    added = {"content-type": sealed.content_type("1a2b3c4d", clear_type)} if clear_type else {}
+    assert run.headers == {**headers, **added}
 
 
 def test_a_claim_does_bounded_work_for_unfinished_steps(desk):

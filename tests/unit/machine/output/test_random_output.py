@@ -44,13 +44,14 @@ class Life:
         self.id = self.desk.new_id(name="flow", max_retries=1_000, backoff_ms=1, backoff_max_ms=1)
         self.written, self.sent, self.count = {}, [], 0
         self.running = set()
+        self.restart_count, self.labels, self.has_written = 0, {}, False
         self.readers = [Reader(self.id, pace) for pace in (1.0, 0.3, 0.05, 0.0)]
         self.claim()
 
     def claim(self):
         (self.run,) = self.desk.claim(1, lease_ms=LEASE_MS)
         for step in self.running:
-            self.written[step] = []
+            self.written[self.labels.get(step, step)] = []
         self.running = set()
         if self.steps == [""]:
             self.begin("")
@@ -61,14 +62,16 @@ class Life:
     def begin(self, step):
         if step not in self.running:
             self.running.add(step)
-            self.written[step] = []
+            self.written[self.labels.get(step, step)] = []
 
     def write(self, step):
         self.begin(step)
         is_anew = self.chance.random() < 0.05
         texts = [f"{step}{self.count + one}" for one in range(self.chance.randint(1, 9))]
         self.count += len(texts)
-        self.written[step] = ([] if is_anew else self.written[step]) + texts
+        label = self.labels.get(step, step)
+        self.written[label] = ([] if is_anew else self.written[label]) + texts
+        self.has_written = True
         self.sent.append(self.desk.next_write(self.run, *texts, step=step, again=is_anew))
         self.desk.send_write(self.sent[-1])
 
@@ -83,6 +86,10 @@ class Life:
             desk.wait(LEASE_MS)
         elif how == 4:
             desk.do(Restart(*run))
+            self.restart_count += self.has_written
+            self.running = set()
+            used = [step for step in self.steps if self.written.get(step)]
+            self.labels = {step: f"{step} #{self.restart_count + 1}" for step in used}
         else:
             desk.bury(self.run)
             first = self.chance.choice(["", *desk.steps(self.id)])
